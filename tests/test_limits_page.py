@@ -7,7 +7,7 @@ import re
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs import slots
-from twisted_kvs.commands import channel_names, globs, list_chunks, meter
+from twisted_kvs.commands import channel_names, command, globs, list_chunks, meter
 from twisted_kvs.commands.families import consumer_groups
 from twisted_kvs.commands.scripts import catalog, source
 from twisted_kvs.commands.sequences import consumer_group, sequence
@@ -30,7 +30,7 @@ from twisted_kvs.resp import (
 )
 from twisted_kvs.resp import connection as redis_connection
 from twisted_kvs.resp.commands import listings, multi, sessions, tracking
-from twisted_kvs.resp.tracking import TRACKED_BYTES_MAX
+from twisted_kvs.resp.tracking import READ_MAX, TRACKED_BYTES_MAX
 from twisted_kvs.web import batches, client_api, commands, parsing
 from twisted_kvs.web.bulk import lines as bulk_lines
 from twisted_kvs.web.port import connection as http_connection
@@ -81,7 +81,14 @@ LIMITS: dict[str, float] = {
     "line of a bulk load": bulk_lines.LINE_BYTES_MAX * 10 // MIB / 10 * MIB,
     "time for which an `Idempotency-Key` is remembered": executed.CLIENTS_S,
     "remembered requests with an `Idempotency-Key`": executed.REQUESTS_MAX,
-    "arguments of a command": reader.ARGUMENTS_MAX,
+    "arguments of a command": command.ARGUMENTS_MAX,
+    "arguments of a command whose options decide where it runs": (
+        command.UNPAUSED_ARGUMENTS_MAX
+    ),
+    "arguments of a blocking pop, or of a command without keys": (
+        command.FEW_ARGUMENTS_MAX
+    ),
+    "keys that one command reads": READ_MAX,
     "size of a command or transaction": DEFAULTS.body_bytes_max,
     "commands in a transaction": multi.QUEUED_MAX,
     "watched keys": multi.WATCHED_MAX,

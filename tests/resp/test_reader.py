@@ -7,10 +7,10 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
+from twisted_kvs.commands.command import ARGUMENTS_MAX
 from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.resp import reader as reader_module
 from twisted_kvs.resp.reader import (
-    ARGUMENTS_MAX,
     LINE_BYTES_MAX,
     WINDOW_BYTES,
     CommandReader,

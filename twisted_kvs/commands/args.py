@@ -1,15 +1,20 @@
-"""Parses the arguments of a Redis command."""
+"""
+Parses the arguments of a Redis command.
+
+The meter is charged for each argument that a parser takes, so no loop over options
+stalls the node.  A parser that uses ``rest`` must charge for the arguments itself.
+"""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from twisted_kvs.core.databases import DATABASES
 from twisted_kvs.core.keys import stored_key
 from twisted_kvs.core.values import Converted, to_stored
 
-from .meter import Meter
+from .meter import WORD_US, Meter
 from .replies import RedisError
 
 SYNTAX = "ERR syntax error"
@@ -17,6 +22,8 @@ INTEGERS = range(-(2**63), 2**63)
 _INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 _CURSOR = re.compile(rb"(?:[-+]?[0-9]{1,20})?")
 NO_INTEGER = "ERR value is not an integer or out of range"
+_FREE_WORDS = 16
+"""The overhead of a command covers so many arguments."""
 
 
 class Args:
@@ -40,6 +47,11 @@ class Args:
         """Return how many arguments are left."""
         return len(self._words) - self._at
 
+    def __iter__(self) -> Iterator[bytes]:
+        """Consume the remaining arguments one by one."""
+        while self:
+            yield self.take()
+
     def of(self, name: str, words: Sequence[bytes]) -> Args:
         """Return a parser for a command that a script calls; it shares the meter."""
         return Args(
@@ -52,6 +64,8 @@ class Args:
         except IndexError:
             raise wrong_count(self.name) from None
         self._at += 1
+        if self._at > _FREE_WORDS:
+            self.meter.charge_overhead(WORD_US)
         return word
 
     def rest(self) -> list[bytes]:

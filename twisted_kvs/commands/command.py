@@ -14,6 +14,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 from msgspec import Struct
 
 from twisted_kvs.core.auth.access_tokens import AccessToken
+from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.keys import stored_key
 from twisted_kvs.core.messages.requests import StepKind
 from twisted_kvs.metrics import Kind
@@ -24,6 +25,9 @@ from .replies import RedisError
 
 _Subject = TypeVar("_Subject")
 _Result = TypeVar("_Result")
+ARGUMENTS_MAX = 1_000_000
+UNPAUSED_ARGUMENTS_MAX, FEW_ARGUMENTS_MAX = 100_000, 10_000
+"""The lower limits of ``Command.arguments_max``."""
 
 
 class Runs(Flag):
@@ -158,14 +162,35 @@ class Command(NamedTuple, Generic[_Subject, _Result]):
         """Whether the command may change the keys that it names."""
         return self.needs is not StepKind.READS
 
+    @property
+    def arguments_max(self) -> int:
+        """
+        The limit for the arguments after the name.
+
+        Only a long step can pause while it parses.  So the limit is lower for a command
+        that is no step, may block, or has options that decide where it runs.
+        """
+        keys = self.keys
+        if keys and (keys.target or keys.streams or callable(self.needs)):
+            return UNPAUSED_ARGUMENTS_MAX
+        if keys and not self.timeout:
+            return ARGUMENTS_MAX
+        is_large = Trait.MANY_KEYS in self.traits
+        return UNPAUSED_ARGUMENTS_MAX if is_large else FEW_ARGUMENTS_MAX
+
     def takes(self, count: int) -> bool:
         """Return whether a number of arguments, name included, is right."""
         return count == self.arity if self.arity > 0 else count >= -self.arity
 
     def check(self, count: int) -> None:
-        """Raise an error unless the command ``takes`` so many arguments."""
+        """Raise an error unless the command ``takes`` so many, within its limit."""
         if not self.takes(count):
             raise wrong_count(self.name)
+        if count > FEW_ARGUMENTS_MAX and count - 1 > self.arguments_max:
+            raise TooLarge(
+                f"the limit for the arguments of {self.name.upper()} is "
+                f"{self.arguments_max}"
+            )
 
 
 class RedisCall(Struct, frozen=True):

@@ -18,6 +18,7 @@ from twisted_kvs.core.crdt.numbers import (
     spell_score,
 )
 
+from .meter import WORD_US, Meter
 from .replies import RedisError
 
 NO_FLOAT = "ERR value is not a valid float"
@@ -40,14 +41,14 @@ def texts_of(numbers: list[float]) -> list[bytes]:
     ]
 
 
-def scores(words: list[bytes]) -> list[float]:
+def scores(words: list[bytes], meter: Meter) -> list[float]:
     """Parse many score arguments, faster than ``score``; -0 may become 0."""
     joined = b",".join(words)
     if _USUAL(joined) and max(map(len, words)) <= _USUAL_BYTES_MAX:
         with suppress(msgspec.DecodeError):
             if len(found := floats_from_json(b"[%b]" % joined)) == len(words):
                 return found
-    return list(map(score, words))
+    return list(map(score, meter.charging(words, WORD_US)))
 
 
 def double(raw: bytes, error: str) -> float:

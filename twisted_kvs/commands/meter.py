@@ -22,7 +22,7 @@ from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.messages.peer import REPLY_BYTES_MAX
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 
-from .replies import Reply, pack_reply
+from .replies import Reply, pack_in_slices, pack_reply
 
 _T = TypeVar("_T")
 Pause: TypeAlias = Callable[[float], None]
@@ -34,6 +34,8 @@ BYTE_US = 10_000 / (4 * 2**20)
 """The cost of a byte that is loaded, copied or returned: 4 MiB take 10 ms."""
 CALL_US, KEY_US = 20, 100
 """The overhead of one command, and that of loading and writing one key."""
+WORD_US = 2
+"""The cost of parsing one argument."""
 KEY_BYTES, ITEM_BYTES = 300, 150
 """The memory of a key that a step has used, and of an item, beside their own bytes."""
 
@@ -139,9 +141,9 @@ class Meter(Struct, gc=False):
 
     def packed(self, outcome: Reply) -> bytes:
         """Return the packed outcome of the step, if it fits into a message."""
-        packed = pack_reply(outcome)
-        if self.pause is not None:
-            check_bytes(len(packed))
+        if self.pause is None:
+            return pack_reply(outcome)
+        check_bytes(len(packed := pack_in_slices(outcome, self.pause)))
         return packed
 
     def renew_limit(self) -> None:

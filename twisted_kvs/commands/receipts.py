@@ -138,4 +138,4 @@ def _texts_in(reply: Reply) -> Iterator[bytes]:
         yield reply
     elif isinstance(reply, list | Shaped):
         for item in reply.items if isinstance(reply, Shaped) else reply:
-            yield from _texts_in(item)
+            yield from (item,) if type(item) is bytes else _texts_in(item)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable
-from typing import NamedTuple, NewType, TypeAlias, Union
+from typing import Any, NamedTuple, NewType, TypeAlias, Union
 
 from msgspec.msgpack import Decoder, Encoder, Ext, decode, encode
 
@@ -117,6 +117,9 @@ Reply: TypeAlias = Union[
 """The reply of a Redis command.  None is nil, and a float is a sorted-set score."""
 
 OK = Status("OK")
+_Hook: TypeAlias = Callable[[Any], Any]
+_SHAPE_US = 2
+"""The cost of packing or unpacking a ``Shaped``; GEOPOS has two for each member."""
 
 
 class Popped(list[Reply]):
@@ -130,19 +133,22 @@ def score_text(score: float) -> bytes:
     return b"%.17g" % score
 
 
-def _pack_other(other: KVSError | Shaped) -> Ext:
+def _pack_other(other: KVSError | Shaped, hook: _Hook | None = None) -> Ext:
     if isinstance(other, Shaped):
-        return Ext(other.shape.value, encode(other.items, enc_hook=_pack_other))
+        return Ext(other.shape.value, encode(other.items, enc_hook=hook or _pack_other))
     return Ext(0, encode((other.code, str(other))))
 
 
-def _unpack_other(shape: int, packed: memoryview) -> KVSError | Shaped | Popped:
+def _unpack_other(
+    shape: int, packed: memoryview, unpack: _Hook | None = None
+) -> KVSError | Shaped | Popped:
+    unpack = unpack or _unpack
     if shape == Shape.POPPED:
         popped = Popped()
-        popped.receipts, popped[:] = _unpack(packed)
+        popped.receipts, popped[:] = unpack(packed)
         return popped
     if shape:
-        return Shaped(Shape(shape), _unpack(packed))
+        return Shaped(Shape(shape), unpack(packed))
     code, message = decode(packed, type=tuple[str, str])
     return error_of(code)(message)
 
@@ -150,6 +156,27 @@ def _unpack_other(shape: int, packed: memoryview) -> KVSError | Shaped | Popped:
 _unpack = Decoder(ext_hook=_unpack_other).decode
 pack_reply: Callable[[Reply], bytes] = Encoder(enc_hook=_pack_other).encode
 """Encode the reply of a Redis command as MessagePack, to send it between nodes."""
+
+
+def pack_in_slices(reply: Reply, pause: Callable[[float], None]) -> bytes:
+    """Encode a reply as ``pack_reply`` does, with a pause at each shape or error."""
+
+    def hook(other: KVSError | Shaped) -> Ext:
+        pause(_SHAPE_US)
+        return _pack_other(other, hook)
+
+    return encode(reply, enc_hook=hook)
+
+
+def unpack_in_slices(packed: bytes, pause: Callable[[float], None]) -> Reply:
+    """Decode a reply as ``unpack_reply`` does, with a pause at each shape or error."""
+
+    def hook(shape: int, part: memoryview) -> Reply:
+        pause(_SHAPE_US)
+        return _unpack_other(shape, part, unpack)
+
+    unpack: Callable[[bytes], Reply] = Decoder(ext_hook=hook).decode
+    return unpack(packed) if packed else unpack_reply(packed)
 
 
 def unpack_reply(packed: bytes) -> Reply:

@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable
 from twisted_kvs.commands.channel_names import event_channels
 from twisted_kvs.commands.replies import RedisError
 from twisted_kvs.core.databases import database_and_name
+from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.messages.results import EventName, Watched
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.requests.api import NodeApi
@@ -22,6 +23,7 @@ from .feed_reader import FeedReader
 
 _ALL, _FLAGS = "g$lshzxetd", "g$lshzxetdnKEm"
 """The letters of ``notify-keyspace-events`` that ``A`` stands for, and all of them."""
+_LETTERS_MAX = 100
 _CLASSES: dict[EventName, frozenset[str]] = {
     "new": frozenset("n"),
     "set": frozenset("$lshzt"),
@@ -35,6 +37,10 @@ _CLASSES: dict[EventName, frozenset[str]] = {
 
 def read_flags(text: bytes) -> frozenset[str]:
     """Return the letters of a value of ``notify-keyspace-events``, ``A`` expanded."""
+    if len(text) > _LETTERS_MAX:
+        raise TooLarge(
+            f"the limit for notify-keyspace-events is {_LETTERS_MAX} letters"
+        )
     flags = frozenset(text.decode("latin-1").replace("A", _ALL))
     if not flags.issubset(_FLAGS):
         raise RedisError(

@@ -12,12 +12,11 @@ from __future__ import annotations
 import io
 import re
 
-from twisted_kvs.commands.command import Trait
+from twisted_kvs.commands.command import ARGUMENTS_MAX, Trait
 from twisted_kvs.commands.replies import RedisError
 from twisted_kvs.commands.table import traits_of
 from twisted_kvs.core.errors import TooLarge
 
-ARGUMENTS_MAX = 1_000_000
 MANY_KEYS_BYTES_MAX = 64 * 2**20
 """Limit for the size of a command with any number of keys, such as MSET."""
 ARGUMENT_BYTES = 48

@@ -43,6 +43,9 @@ from .feed_reader import FeedReader
 TRACKED_BYTES_MAX, KEY_BYTES = 64 * 2**20, 640
 """The memory limit for the tracked keys of a node, and about what one key of one
 tracker takes beside its name."""
+READ_MAX = 100_000
+"""A command with more keys invalidates its client's whole cache: they would not fit,
+and to track them one by one would stall the node."""
 CHECK_S = 2.0
 """The feed has this long to report what the node has seen.  Seals spread only by
 gossip, which may take a second."""
@@ -200,6 +203,9 @@ class Tracking:
         if tracker.noloop:
             held = [name for name in running.written if name in tracker.names]
             read = dict.fromkeys(running.written if prefixes else held, EMPTY) | read
+        if len(read) > READ_MAX:
+            read = {}
+            tracker.send(None)
         for name, past in read.items():
             if prefixes and not name.startswith(prefixes):
                 continue
@@ -334,7 +340,7 @@ def _with_used_keys(plan: StepPlan) -> StepPlan:
 def _note_own(tracker: Tracker, result: WriteOutcome) -> None:
     if result.executed is not None:
         (actor, first), (_, last) = result.executed.first, result.executed.last
-        for counter in range(first, last + 1):
+        for counter in range(max(first, last - OWN_MAX), last + 1):
             tracker.own[etag([(actor, counter)])] = None
         while len(tracker.own) > OWN_MAX:
             tracker.own.popitem(last=False)

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import chain
+from typing import Any, cast
 
 from twisted_kvs.commands.meter import Pause, paced
 from twisted_kvs.commands.replies import (
     Encoded,
     NoArray,
+    Popped,
     Pushed,
     RedisError,
     Reply,
@@ -32,17 +35,27 @@ from twisted_kvs.core.errors import (
 
 NIL = {2: b"$-1\r\n", 3: b"_\r\n"}
 TRYAGAIN = b"-TRYAGAIN "
-_NESTED_MAX, _ITEMS_MAX = 5, 5000
+_ITEMS_MAX = 5000
+_NESTING = {list, dict, Shaped, Popped}
 
 
 def is_large(reply: Reply) -> bool:
-    """Return whether a reply has so many items that it should be encoded in slices."""
-    if type(reply) is bytes:
-        return False  # The most common reply; the checks below take a microsecond.
-    items = reply.items if type(reply) is Shaped else reply
-    if isinstance(items, list) and len(items) < _NESTED_MAX:
-        return any(map(is_large, items))
-    return isinstance(items, list | dict) and len(items) > _ITEMS_MAX
+    """
+    Return whether a reply has so many items, at any depth, that it should be encoded in
+    slices.
+    """
+    if type(reply) not in _NESTING:
+        return False
+    count, level = 0, cast("Iterable[Any]", [reply])
+    while nested := [
+        x.items if type(x) is Shaped else x.values() if type(x) is dict else x
+        for x in level
+        if type(x) in _NESTING
+    ]:
+        if (count := count + sum(map(len, nested))) > _ITEMS_MAX:
+            return True
+        level = chain.from_iterable(nested)
+    return False
 
 
 def encode(reply: Reply, protocol: int, pause: Pause | None = None) -> bytes:

@@ -6,6 +6,7 @@ import enum
 import math
 import operator
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from functools import partial
 from typing import TypeAlias, cast
 
 from twisted_kvs.commands.args import NO_INTEGER, SYNTAX, Args, integer
@@ -31,6 +32,7 @@ _AGGREGATES: dict[bytes, Callable[[float, float], float]] = {
 _NEGATIVE_LIMIT = "ERR LIMIT can't be negative"
 _LOOKUP_SHARE = 10
 """To look up one name in pages costs as much as to read this many."""
+_SOURCE_US = 2
 _Source: TypeAlias = Mapping[bytes, bytes]
 
 
@@ -46,6 +48,11 @@ def _whole(source: _Source) -> Items:
     return source.read_all() if isinstance(source, PagedItems) else cast(Items, source)
 
 
+def _size(args: Args, source: _Source) -> int:
+    args.meter.charge(_SOURCE_US)
+    return len(source)
+
+
 def _among(args: Args, source: _Source, names: Collection[bytes]) -> Items:
     """Return at least those items of a source that have one of some names."""
     if not isinstance(source, PagedItems) or _LOOKUP_SHARE * len(names) > len(source):
@@ -57,14 +64,14 @@ def _among(args: Args, source: _Source, names: Collection[bytes]) -> Items:
 def _combine(args: Args, how: Combination, sources: Sequence[_Source]) -> list[bytes]:
     if how is Combination.UNION:
         united: Items = {}
-        for items in map(_whole, sources):
+        for items in map(_whole, args.meter.each(sources)):
             args.meter.charge(len(items) // 8)
             united.update(items)
         return list(united)
     wanted = how is Combination.INTER
-    first, *others = sorted(sources, key=len) if wanted else sources
+    first, *others = sorted(sources, key=partial(_size, args)) if wanted else sources
     names = list(_whole(first))
-    for source in others:
+    for source in args.meter.each(others):
         items = _among(args, source, names)
         args.meter.charge(len(names) // 8)
         names = [name for name in names if (name in items) is wanted]
@@ -72,7 +79,7 @@ def _combine(args: Args, how: Combination, sources: Sequence[_Source]) -> list[b
 
 
 def _sets(keyspace: Keyspace, keys: list[str]) -> list[_Source]:
-    return [keyspace.items(key, SET) for key in keys]
+    return [keyspace.items(key, SET) for key in keyspace.meter.each(keys)]
 
 
 def combine_sets(keyspace: Keyspace, args: Args, *, how: Combination) -> Reply:
@@ -112,9 +119,10 @@ def sintercard(keyspace: Keyspace, args: Args) -> Reply:
 def _sources(keyspace: Keyspace, args: Args) -> list[_Source]:
     """Return the inputs of ZUNION, ZINTER or ZDIFF; a set's scores are empty."""
     few = f"ERR at least 1 input key is needed for '{args.name}' command"
+    keys = args.counted_keys(few=few, many=SYNTAX, other=NO_INTEGER)
     return [
         keyspace.items(key, SET if keyspace.kind(key) is SET else ZSET)
-        for key in args.counted_keys(few=few, many=SYNTAX, other=NO_INTEGER)
+        for key in args.meter.each(keys)
     ]
 
 
@@ -150,14 +158,15 @@ def _scored(
         left = {name: sources[0][name] for name in names}
         return dict(_weighed(left, 1.0, nan=0.0)), scored
     # The smallest first, as Redis does: the order changes the last digits of a sum.
-    weighted = sorted(zip(sources, weights, strict=True), key=lambda one: len(one[0]))
+    pairs = zip(sources, weights, strict=True)
+    weighted = sorted(pairs, key=lambda one: _size(args, one[0]))
     first, weight = weighted[0]
     args.meter.charge(len(first) * 2 // 3)
     scores = dict(_weighed(_whole(first), weight, nan=0.0))
     for other, weight in weighted[1:]:
         unites = how is Combination.UNION
         source = _whole(other) if unites else _among(args, other, scores)
-        args.meter.charge(len(source) * 2 // 3)
+        args.meter.charge(_SOURCE_US + len(source) * 2 // 3 + len(scores) // 64)
         if unites:
             for name, new in _weighed(source, weight, nan=0.0):
                 old = scores.get(name)

@@ -12,6 +12,7 @@ from itertools import islice, takewhile
 
 from twisted_kvs.commands.args import SYNTAX, Args, integer, quoted
 from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.meter import WORD_US
 from twisted_kvs.commands.replies import RedisError, Reply
 from twisted_kvs.commands.sequences.consumer_group import ConsumerGroup, Pending
 from twisted_kvs.commands.sequences.stream_ids import (
@@ -117,8 +118,8 @@ def xclaim(keyspace: Keyspace, args: Args) -> Reply:
     claim = _Claim(keyspace, args, consumer, idle_ms, now_ms)
     words, ids = args.rest(), list[int]()
     with suppress(RedisError):
-        ids.extend(map(parse_id, words))
-    forces, last = _claim_options(claim, words[len(ids) :])
+        ids.extend(map(parse_id, args.meter.charging(words, WORD_US)))
+    forces, last = _claim_options(claim, args.of(args.name, words[len(ids) :]))
     if not 0 <= claim.delivered_ms <= now_ms:
         claim.delivered_ms = now_ms
     if last > id_at(group.cursor.last):
@@ -136,20 +137,19 @@ def xclaim(keyspace: Keyspace, args: Args) -> Reply:
     return claimed
 
 
-def _claim_options(claim: _Claim, words: list[bytes]) -> tuple[bool, int]:
+def _claim_options(claim: _Claim, left: Args) -> tuple[bool, int]:
     """Apply the options of XCLAIM to a claim; return FORCE and LASTID."""
-    forces, last, left, now_ms = False, 0, words[::-1], claim.delivered_ms
-    while left:
-        word = left.pop()
+    forces, last, now_ms = False, 0, claim.delivered_ms
+    for word in left:
         name = word.upper()
         if name in {b"FORCE", b"JUSTID"}:
             forces |= name == b"FORCE"
             claim.only_ids |= name == b"JUSTID"
         elif name == b"LASTID" and left:
-            last = parse_id(left.pop())
+            last = parse_id(left.take())
         elif name in {b"IDLE", b"TIME", b"RETRYCOUNT"} and left:
             error = f"ERR Invalid {name.decode()} option argument for XCLAIM"
-            number = integer(left.pop(), error)
+            number = integer(left.take(), error)
             if name == b"RETRYCOUNT":
                 claim.deliveries = number
             else:

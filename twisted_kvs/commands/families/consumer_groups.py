@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import chain, islice
 
-from twisted_kvs.commands.args import Args, integer, quoted, wrong_count
+from twisted_kvs.commands.args import Args, quoted, wrong_count
 from twisted_kvs.commands.keyspace import Keyspace
 from twisted_kvs.commands.receipts import Receipt
 from twisted_kvs.commands.replies import OK, RedisError, Reply, Shape, Shaped, Status
@@ -114,7 +114,7 @@ def xgroup(keyspace: Keyspace, args: Args) -> Reply:
         return [Status(line) for line in _HELP]
     key, name, *rest = words
     has_options = len(_ARITIES[action]) > 1
-    creates, read = _options(word, rest[1:]) if has_options else (False, None)
+    creates, read = _options(word, args.of(args.name, rest[1:] if has_options else []))
     stream = keyspace.changing(stored_key(args.database, key), STREAM)
     if not (stream.items or creates):
         raise RedisError(
@@ -140,15 +140,14 @@ def xgroup(keyspace: Keyspace, args: Args) -> Reply:
     return _change(keyspace, group, action, rest, read)
 
 
-def _options(word: bytes, words: list[bytes]) -> tuple[bool, int | None]:
+def _options(word: bytes, left: Args) -> tuple[bool, int | None]:
     """Parse MKSTREAM and ENTRIESREAD."""
-    creates, read, left = False, -1, words[::-1]
-    while left:
-        name = left.pop().upper()
+    creates, read = False, -1
+    for name in map(bytes.upper, left):
         if name == b"MKSTREAM" and word.upper() == b"CREATE":
             creates = True
         elif name == b"ENTRIESREAD" and left:
-            if (read := integer(left.pop())) < -1:
+            if (read := left.integer()) < -1:
                 raise RedisError("ERR value for ENTRIESREAD must be positive or -1")
         else:
             raise RedisError(
@@ -294,7 +293,7 @@ def xack(keyspace: Keyspace, args: Args) -> Reply:
     group = ConsumerGroup.find(keyspace.changing(args.key(), STREAM), args.take())
     if group is None:
         return 0
-    ids = list(map(parse_id, args.rest()))
-    if any(map(group.is_in_row, ids)):
+    ids = list(map(parse_id, args))
+    if any(map(group.is_in_row, args.meter.each(ids))):
         keyspace.pops.check_may_pop()  # The row of a consumer counts them.
-    return sum(map(group.drop_pending, ids))
+    return sum(map(group.drop_pending, args.meter.each(ids)))

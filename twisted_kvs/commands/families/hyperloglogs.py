@@ -8,14 +8,13 @@ from __future__ import annotations
 
 from twisted_kvs.commands.args import Args
 from twisted_kvs.commands.keyspace import Keyspace
-from twisted_kvs.commands.meter import ITEM_US
 from twisted_kvs.commands.replies import OK, RedisError, Reply
 from twisted_kvs.core.crdt import hyperloglog
 from twisted_kvs.core.crdt.contents import ONLY, ValueKind
 from twisted_kvs.core.values import from_stored
 
 _EMPTY = bytes(hyperloglog.REGISTERS)
-_HASHED_BYTES_PER_US = 128
+_HASHED_BYTES_PER_US = 16
 
 
 def _registers(keyspace: Keyspace, key: str) -> bytes | None:
@@ -43,10 +42,10 @@ def _store(keyspace: Keyspace, key: str, registers: bytes) -> None:
 def pfadd(keyspace: Keyspace, args: Args) -> Reply:
     """PFADD: add elements to a HyperLogLog; return whether that has changed it."""
     key, elements = args.key(), args.rest()
-    args.meter.charge(ITEM_US * len(elements))
-    args.meter.charge(sum(map(len, elements)) // _HASHED_BYTES_PER_US)
+    mean_bytes = sum(map(len, elements)) / max(len(elements), 1)
+    hashed = args.meter.charging(elements, 1 + mean_bytes / _HASHED_BYTES_PER_US)
     before = _registers(keyspace, key)
-    after = hyperloglog.add(before or _EMPTY, elements)
+    after = hyperloglog.add(before or _EMPTY, hashed, args.meter.each)
     if after != before:
         _store(keyspace, key, after)
     return int(after != before)

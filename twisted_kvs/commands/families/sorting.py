@@ -10,7 +10,7 @@ from twisted_kvs.commands.args import SYNTAX, Args
 from twisted_kvs.commands.floats import scores
 from twisted_kvs.commands.keyspace import Keyspace
 from twisted_kvs.commands.late_elements import note_read
-from twisted_kvs.commands.meter import ITEM_US
+from twisted_kvs.commands.meter import ITEM_US, Meter
 from twisted_kvs.commands.replies import RedisError, Reply
 from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.crdt.ranking import by_score, names_in
@@ -70,7 +70,7 @@ def sort(keyspace: Keyspace, args: Args, *, may_store: bool = True) -> Reply:
     look_up = partial(_look_up, keyspace, args)
     elements = _elements(keyspace, args, key)
     if elements and options.sorts:
-        elements = _sorted(elements, options, look_up)
+        elements = _sorted(elements, options, look_up, args.meter)
     if options.descending:
         elements.reverse()
     chosen = elements[options.offset :][: options.count if options.count >= 0 else None]
@@ -108,6 +108,7 @@ def _sorted(
     elements: list[bytes],
     options: _SortOptions,
     look_up: Callable[[bytes, bytes], bytes | None],
+    meter: Meter,
 ) -> list[bytes]:
     """Sort elements by their weights, and those with equal weights by their bytes."""
     weights = [look_up(options.by or b"#", one) for one in elements]
@@ -115,7 +116,7 @@ def _sorted(
         exist = [weight is not None for weight in weights]
         return [one for _, _, one in sorted(zip(exist, weights, elements, strict=True))]
     try:
-        numbers = scores([weight.lstrip() if weight else b"0" for weight in weights])
+        numbers = scores([one.lstrip() if one else b"0" for one in weights], meter)
     except RedisError:
         error = "ERR One or more scores can't be converted into double"
         raise RedisError(error) from None

@@ -206,7 +206,7 @@ def xtrim(keyspace: Keyspace, args: Args) -> Reply:
 def xdel(keyspace: Keyspace, args: Args) -> Reply:
     """XDEL: remove entries of a stream by their ids, and return how many."""
     stream = keyspace.changing(args.key(), STREAM)
-    ids = dict.fromkeys(map(parse_id, args.rest() if stream.items else ()))
+    ids = dict.fromkeys(map(parse_id, args if stream.items else ()))
     args.meter.charge(_FIND_US * len(ids))
     found = stream.collect(entry for one in ids for entry in between(stream, one, one))
     if found:

@@ -116,8 +116,7 @@ def getex(keyspace: Keyspace, args: Args) -> Reply:
 def _pairs(keyspace: Keyspace, args: Args) -> dict[str, bytes]:
     if len(args) % 2:
         raise wrong_count(args.name)
-    count = args.meter.each(range(len(args) // 2))
-    return {args.key(): args.value(keyspace.converted) for _ in count}
+    return {args.key(): args.value(keyspace.converted) for _ in range(len(args) // 2)}
 
 
 def mset(keyspace: Keyspace, args: Args) -> Reply:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Mapping
 from decimal import Decimal
+from itertools import takewhile
 
 from twisted_kvs.commands.args import SYNTAX, Args, wrong_count
 from twisted_kvs.commands.floats import score, scores, texts_of
@@ -23,14 +24,14 @@ _FLAGS = frozenset({b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"})
 def zadd(keyspace: Keyspace, args: Args) -> Reply:
     """ZADD: add members to a sorted set or change their scores, with all options."""
     key, words = args.key(), args.rest()
-    at = _count_flags(words)
+    at = _count_flags(args.meter.each(words))
     flags, words = {word.upper() for word in words[:at]}, words[at:]
     _check(flags, words)
     if b"INCR" in flags:
         amount = score(words[0])
         keyspace.access.check_first_run()
         return _increment(keyspace.editing(key, ZSET), words[1], amount, flags)
-    given = zip(words[1::2], scores(words[::2]), strict=True)
+    given = zip(words[1::2], scores(words[::2], args.meter), strict=True)
     items = keyspace.editing(key, ZSET).shown
     args.meter.charge(ITEM_US * (len(words) // 2) * (2 if flags else 1))
     written, changed = _allowed(items, given, flags) if flags else (dict(given), 0)
@@ -39,9 +40,9 @@ def zadd(keyspace: Keyspace, args: Args) -> Reply:
     return changed if b"CH" in flags else added
 
 
-def _count_flags(words: list[bytes]) -> int:
+def _count_flags(words: Iterable[bytes]) -> int:
     """Return how many of the arguments of ZADD after its key are options."""
-    return next((n for n, w in enumerate(words) if w.upper() not in _FLAGS), len(words))
+    return len([*takewhile(_FLAGS.__contains__, map(bytes.upper, words))])
 
 
 def _allowed(

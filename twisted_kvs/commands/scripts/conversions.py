@@ -7,6 +7,8 @@ A value of Lua is a number, bytes, a boolean, None, or a table: a list or a dict
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from twisted_kvs.commands.meter import ITEM_US, Meter
 from twisted_kvs.commands.replies import (
     RedisError,
@@ -28,27 +30,6 @@ def to_lua(reply: Reply, protocol: int, meter: Meter) -> object:
 
     :raises TooLarge: if it exceeds a limit of the meter.
     """
-    if isinstance(reply, list | dict | Shaped):
-        _charge(_count(reply), meter)
-    return _converted(reply, protocol)
-
-
-def _charge(items: int, meter: Meter) -> None:
-    meter.charge(ITEM_US * items)
-    meter.charge_done(_CONVERTED_US * items)
-
-
-def _count(reply: Reply) -> int:
-    """Return how many items a reply has, at any depth."""
-    if isinstance(reply, dict):
-        return 2 * len(reply)
-    items = reply.items if isinstance(reply, Shaped) else reply
-    if not isinstance(items, list):
-        return 0
-    return len(items) + sum([_count(one) for one in items if type(one) is not bytes])
-
-
-def _converted(reply: Reply, protocol: int) -> object:
     match reply:
         case bytes() | int():
             return reply
@@ -59,32 +40,40 @@ def _converted(reply: Reply, protocol: int) -> object:
         case float():
             return {b"double": reply} if protocol == 3 else score_text(reply)
         case list():
-            return [
-                one if type(one) is bytes else _converted(one, protocol)
-                for one in reply
-            ]
+            return _each(reply, protocol, meter)
         case dict() if protocol == 3:
-            return {b"map": {k: _converted(one, protocol) for k, one in reply.items()}}
+            _charge(len(reply), meter)
+            values = _each(reply.values(), 3, meter)
+            return {b"map": dict(zip(reply, values, strict=True))}
         case dict():
-            return _converted(
-                [part for pair in reply.items() for part in pair], protocol
-            )
+            return _each([part for pair in reply.items() for part in pair], 2, meter)
         case Shaped(shape=Shape.SET, items=items) if protocol == 3:
+            _charge(len(items), meter)
             return {b"set": dict.fromkeys(items, True)}
         case Shaped(shape=Shape.PAIRS, items=items) if protocol == 3:
-            return _converted([items[at : at + 2] for at in range(0, len(items), 2)], 3)
+            flat = _each(items, 3, meter)
+            return [flat[at : at + 2] for at in range(0, len(flat), 2)]
         case Shaped(shape=Shape.DECIMAL, items=[bytes(digits)]):
             return {b"double": float(digits)} if protocol == 3 else digits
         case Shaped(shape=Shape.STREAMS, items=items):
-            pairs = zip(
-                items[::2],
-                [_converted(one, protocol) for one in items[1::2]],
-                strict=True,
-            )
+            pairs = zip(items[::2], _each(items[1::2], protocol, meter), strict=True)
             return {b"map": dict(pairs)} if protocol == 3 else list(map(list, pairs))
         case Shaped(shape=Shape.SET | Shape.PAIRS, items=items):
-            return _converted(items, protocol)
+            return _each(items, protocol, meter)
     return None if protocol == 3 else False
+
+
+def _each(items: Collection[Reply], protocol: int, meter: Meter) -> list[object]:
+    _charge(len(items), meter)
+    return [
+        one if type(one) is bytes else to_lua(one, protocol, meter)
+        for one in meter.each(items)
+    ]
+
+
+def _charge(items: int, meter: Meter) -> None:
+    meter.charge(ITEM_US * items)
+    meter.charge_done(_CONVERTED_US * items)
 
 
 def from_lua(value: object, meter: Meter) -> Reply:

@@ -19,8 +19,9 @@ import re
 import string
 import struct
 from base64 import b64decode, b64encode
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import lru_cache
+from typing import TypeAlias
 
 from twisted_kvs.core.values import Binary, pack
 
@@ -30,6 +31,7 @@ _INDEX_BITS, _RANK_BITS = 14, 50
 """The bits of an element's hash that choose a register, and those whose trailing zeros
 give the value for that register."""
 REGISTERS = 1 << _INDEX_BITS
+_Each: TypeAlias = Callable[[Iterable[int]], Iterable[int]]
 SPARSE_MAX = 500
 """The most used registers that are run-length encoded; more would take too long."""
 
@@ -100,20 +102,24 @@ def _code_of(run: bytes) -> bytes:
     return more.to_bytes() if more < 64 else (0x4000 | more).to_bytes(2)
 
 
-def add(registers: bytes, elements: Iterable[bytes]) -> bytes:
-    """Return the registers of a HyperLogLog after it was given more elements."""
+def add(registers: bytes, elements: Iterable[bytes], each: _Each = iter) -> bytes:
+    """
+    Return the registers of a HyperLogLog after it was given more elements.
+
+    :param each: iterates over the words of an element, and may pause between them.
+    """
     raised = bytearray(registers)
     for element in elements:
-        rest, index = divmod(_murmur(element) | 1 << 64, REGISTERS)
+        rest, index = divmod(_murmur(element, each) | 1 << 64, REGISTERS)
         raised[index] = max(raised[index], (rest & -rest).bit_length())
     return bytes(raised)
 
 
-def _murmur(element: bytes) -> int:
+def _murmur(element: bytes, each: _Each) -> int:
     """Return Appleby's MurmurHash64A of an element."""
     factor, words = _MURMUR_FACTOR, len(element) // 8
     state = _MURMUR_SEED ^ len(element) * factor
-    for word in struct.unpack_from(f"<{words}Q", element):
+    for word in each(struct.unpack_from(f"<{words}Q", element)):
         mixed = word * factor & _MASK
         state = (state ^ (mixed ^ mixed >> 47) * factor) * factor & _MASK
     if tail := element[8 * words :]:

@@ -99,12 +99,16 @@ def command(client: RedisClient, args: Args) -> Reply:
     match args.take().upper() if args else b"INFO", args.rest():
         case b"COUNT", []:
             return len(names)
+        case b"DOCS", []:
+            # After an error, redis-cli shows its own help.
+            raise RedisError("ERR this store has no texts for COMMAND DOCS")
         case b"DOCS", _:
             return {}
         case b"LIST", words:
             return _list([one.name for one in names.values()], words)
         case b"INFO", wanted:
-            return [_describe(names.get(name.upper())) for name in wanted or names]
+            described = {name: _describe(one) for name, one in names.items()}
+            return [*map(described.get, map(bytes.upper, wanted or names))]
         case b"GETKEYS", [name, *words]:
             return [*_keys_of(names.get(name.upper()), words)]
         case b"GETKEYSANDFLAGS", [name, *words]:
@@ -150,9 +154,7 @@ def _key_flags(name: str, words: list[bytes]) -> list[Reply]:
     return [Shaped(Shape.SET, [*map(Status, one.split())]) for one in sets]
 
 
-def _describe(known: Command[Any, Any] | None) -> Reply:
-    if known is None:
-        return None
+def _describe(known: Command[Any, Any]) -> Reply:
     flags: list[Reply] = []
     if known.keys:
         flags = [Status("write" if known.writes else "readonly")]

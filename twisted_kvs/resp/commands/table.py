@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from twisted_kvs.commands.command import Command, Runs, by_name
+from twisted_kvs.commands.command import Command, Runs, Trait, by_name
 from twisted_kvs.commands.replies import Reply
 from twisted_kvs.commands.table import KEY_COMMANDS
 from twisted_kvs.metrics import Kind
@@ -58,7 +58,7 @@ _OF_CLIENTS: dict[bytes, Command[RedisClient, Reply | Later]] = by_name(
     Command("sunsubscribe", -1, unsubscribe, runs=Runs.SUBSCRIBED),
     Command("publish", 3, publish.publish),
     Command("spublish", 3, publish.publish),
-    Command("pubsub", -2, publish.pubsub),
+    Command("pubsub", -2, publish.pubsub, traits=Trait.MANY_KEYS),
     Command("script", -2, scripts.script),
     Command("function", -2, scripts.function, Kind.BATCH),
     Command("time", 1, server.time),
@@ -67,7 +67,7 @@ _OF_CLIENTS: dict[bytes, Command[RedisClient, Reply | Later]] = by_name(
     Command("monitor", 1, tracing.monitor, runs=Runs.WAITING),
     Command("latency", -2, server.latency),
     Command("config", -2, server.config),
-    Command("command", -1, introspection.command),
+    Command("command", -1, introspection.command, traits=Trait.MANY_KEYS),
     Command("sentinel", -2, sentinel.sentinel),
     Command("cluster", -2, cluster.cluster),
     Command("asking", 1, cluster.asking),
