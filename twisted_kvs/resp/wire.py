@@ -67,6 +67,8 @@ def encode(reply: Reply, protocol: int, pause: Pause | None = None) -> bytes:
             return b"$%d\r\n%b\r\n" % (len(reply), reply)
         case int():
             return b":%d\r\n" % reply
+        case list():
+            return _many(b"*", len(reply), reply, protocol, pause)
         case str():
             return b"+%b\r\n" % reply.encode()
         case float():
@@ -97,8 +99,6 @@ def encode(reply: Reply, protocol: int, pause: Pause | None = None) -> bytes:
                 _each(reply.values(), protocol, pause),
             )
             return _paired(b"%b%d\r\n" % (mark, count), b"", names, values)
-        case list():
-            return _many(b"*", len(reply), reply, protocol, pause)
 
 
 def _shaped(
