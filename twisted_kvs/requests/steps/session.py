@@ -18,7 +18,7 @@ from typing import cast
 
 from twisted.internet.defer import Deferred, ensureDeferred, fail
 
-from twisted_kvs.commands.replies import OK, Reply, unpack_reply
+from twisted_kvs.commands.replies import OK, Reply, unpack_in_slices, unpack_reply
 from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.causality import EMPTY, Name, VersionVector, including, join
 from twisted_kvs.core.errors import KVSError
@@ -278,7 +278,9 @@ class RedisSession(SessionPast):
 
     async def _unpack_long(self, replies: list[bytes]) -> list[Reply]:
         await self._runtime.turn.keep()
-        return list(map(unpack_reply, replies))
+        return await self._runtime.in_slices(
+            lambda pause: [unpack_in_slices(one, pause) for one in replies]
+        )
 
     def _write(
         self, _: None, writes: Sequence[Write], client_left: HasLeft | None
