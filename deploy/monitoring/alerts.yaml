@@ -28,6 +28,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no primary, so conditional writes fail"
           see: docs/operations/troubleshooting.md#a-node-has-no-primary
+      - alert: KvsPeerUndiallable
+        expr: max without (group) (kvs_peer_undiallable) == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot connect to {{ $labels.peer }}, which is alive"
+          see: docs/operations/monitoring.md#alerts
       - alert: KvsGroupSilent
         expr: kvs_group_up == 0
         for: 1m

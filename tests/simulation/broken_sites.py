@@ -11,6 +11,8 @@ from tests.simulation.mutation import Mutation
 _ORDER_OF = "def of(self, site: str) -> PrimaryOrder:\n"
 _TAKEOVER_OF = "def of(self, site: str) -> Takeover:\n"
 _CATCHING_UP = "tests.resp.test_catching_up.CatchingUpTests"
+_UNDIALLABLE = "test_undiallable.UndiallableTests"
+_FIRST_SITE = "test_first_site.FirstSiteTests"
 
 
 def _broken(rule: str, says: str, old: str, new: str, *, test: str = "") -> Mutation:
@@ -158,7 +160,7 @@ SITES = (
     _broken(
         "R40",
         "empty replicas serve before another site can answer",
-        "name in members.alive() and members.peer(name).failed_since is None",
+        "name in members.alive() and peer.failed_since is None",
         "False",
         test="test_catching_up.FarCatchUpTests.test_a_site_loses_its_disks",
     ),
@@ -167,5 +169,75 @@ SITES = (
         "a step leaves for the cluster's primary without the barrier of its site",
         (("payload = await self.barrier(payload) or payload", "pass"),),
         test="tests.resp.test_sites.OrderTests.test_a_condition_sees_its_site",
+    ),
+    _broken(
+        "R15",
+        "a node that catches up waits for an undiallable member",
+        " and not peer.undiallable) or (",
+        ") or (",
+        test=f"{_UNDIALLABLE}.test_a_restart_beside_writes_that_cannot_come",
+    ),
+    _broken(
+        "R15",
+        "an empty replica never resumes beside an undiallable one",
+        "if is_enough and not self.serves:",
+        "if False:",
+        test=f"{_UNDIALLABLE}.test_a_restart",
+    ),
+    _broken(
+        "R23",
+        "a primary that another cannot dial keeps its role",
+        "(is_due or order.undiallable_by())",
+        "is_due",
+        test=f"{_UNDIALLABLE}.test_the_primary_gives_way",
+    ),
+    _broken(
+        "R23",
+        "clients wait for an undiallable member",
+        "return peer.undiallable or peer.skip_until",
+        "return peer.skip_until",
+        test=f"{_UNDIALLABLE}.test_no_client_waits",
+    ),
+    _broken(
+        "R38",
+        "a primary stops before an undiallable replica has its writes",
+        "if n in order.unreachable()",
+        "if False",
+        test=f"{_UNDIALLABLE}.test_a_stop",
+    ),
+    _broken(
+        "R39",
+        "the primary does not return to the first site",
+        "(is_due or order.undiallable_by())",
+        "order.undiallable_by()",
+        test=f"{_FIRST_SITE}.test_the_return_is_in_order",
+    ),
+    _broken(
+        "R39",
+        "the primary leaves the first site in a rolling restart",
+        "        self.move(self._due_band())\n",
+        "",
+        test=f"{_FIRST_SITE}.test_a_rolling_restart",
+    ),
+    _broken(
+        "R39",
+        "the primary flaps with a node that keeps crashing",
+        "max(RETURN_S, 2 * wait_s)",
+        "RETURN_S",
+        test=f"{_FIRST_SITE}.test_a_node_that_keeps_crashing",
+    ),
+    _broken(
+        "R39",
+        "a replica with a stalled disk counts as healthy",
+        "(is_stalled or is_outvoted)",
+        "is_outvoted",
+        test=f"{_FIRST_SITE}.test_a_stalled_replica_is_no_successor",
+    ),
+    _broken(
+        "R38",
+        "a side yields at once to a replica that has moved to the front",
+        " - _band(of(name).place) * BAND <=",
+        " <=",
+        test=f"{_FIRST_SITE}.test_a_partition",
     ),
 )

@@ -87,6 +87,16 @@ class Peer:
     """Whether, since its last answer, the peer has refused a connection, or messages to
     it have failed for ``dead_after_s``.  This node then leaves it out of the failover
     order (R23)."""
+    fails_alive_since: float = math.inf
+    """Since when messages to the peer have failed while it was believed alive."""
+    undiallable: bool = False
+    """Whether the peer has given signs of life for ``dead_after_s`` since then, as one
+    behind NAT does.  Nothing that needs its answer waits for it (R23)."""
+
+    def forget_failures(self) -> None:
+        self.skip_until, self.fails_alive_since = 0.0, math.inf
+        self.failed_since = None
+        self.silent = self.unreachable = self.undiallable = False
 
 
 class Members:
@@ -217,6 +227,11 @@ class Members:
         if self.sites.of(name) != site:
             self.sites.learn(name, site)
             self._replicas_of = ()
+
+    def site_of(self, name: Name) -> str:
+        """Return a member's site as it was last announced, also before a restart."""
+        site = self.sites.of(name)
+        return self._replica.sites.get(name, "") if site is None else site
 
     def longest_delay_s(self) -> float:
         """Return what a round trip to the farthest live member adds to a time limit."""
@@ -379,9 +394,8 @@ class Members:
             peer.restarted_at = peer.heard_at
             self._detect_double(peer, boot_id)
         peer.boot_id, peer.speaks = boot_id, PROTOCOL_MIN
-        peer.skip_until = 0.0
         # A new process may be the primary before it has answered this node.
-        peer.failed_since, peer.silent, peer.unreachable = None, False, False
+        peer.forget_failures()
         if restarted:
             self._log_restart(name, peer)
         return restarted
@@ -426,8 +440,13 @@ class Members:
         )
 
     def skipped(self, name: Name) -> bool:
-        """Whether clients' requests avoid a peer, because it failed a moment ago."""
-        return self.peer(name).skip_until > self._runtime.now()
+        """Whether clients' requests avoid a peer: undiallable, or it just failed."""
+        peer = self.peer(name)
+        return peer.undiallable or peer.skip_until > self._runtime.now()
+
+    def undiallable(self) -> list[Name]:
+        """List the live members to which this node cannot connect."""
+        return sorted(n for n in self.alive() if self.peer(n).undiallable)
 
     def skip(self, name: Name) -> None:
         """Make clients' requests avoid a peer for ``peer_skip_s``."""
@@ -442,8 +461,10 @@ class Members:
         network works in one direction.
         """
         peer = self.peer(name)
-        peer.skip_until, peer.answered_at = 0.0, self._runtime.now()
-        peer.failed_since, peer.silent, peer.unreachable = None, False, False
+        if peer.undiallable:
+            self._log.info("this node can connect to {peer} again", peer=name)
+        peer.answered_at = self._runtime.now()
+        peer.forget_failures()
 
     def failed(self, name: Name, *, asked_at: float, refused: bool) -> None:
         """
@@ -460,3 +481,20 @@ class Members:
         if refused or now - peer.failed_since >= self._runtime.settings.dead_after_s:
             peer.unreachable = True
             self._replicas_of = ()
+        self._detect_undiallable(name, peer)
+
+    def _detect_undiallable(self, name: Name, peer: Peer) -> None:
+        # Neither a crash nor the end of a partition shows both for so long.
+        now, was = self._runtime.now(), peer.undiallable
+        since = min(now, peer.fails_alive_since)
+        peer.fails_alive_since = since if name in self.alive() else math.inf
+        lived_at = now - (self.liveness.last_heard_s(name, now) or 0.0)
+        lived_s = lived_at - peer.fails_alive_since
+        peer.undiallable = lived_s >= self._runtime.settings.dead_after_s
+        if peer.undiallable and not was:
+            self._log.warn(
+                "{me} cannot connect to {peer}, which is alive; writes may not pass "
+                "between them: check NAT, firewalls and the address of {peer}",
+                me=self.me,
+                peer=name,
+            )

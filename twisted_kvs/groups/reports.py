@@ -143,6 +143,7 @@ _STATUS: _Rules = {
     **dict.fromkeys(("removed", "disk_full"), any),
     **dict.fromkeys(("replica_count", "lamport", "no_primary_s"), max),
     **dict.fromkeys(("replicas", "view", "peers"), _union),
+    **dict.fromkeys(("undiallable", "undiallable_by"), _union),
     **dict.fromkeys(("versions", "size_bytes", "unfolded", "commits"), sum),
     **dict.fromkeys(("version_vector", "clock", "floor", "numbers"), _greatest),
     "hash_mismatches": sum,

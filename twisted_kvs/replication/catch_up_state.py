@@ -276,12 +276,13 @@ class OwnStanding:
     def _may_answer(self, name: Name) -> bool:
         """
         Whether a node may still answer during this node's catch-up: it was heard from
-        lately, or it is believed alive and messages to it are not failing.
+        lately and is not undiallable, or it is believed alive and messages to it are
+        not failing.
         """
-        members = self._members
+        members, peer = self._members, self._members.peer(name)
         # A first answer from a far node can take longer than ``start_hold_s`` (R40).
-        return members.heard_lately(name) or (
-            name in members.alive() and members.peer(name).failed_since is None
+        return (members.heard_lately(name) and not peer.undiallable) or (
+            name in members.alive() and peer.failed_since is None
         )
 
     def _ahead(self) -> list[Name]:
@@ -310,11 +311,11 @@ class OwnStanding:
             self.settle()
 
     def _knows_serving_replica(self) -> bool:
-        """Whether another live replica serves, even a skipped one."""
+        """Whether another live replica serves that may answer, even a skipped one."""
         return any(
             self._replica_set.of(name).standing is Standing.SERVING
             for name in self._members.replicas()
-            if name != self._members.me
+            if name != self._members.me and not self._members.peer(name).undiallable
         )
 
     def view_changed(self, change: ViewChange | None) -> None:
@@ -338,7 +339,8 @@ class OwnStanding:
         Record that a complete delta from a peer is durable here.
 
         Only the answer to a question of this catch-up counts: any other message may be
-        older than this node's start or promotion.  It makes this node ask (R15).
+        older than this node's start or promotion.  It makes this node ask (R15), or
+        resume if the peer is undiallable.
 
         :param standing: the peer's standing when it made the delta.
         :param asked_s: when this node asked for the delta; None if it did not.
@@ -351,7 +353,12 @@ class OwnStanding:
             # With K=1 no other member is among the first K, but all know which one is.
             others = members.first if members.k > 1 else members.peers
             would_know = members.me in members.first and peer in others
-            if asked_s is None:
+            if asked_s is None and members.peer(peer).undiallable:
+                # No answer will come, and this node may have no data of its own.
+                if is_enough and not self.serves:
+                    self._serve(f"it has the writes of {peer}, which it cannot ask")
+                    self._has_resumed = True
+            elif asked_s is None:
                 # Ask only if it helps: else two lagging nodes would never stop.
                 if is_enough or (would_know and not self._may_serve_first):
                     self._announce_soon()

@@ -1,14 +1,19 @@
 """
-The handover by a node that stops (R38).
+The handover by a node that stops, or that should not be the primary (R38).
 
 A primary keeps its role until its *successor*, the next replica in the failover order,
 has nearly all writes.  So clients do not wait for a large transfer.  Then it resigns,
 and passes on the rest.
 
-Invariant: the handover of a primary ends only when its successor has all that clients
-may have seen, when there is no successor, or after ``STALLED_S`` without progress.
+A primary that keeps running moves to the back of the failover order instead.  It does
+so for a healthy replica of the first site (R39), and if a second primary cannot connect
+to it (R23).
 
-Rule: R38, failover and handover.
+Invariant: the handover of a primary that stops ends only when its successor has all
+that clients may have seen, when there is no successor, or after ``STALLED_S`` without
+progress.
+
+Rules: R23, the primary; R38, failover and handover; R39, sites.
 """
 
 from __future__ import annotations
@@ -23,10 +28,10 @@ from twisted.logger import Logger
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector, leq, meet
-from twisted_kvs.core.messages.peer import Hello
+from twisted_kvs.core.messages.peer import Hello, HelloAnswer
 
 from .exchange import Exchanges
-from .primary import PrimaryOrder
+from .primary import BACK, BAND, NEXT, PrimaryOrder
 from .replica_set import TIER, ReplicaSet
 from .takeover import Takeover
 
@@ -34,6 +39,10 @@ STALLED_S = 20.0
 """A handover fails if it makes no progress for this long."""
 QUICK_S = 0.1
 """A successor that catches up within this time and two round trips is close enough."""
+RETURN_S, RETURN_MAX_S = 15.0, 960.0
+"""How long a replica of the first site must be healthy before it gets the role.  Each
+handover doubles this time, so that the role does not flap with a node that keeps
+crashing.  Twice the longest time without a handover resets it."""
 _LOOK_S = 0.005, 0.1
 """The shortest and the longest pause between two looks at the successor."""
 
@@ -57,9 +66,53 @@ class Handover:
         self._led: dict[PrimaryOrder, None] = {}
         """The failover orders whose next primary needs this node's writes."""
         self._successors: dict[PrimaryOrder, Name] = {}
+        self._yielding: Deferred[None] = succeed(None)
+        self._is_stopping = False
+        self._heir: tuple[object, float] = None, 0.0
+        """The state of the replica that is to get the role, and since when it holds."""
+        self._wait_s, self._yielded_at = RETURN_S, -math.inf
+        self._started_at = self.runtime.now()
+
+    def beat(self) -> None:
+        """Hand over if another replica should be the primary; call it in each round."""
+        order, now, heir = self._order, self.runtime.now(), None
+        for name in order.queue()[1:2] if order.is_primary else ():
+            peer, place = self.members.peer(name), self.replica_set.of(name).place
+            is_due = place // BAND == NEXT and not order.is_preferred()
+            if peer.failed_since is None and (is_due or order.undiallable_by()):
+                heir = name, peer.boot_id, place
+        if heir != self._heir[0]:
+            self._heir = heir, now
+        if now - self._yielded_at > 2 * RETURN_MAX_S:
+            self._wait_s = RETURN_S
+        # A cluster that has just started need not wait long; two primaries not at all.
+        wait_s = min(self._wait_s, self._heir[1] - self._started_at)
+        wait_s = 0.0 if order.undiallable_by() else wait_s
+        is_busy = self._is_stopping or order.is_handing_over
+        if heir and not is_busy and now - self._heir[1] >= wait_s:
+            self._wait_s = min(max(RETURN_S, 2 * wait_s), RETURN_MAX_S)
+            self._yielding = ensureDeferred(self._yield(heir[0]))
+            self._yielding.addErrback(lambda end: end.trap(CancelledError))
+
+    async def _yield(self, heir: Name) -> None:
+        order, state = self._order, self._heir
+        obstacle = await self._close_gap([order])
+        if not obstacle and order.is_primary and self._heir is state:
+            self._log.info("handing the role of primary over to {heir}", heir=heir)
+            order.move(BACK)
+            self._tell_members()
+        self._heir, self._yielded_at = (None, 0.0), self.runtime.now()
+
+    def _tell_members(self) -> list[Deferred[HelloAnswer | None]]:
+        hello = Hello(self.takeover.messenger.header())
+        names = sorted(filter(self.takeover.must_ask, self.members.peers))
+        return [ensureDeferred(self.takeover.probes.ask(n, hello)) for n in names]
 
     def begin(self) -> None:
         """Hand over during the drain, if another replica of this site can take over."""
+        self._is_stopping = True
+        self._yielding.cancel()
+        self._successors.clear()
         others = set(self._order.queue()) - {self.members.me}
         if not all(map(self.members.sites.is_remote, others)):
             self._during_drain = ensureDeferred(self._hand_over(may_return=True))
@@ -82,17 +135,9 @@ class Handover:
         for one in orders:
             if one.is_first() or one.last_decision or runs_commands:
                 self._led[one] = None
-        order.is_handing_over = True
-        try:
-            obstacle = await self._close_gap([one for one in orders if one.is_primary])
-        finally:
-            order.is_handing_over = False
+        obstacle = await self._close_gap([one for one in orders if one.is_primary])
         order.resign(may_return=may_return)
-        hello = Hello(takeover.messenger.header())
-        told = [
-            ensureDeferred(takeover.probes.ask(name, hello))
-            for name in sorted(filter(takeover.must_ask, self.members.peers))
-        ]
+        told = self._tell_members()
         obstacle = obstacle or await self._pass_writes(list(self._led))
         if obstacle and not may_return:
             self._log.warn(
@@ -111,13 +156,17 @@ class Handover:
     async def _close_gap(self, orders: list[PrimaryOrder]) -> str | None:
         """Pass on writes until that is quick, or until it gets no quicker."""
         quick_s, before_s = QUICK_S + 2 * self.members.longest_delay_s(), math.inf
-        while True:
-            began = self.runtime.now()
-            obstacle = await self._pass_writes(orders)
-            took_s = self.runtime.now() - began
-            if obstacle or not quick_s < took_s < 0.9 * before_s:
-                return obstacle
-            before_s = took_s
+        self._order.is_handing_over = True
+        try:
+            while True:
+                began = self.runtime.now()
+                obstacle = await self._pass_writes(orders)
+                took_s = self.runtime.now() - began
+                if obstacle or not quick_s < took_s < 0.9 * before_s:
+                    return obstacle
+                before_s = took_s
+        finally:
+            self._order.is_handing_over = False
 
     async def _pass_writes(
         self, orders: list[PrimaryOrder], until: float = math.inf
@@ -159,7 +208,10 @@ class Handover:
         """List the next primaries.  The last one stays even if it is out of reach."""
         me, known = self.members.me, self._successors
         for order in orders:
-            others = [name for name in order.queue() if name != me]
+            # An undiallable replica fetches the writes itself.
+            others = [name for name in order.queue() if name != me] or [
+                n for n in self.members.undiallable() if n in order.unreachable()
+            ]
             known[order] = others[0] if others else known.get(order, me)
         names = sorted({known[order] for order in orders} - {me})
         return [name for name in names if not self._has_stopped(name)]
@@ -167,5 +219,5 @@ class Handover:
     def _has_stopped(self, name: Name) -> bool:
         peer = self.members.peer(name)
         return not self.replica_set.of(name).place or (
-            peer.unreachable and peer.refused
+            peer.unreachable and peer.refused and not peer.undiallable
         )

@@ -53,6 +53,8 @@ from .replica_set import ReplicaSet
 _Message = TypeVar("_Message", bound=PeerRequest | PeerAnswer)
 _WITHOUT_MARKERS = PushAnswer
 """Its vector has only the actors of one push (R20)."""
+UNDIALLABLE_PROTOCOL = 10
+"""From this version on, headers name undiallable members."""
 AGREED_ONLY = Hello, Exchange, Pull, NextPart, Push, AnnounceView, Join
 """Requests that are always sent in the protocol version that all members have agreed
 on, never in a newer, assumed one.  They must reach members of an older release, or this
@@ -171,6 +173,7 @@ class Messenger:
         replica, result = self._replica_set.replica, self._replica_set.committer.result
         durable = replica.durable
         checkable = replica.holds_all and not result.unfolded
+        may_tell = self._protocol.version >= UNDIALLABLE_PROTOCOL
         return Header(
             actor=replica.actor,
             lamport=durable.lamport,
@@ -199,6 +202,7 @@ class Messenger:
             held_back=tuple(sorted(self._primary_order.held_back)),
             keys_at_risk=tuple(self.keys_at_risk),
             parts_stored=replica.staging.parts_stored,
+            undiallable=self._primary_order.undiallable() if may_tell else (),
         )
 
     def vectors(self, peer: Name) -> Vectors:
@@ -244,7 +248,7 @@ class Messenger:
         state.auth, state.cap, state.bypass = header.auth, header.cap, header.bypass
         state.lag_s, state.patterns_mark = header.lag_ms / 1000, header.patterns_mark
         state.keys_at_risk = header.keys_at_risk
-        state.parts_stored = header.parts_stored
+        state.parts_stored, state.undiallable = header.parts_stored, header.undiallable
         state.clock_ahead_s = (header.wall_us - self._runtime.wall_us()) / 1e6
         state.clock_ahead_s += self._members.sites.delay_s(peer) / 2
         self._members.liveness.heard_of(header.ages_ms, self._runtime.now())

@@ -6,6 +6,11 @@ The replicas stand in a queue, the failover order.  A replica that has caught up
 the last place, so a restarted replica does not displace the primary.  The first one in
 the queue acts as the primary only after a takeover; see ``takeover.py``.
 
+The places come in *bands*, which keep the primary at the *first site*, that of the
+first member of the view.  Each replica chooses its own band, and peers only compare
+places.  So they need not agree on sites, or know of bands.  A primary moves to a later
+band only by a handover; see ``handover.py``.
+
 After a partition, a side keeps its primary until the other side's has its writes.
 
 Each site has a queue of its own, with the same places, and so a primary (R39).
@@ -16,6 +21,7 @@ R53, majority keys.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Sequence
 
 from twisted_kvs.cluster.members import Members
@@ -26,6 +32,17 @@ from .replica_set import TIER, ReplicaSet
 
 _CATCH_UPS = 2
 """A replica that is back gets the backlog, and then the writes made meanwhile."""
+_STALLED_BEATS = 5
+"""A disk is stalled if a commit lasts through so many gossip rounds."""
+BAND = TIER // 4
+FRONT, STAND_IN, NEXT, BACK = range(4)
+"""The bands of a tier: the healthy replicas of the first site, if the primary is there;
+a primary at another site; those healthy replicas while it stands in; all others.
+Without sites, every healthy replica is at the front."""
+
+
+def _band(place: int) -> int:
+    return place % TIER // BAND
 
 
 class PrimaryOrder:
@@ -56,11 +73,13 @@ class PrimaryOrder:
         self.has_unconfirmed: Callable[[], bool] = lambda: False
         """Whether it also objects because a majority has yet to confirm some (R53)."""
         self.is_handing_over = False
-        """Whether this node will resign as soon as its successor has caught up."""
+        """Whether this node gives up its role when its successor has caught up."""
         self.held_back: set[Name] = set()
         """The replicas that may have been the primary of another side."""
         self._catching_up: dict[Name, tuple[int, VersionVector]] = {}
         """For each that is back: how often it has caught up, and what it needs next."""
+        self._commits: deque[int] = deque([0], _STALLED_BEATS)
+        """The number of this node's latest commit in each of the last rounds."""
 
     def of(self, site: str) -> PrimaryOrder:
         """Return the failover order of a site; that of the cluster for no name."""
@@ -85,10 +104,68 @@ class PrimaryOrder:
         if self._place and self._place // TIER != tier:
             self.go_last()
         if not self._place:
-            places = [self._replica_set.of(peer).place for peer in self._members.peers]
-            same = [place for place in places if place // TIER == tier]
-            self._place = 1 + max(same, default=tier * TIER)
+            has_sites = any(map(self._members.site_of, self._members.view.order))
+            self._place = self._last_place(tier, BACK if has_sites else FRONT)
         return self._place
+
+    def _last_place(self, tier: int, in_band: int) -> int:
+        """Return a place that is the last of its band, and would be in any other."""
+        places = [self._replica_set.of(peer).place for peer in self._members.peers]
+        same = [place % BAND for place in places if place // TIER == tier]
+        return tier * TIER + in_band * BAND + 1 + max(same, default=0)
+
+    def move(self, to: int) -> None:
+        """Change this node's band.  A primary stays ahead of the rest of its site."""
+        if (place := self.place) and _band(place) != to:
+            if self._has_taken_over or _band(place) == STAND_IN:
+                self._place += (to - _band(place)) * BAND
+            else:
+                self._place = self._last_place(place // TIER, to)
+            self.reconsider()
+            self.is_first()
+
+    def _due_band(self) -> int:
+        members, own = self._members, _band(self._place)
+        is_preferred = self.is_preferred()
+        if self.is_primary:
+            return FRONT if is_preferred else min(own, STAND_IN)
+        if not is_preferred:
+            return BACK
+        # Only behind a primary: a replica that moves must not displace one.
+        for name in set(self.queue()[:1]) - {members.me}:
+            leading = _band(self._replica_set.of(name).place)
+            if leading <= STAND_IN:
+                is_local = members.site_of(name) == members.sites.own
+                return FRONT if leading == FRONT and is_local else NEXT
+        return own
+
+    def is_preferred(self) -> bool:
+        """Whether this node is healthy, and at the first site if there are sites."""
+        members, site = self._members, self._members.sites.own
+        order, lost = members.view.order or (members.me,), members.undiallable()
+        is_stalled = self._replica_set.replica.durable_commit < self._commits[0]
+        # Such a primary would make way again, for majority keys (R53).
+        is_outvoted = lost and 2 * (len(members.alive()) - len(lost)) <= len(order)
+        is_sick = self.undiallable_by() or (site and (is_stalled or is_outvoted))
+        return site == members.site_of(order[0]) and not is_sick
+
+    def undiallable(self) -> tuple[Name, ...]:
+        """
+        List the live members that neither this node nor its primary can dial.
+
+        Every node tells them: across an idle link, they hear only one node of a site.
+        """
+        lost = tuple(self._members.undiallable())
+        if not lost or self.is_primary:
+            return lost
+        named = self._replica_set.of(self.first).undiallable if self.first else ()
+        return tuple(name for name in lost if name in named)
+
+    def undiallable_by(self) -> list[Name]:
+        """List the members that this node reaches, but that find it undiallable."""
+        members, of = self._members, self._replica_set.of
+        reached = filter(members.reaches, sorted(members.alive() & members.peers))
+        return [name for name in reached if members.me in of(name).undiallable]
 
     def queue(self) -> list[Name]:
         """
@@ -117,13 +194,16 @@ class PrimaryOrder:
         return first is not None and name in of(first).held_back
 
     def beat(self) -> None:
-        """Note the replicas that are out of reach; call it in each gossip round."""
+        """Note who is out of reach, and choose a band; call it in each gossip round."""
+        self._commits.append(self._replica_set.replica.last_commit)
+        self.move(self._due_band())
         queue, of, me = self.queue(), self._replica_set.of, self._members.me
         place = next((self._place if n == me else of(n).place for n in queue), 0)
         self.held_back = {
             name
             for name in self._members.peers
-            if 0 < of(name).place <= place
+            # It may have moved to the front meanwhile.
+            if 0 < of(name).place - _band(of(name).place) * BAND <= place
             if name in self.held_back or name not in queue
         }
         back = self.held_back.intersection(queue)

@@ -124,6 +124,8 @@ class PeerState:
     """The peer's place in the failover order; 0: it cannot be the primary (R23)."""
     held_back: tuple[Name, ...] = ()
     """The replicas to which the peer does not yield yet (R38)."""
+    undiallable: tuple[Name, ...] = ()
+    """The live members that neither the peer nor its primary can dial (R23)."""
     redis: RedisAddress | None = None
     """The address at which the peer accepts Redis clients; None if it accepts none."""
     holds_all: bool = False

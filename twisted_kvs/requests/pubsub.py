@@ -219,7 +219,8 @@ class PubSub:
         """Return the members whose confirmation ``PUBLISH`` waits for."""
         members, now = self._members, self._runtime.now()
         local = filter(members.sites.is_local, queues)
-        return {members.me, *(name for name in local if queues[name].late_until <= now)}
+        timely = (name for name in local if queues[name].late_until <= now)
+        return {members.me, *(n for n in timely if not members.peer(n).undiallable)}
 
     def _give_up(self, queue: _Backlog) -> None:
         queue.late_until = self._runtime.now() + self._runtime.settings.dead_after_s

@@ -346,6 +346,7 @@ MODE_FAULTS = (
     Fault("move", "a member is moved to the end of the view", "moved"),
     Fault("power-cut", "a journal is shortened or torn", "journal damaged"),
     Fault("site-cut", "a site reaches no other site", "lost by: site cut"),
+    Fault("site-nat", "a site dials out, but cannot be dialled", "lost by: NAT"),
     Fault("site-restart", "the nodes of a site restart in order", "site restarted"),
 )
 """The faults that only one mode has; they are counted, and never provoked."""

@@ -72,6 +72,7 @@ KNOBS: Mapping[str, tuple[float, ...]] = {
     "eviction.victims.POOL_MAX": (2, 5),
     "replication.outage_compaction.EVICTIONS_SHARE": (10_000,),
     "replication.compaction_pass.RANGE_MAX": _FEW,
+    "replication.handover.RETURN_S": (0.1, 1.0),
     "replication.large_values.PIECE_BYTES": (6000,),
     "replication.lost_writes.EXAMINED_MAX": _FEW,
     "replication.lost_writes.BYTES_MAX": (1, 100),

@@ -313,6 +313,8 @@ EVICTIONS = Mode(
 def _site_faults(rng: Random, forms: Forms) -> Iterable[Run]:
     if "partition" in forms and rng.random() < 0.35:
         yield [form("cut_site", NODE, (0, 200, 4000)).draw(rng)]
+    if "partition" in forms and rng.random() < 0.2:
+        yield [form("cut_site", NODE, (0, 4000, 9000), (True,)).draw(rng)]
     if "stop" in forms and rng.random() < 0.15:
         yield [form("restart_site", NODE, DRAW).draw(rng)]
 

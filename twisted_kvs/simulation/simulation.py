@@ -239,6 +239,7 @@ class Simulation:
         if self.workers.calls or self.streams.calls:
             QueueDrain(self.testbed, self.workers, self.streams).conclude()
         self.pubsub.check()
+        self.monitor.sites.await_first_site()
         self.monitor.promises.conclude()
         self._find_corruption()
         for name in planned:

@@ -392,6 +392,13 @@ class NodeCollector(Collector):
         )
         yield _labelled(
             GaugeMetricFamily,
+            "kvs_peer_undiallable",
+            "1 for a live member to which this node cannot connect.",
+            "peer",
+            figures.undiallable,
+        )
+        yield _labelled(
+            GaugeMetricFamily,
             "kvs_site",
             "1 for the site of this node.",
             "site",

@@ -128,6 +128,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
     release: str | None = None
     joining: str | None = None
     alive: list[str] = []
+    undiallable: list[str] = []
+    undiallable_by: list[str] = []
     unfolded: int = 0
     disk: _Disk = _Disk()
     disk_full: bool = False
@@ -255,6 +257,11 @@ def _about(node: NodeStatus, groups: Sequence[NodeStatus | SilentGroup]) -> list
         f"{name} {_AUTH_FILES[peer.auth_file]}"
         for name, peer in sorted(node.peers.items())
         if peer.auth_file in _AUTH_FILES
+    ]
+    links = [(node.name, name) for name in node.undiallable]
+    lines += [
+        f"{one} CANNOT CONNECT TO {other}, which is alive: check NAT and firewalls"
+        for one, other in links + [(name, node.name) for name in node.undiallable_by]
     ]
     lines += site_warnings(node)
     lines += _key_patterns(node.key_patterns)

@@ -197,6 +197,8 @@ class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tru
     patterns, so that every node can warn of it (R48)."""
     parts_stored: Natural = 0
     """Grows while the sender receives a large delta, so that a handover waits (R38)."""
+    undiallable: tuple[Name, ...] = ()
+    """The live members that neither the sender nor its primary can dial (R23)."""
 
 
 class Vectors(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True):

@@ -92,7 +92,7 @@ class KeepAlive:
             outlast each notice before it turns out to be long, and never end.
         """
         runtime, members = self._runtime, self._members
-        peers = sorted(set(members.alive()) - {members.me})
+        peers = sorted(members.alive() - {members.me, *members.undiallable()})
         if not peers or self._finishing or began < self._may_block_until:
             return True
         if self._noticing is None:

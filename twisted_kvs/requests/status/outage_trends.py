@@ -79,14 +79,10 @@ class OutageTrends:
         now = self._runtime.now()
         return {name: now - at.steady_s for name, at in self.blocked_since.items()}
 
-    def site_of(self, name: Name) -> str:
-        """Return a member's site as it was last announced, also before a restart."""
-        site = self._members.sites.of(name)
-        return self._replica_set.replica.sites.get(name, "") if site is None else site
-
     def _store_sites(self) -> None:
         replica, committer = self._replica_set.replica, self._replica_set.committer
-        sites = {n: site for n in self._members.view.order if (site := self.site_of(n))}
+        members = self._members
+        sites = {n: site for n in members.view.order if (site := members.site_of(n))}
         if sites != replica.sites and not committer.full:
             replica.set_sites(sites)
             committer.kick()

@@ -96,6 +96,7 @@ class Figures:
     peer_sites: dict[str, str]
     site_primaries: dict[str, str]
     round_trips_s: dict[str, float]
+    undiallable: dict[str, bool]
 
 
 @define(eq=False, repr=False, slots=False)
@@ -189,7 +190,7 @@ class Reports:
             lost_writes=self._lost_writes.given_up,
             site=self._runtime.settings.site,
             peer_sites={
-                peer: site for peer in peers if (site := self._trends.site_of(peer))
+                peer: site for peer in peers if (site := self._members.site_of(peer))
             },
             site_primaries={
                 s: name for s in self._sites() if (name := self._primary(s))
@@ -197,13 +198,14 @@ class Reports:
             round_trips_s={
                 p: trip_s for p in peers if (trip_s := sites.round_trip_s(p))
             },
+            undiallable={p: p in self._members.undiallable() for p in peers},
         )
 
     def _sites(self) -> dict[str, list[Name]]:
         """Return the members of each site that this node has heard of."""
         members, found = self._members, dict[str, list[Name]]()
         for name in members.view.order or (members.me,):
-            if site := self._trends.site_of(name):
+            if site := self._members.site_of(name):
                 found.setdefault(site, []).append(name)
         return found
 
@@ -257,6 +259,8 @@ class Reports:
             "view": list(view.order) or [members.me],
             "numbers": dict(view.numbers) or {members.me: 0},
             "alive": sorted(members.alive()),
+            "undiallable": members.undiallable(),
+            "undiallable_by": self._primary_order.undiallable_by(),
             "version_vector": as_dict(durable.vv),
             "clock": as_dict(replica.reported_clock),
             "lamport": durable.lamport,
@@ -347,7 +351,7 @@ class Reports:
         behind = self._replica_set.lag_s(peer)
         return {
             "alive": peer in self._members.alive(),
-            "site": self._trends.site_of(peer) or None,
+            "site": self._members.site_of(peer) or None,
             "round_trip_s": round(self._members.sites.round_trip_s(peer), 6) or None,
             "release": state.release,
             "auth_file": self._compare_auth_file(peer),

@@ -23,6 +23,8 @@ from twisted_kvs.simulation.world.sites import FAR_S
 
 from .facts import Facts
 
+RETURNED_S = 130.0
+"""Enough for the fourth return of the primary in a history."""
 _AT_OWN_SITE = Cause.SLOW_DISK, Cause.FULL_DISK, Cause.PAUSE
 _AT_ANY_SITE = tuple(cause for cause in STALE if cause not in _AT_OWN_SITE)
 """These may change which nodes are replicas."""
@@ -108,6 +110,12 @@ class SiteChecks:
 
         if cluster.network.locations and not have_arrived():
             cluster.advance(CONVERGE_S, until=have_arrived)
+
+    def await_first_site(self) -> None:
+        """Check that the primary of a repaired cluster returns to the first site."""
+        away = self._timeline.stand_ins
+        if away() and not self._cluster.advance(RETURNED_S, until=lambda: not away()):
+            raise Violation("sites", f"the primary stays at {away()}")
 
     def check_local(
         self, node: Name, what: object, *, sent: float, plain: bool

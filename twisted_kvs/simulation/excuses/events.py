@@ -14,7 +14,7 @@ A checker asks it for a cause, and tells ``Verdicts`` the answer::
 Invariant: only an act of the simulator begins an excuse.  The state of a node may end
 one, so a faulty node cannot turn off its own check.
 
-Rule: R40, round trips.
+Rules: R39, sites; R40, round trips.
 """
 
 from __future__ import annotations
@@ -82,6 +82,7 @@ class Cause(Enum):
     LAST_REPLICA_STOPS = Event.NODE_FAILURE, "the same, while a node stops or is down"
     SLOW_TAKEOVER = Event.OVERLOAD, "a disk is slow while the primary may change"
     STOP = Event.OVERLOAD, "a process is told to stop, and still runs"
+    STAND_IN = Event.OVERLOAD, "the primary is yet to return to the first site"
     FULL_DISK = Event.OVERLOAD, "a disk is full"
     FULL_OWING = Event.OVERLOAD, "the same, while writes are only in its journal"
     SLOW_DISK = Event.OVERLOAD, "a disk is slow"
@@ -110,7 +111,7 @@ class Cause(Enum):
 
 _CHANGES = (
     *(Cause.STOP, Cause.START, Cause.KILL, Cause.VIEW_CHANGE, Cause.FULL_DISK),
-    *(Cause.CUT, Cause.LOST_MESSAGE, Cause.PAUSE, Cause.SPLIT),
+    *(Cause.CUT, Cause.LOST_MESSAGE, Cause.PAUSE, Cause.SPLIT, Cause.STAND_IN),
 )
 """The causes that can lead to a failover or handover of the primary."""
 
@@ -343,6 +344,14 @@ class Timeline:
             for process in self._cluster.processes
             if process.node.primary_order._has_taken_over
         }
+        if self.stand_ins():
+            self.note(Cause.STAND_IN)
+
+    def stand_ins(self) -> list[Name]:
+        """List the primaries of the cluster that are not at the first site (R39)."""
+        site = self._cluster.sites.get
+        firsts = {p.name: p.node.members.first for p in self._primary_since}
+        return [n for n, first in firsts.items() if first and site(n) != site(first[0])]
 
     def _look_at_replicas(self) -> None:
         """Record a slow disk during a failover, and that no replica has all data."""

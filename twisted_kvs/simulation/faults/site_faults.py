@@ -1,5 +1,5 @@
 """
-Faults of a whole site: it is cut off, or its nodes restart in turn (R39).
+Faults of a whole site: it is cut off, is behind NAT, or its nodes restart (R39).
 
 Rule: R39, sites.
 """
@@ -11,6 +11,7 @@ from attrs import define
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.workloads.clients import Clients
 from twisted_kvs.simulation.workloads.redis_races import RedisRaces
+from twisted_kvs.simulation.world.network import NAT
 
 from .injector import FaultInjector
 from .quiet_periods import QuietPeriods
@@ -27,14 +28,15 @@ class SiteFaults:
     _quiet_periods: QuietPeriods
 
     @operation
-    def cut_site(self, node: int, milliseconds: int) -> None:
-        """The site of a node loses its links to all other sites, and time passes."""
+    def cut_site(self, node: int, milliseconds: int, dials_out: bool = False) -> None:
+        """A site loses its links to all others, or can only dial out; time passes."""
         testbed, inside = self._testbed, self._site_of(node)
         for one in map(testbed.at, inside):
             for index, other in enumerate(testbed.names):
                 if index not in inside:
-                    self._injector.block(one, other, "site cut")
-                    self._injector.block(other, one, "site cut")
+                    if not dials_out:
+                        self._injector.block(one, other, "site cut")
+                    self._injector.block(other, one, NAT if dials_out else "site cut")
         self._clients.advance(milliseconds)
 
     @operation

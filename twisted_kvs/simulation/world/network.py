@@ -53,6 +53,8 @@ Answerer = Callable[..., Deferred[PeerAnswer]]
 """``Node.answer_peer``."""
 Link = tuple[Name, Name]
 """One direction of the connection between two nodes: sender, receiver."""
+NAT = "NAT"
+"""The cause of a cut that stops only requests; the answers to the receiver's pass."""
 
 
 @dataclass(slots=True)
@@ -259,11 +261,12 @@ class Network:
             lost = " (cut)" if link in self.faults.cuts else ""
             self.observe(f"{link[0]} -> {link[1]}: {kind}, {len(packed)} bytes{lost}")
 
-    def carries(self, source: Name, target: Name) -> bool:
+    def carries(self, source: Name, target: Name, *, answer: bool = True) -> bool:
         """Decide whether a message arrives; call this once per message."""
-        if (source, target) in self.faults.cuts:
+        cause = self.faults.causes.get((source, target), "cut")
+        if (source, target) in self.faults.cuts and not (answer and cause == NAT):
             self.traffic.cut += 1
-            self.traffic.causes[self.faults.causes.get((source, target), "cut")] += 1
+            self.traffic.causes[cause] += 1
             return False
         if self.faults.loss and self.rng.random() < self.faults.loss:
             self.traffic.lost += 1
@@ -407,7 +410,7 @@ class _Asking:
         self._timer = self._transport.clock.callLater(
             limit, self.fail, error(f"{self._peer} did not answer in {limit} s")
         )
-        if network.carries(*link):
+        if network.carries(*link, answer=False):
             network.transfer(packed, lambda: self._leave(packed))
 
     def _leave(self, packed: bytes) -> None:

@@ -1,0 +1,161 @@
+"""R23: a member that is heard but cannot be dialled holds up no other."""
+
+from __future__ import annotations
+
+import json
+from itertools import product
+
+import msgspec
+from twisted.logger import capturedLogs, formatEvent
+
+from tests.protocol.test_first_site import SOON_S, PrimaryCase
+from tests.resp.test_sites import LOCAL_S
+from tests.selection import slow
+from tests.web.test_metrics_api import MetricsCase
+from twisted_kvs.cli.admin.status_table import status_table
+from twisted_kvs.node import Node
+from twisted_kvs.simulation.simulation import Simulation
+from twisted_kvs.simulation.world.network import NAT
+
+NOTICED_S = 9
+
+
+def hide(simulation: Simulation, at: int) -> None:
+    """Put a node behind NAT, and let the others notice."""
+    for name in simulation.names:
+        simulation.injector.block(name, simulation.names[at], NAT)
+    simulation.cluster.advance(NOTICED_S)
+
+
+def table(node: Node) -> str:
+    """Return what ``kvs status`` prints."""
+    return status_table(json.loads(msgspec.json.encode(node.reports.status())))
+
+
+@slow
+class UndiallableTests(PrimaryCase):
+    """One node is behind NAT."""
+
+    def test_a_restart(self) -> None:
+        """The other replica becomes the primary, with or without its disk."""
+        for keep_disk, named in product((True, False), repeat=2):
+            self.spread("ab", 20, named=named)
+            self.lines[1].ask("SET", "k", "v")
+            self.simulation.injector.kill(0, keep_disk)
+            hide(self.simulation, 1)
+            self.simulation.injector.start(0)
+            self.cluster.advance(NOTICED_S + 3)
+            self.assertEqual(self.primaries(), [0])
+            line = self.connect(0)
+            self.assertEqual(line.ask("SET", "lock", "mine", "NX"), "OK")
+            self.assertEqual(line.ask("GET", "k"), b"v")
+
+    def test_a_restart_beside_writes_that_cannot_come(self) -> None:
+        """They are too many for gossip, and the replica resumes without them."""
+        self.spread("ab", 20)
+        self.simulation.injector.kill(0)
+        hide(self.simulation, 1)
+        self.lines[1].ask("SET", "k", "x" * 100_000)
+        self.simulation.injector.start(0)
+        self.cluster.advance(NOTICED_S + 3)
+        self.assertEqual(self.connect(0).ask("SET", "lock", "mine", "NX"), "OK")
+
+    def test_the_primary_gives_way(self) -> None:
+        """One primary remains, and each job is popped once."""
+        for letters, named in ("abb", True), ("aab", True), ("aaa", False):
+            self.spread(letters, 20, named=named)
+            # An idle site would not dial for a long time.
+            self.lines[2].send("SET", "k", "v")
+            hide(self.simulation, 0)
+            self.cluster.advance(4)
+            self.lines[2].received()
+            seen = self.seen_primaries(SOON_S)
+            self.assertIn(seen, ({1}, {2}))
+            self.lines[1].ask("RPUSH", "jobs", *range(30))
+            self.cluster.advance(2)
+            _, jobs = self.run_all(["LPOP jobs"], 2)
+            self.assertCountEqual(filter(None, jobs), [b"%d" % n for n in range(30)])
+
+    def test_the_primary_returns(self) -> None:
+        """It does when the first site can be dialled again."""
+        self.spread("ab", 20)
+        self.lines[1].send("SET", "k", "v")
+        hide(self.simulation, 0)
+        self.cluster.advance(4)
+        self.assertEqual(self.primaries(), [1])
+        self.simulation.injector.heal()
+        self.cluster.advance(SOON_S)
+        self.assertEqual(self.primaries(), [0])
+
+    def test_no_client_waits(self) -> None:
+        """Neither a write nor a message waits for its confirmation."""
+        self.spread("aa", 0, named=False)
+        hide(self.simulation, 1)
+        longest_s, _ = self.run_all(["SET k v", "PUBLISH news x"], 4, self.lines[:1])
+        self.assertLess(longest_s, LOCAL_S)
+
+    def test_its_blocked_client(self) -> None:
+        """It gets its job, although the primary cannot send it."""
+        self.spread("ab", 20)
+        hide(self.simulation, 1)
+        self.lines[1].send("BLPOP", "jobs", 0)
+        self.cluster.advance(0.5)
+        self.lines[0].ask("RPUSH", "jobs", "one")
+        self.cluster.advance(3)
+        self.assertEqual(self.lines[1].received(), [[b"jobs", b"one"]])
+        self.cluster.advance(15)
+        self.assertEqual(self.lines[0].ask("LLEN", "jobs"), 0)
+
+    def test_a_stop(self) -> None:
+        """Either node passes its last write on, and stops soon."""
+        for at in 0, 1:
+            self.spread("ab", 20)
+            hide(self.simulation, 1)
+            self.lines[at].ask("SET", "k", "last")
+            began = self.cluster.clock.seconds()
+            self.simulation.injector.stop(at)
+            self.assertLess(self.cluster.clock.seconds() - began, 5)
+            self.assertEqual(self.lines[1 - at].ask("GET", "k"), b"last")
+
+    def test_a_change_of_the_view(self) -> None:
+        """It succeeds, and the node learns of it."""
+        self.spread("aab", 20)
+        hide(self.simulation, 2)
+        timeline = self.simulation.testbed.timeline
+        self.cluster.wait(timeline.change_view(self.node(0), "remove", self.names[1]))
+        self.cluster.advance(3)
+        self.assertTrue(self.node(2).members.view.removed(self.names[1]))
+
+
+@slow
+class ReportTests(MetricsCase):
+    """The log, the status and a metric name the link."""
+
+    def test_named(self) -> None:
+        """The status does so at both ends, until the link works again."""
+        self.open()
+        one, _, other = self.names[:3]
+        with capturedLogs() as events:
+            hide(self.simulation, 2)
+            self.cluster.advance(10)
+        said = f"{one} cannot connect to {other}"
+        self.assertEqual(sum(said in formatEvent(event) for event in events), 1)
+        self.assertEqual(self.value("kvs_peer_undiallable", other), 1)
+        for at in 0, 2:
+            self.assertIn(f"{one} CANNOT CONNECT TO {other}", table(self.node(at)))
+        self.simulation.injector.heal()
+        self.cluster.advance(5)
+        self.assertNotIn("CANNOT CONNECT", table(self.node(0)) + table(self.node(2)))
+
+    def test_no_false_alarm(self) -> None:
+        """A crash, a stop and the end of a partition are not reported."""
+        self.open()
+        injector = self.simulation.injector
+        with capturedLogs() as events:
+            for begin in injector.kill, injector.stop, injector.partition:
+                begin(2)
+                self.cluster.advance(10)
+                injector.start(2)
+                injector.heal()
+                self.cluster.advance(10)
+        self.assertNotIn("cannot connect", "".join(map(formatEvent, events)))
