@@ -82,6 +82,18 @@ class StalledReplicaTests(SpeculationCase):
         self.assertEqual(reply_within(0.1, self.lines[1], "SETNX", "mutex", 1), 1)
         self.assertEqual(self.lines[1].ask("GET", "k"), b"new")
 
+    def test_next_in_line(self) -> None:
+        """A replica whose disk stalls lets a healthy one go first."""
+        self.slow_down(2, seconds=0.001)
+        self.slow_down(1, seconds=STALL_S)
+        self.assertEqual(self.lines[2].ask("SET", "k", "new"), "OK")
+        self.cluster.advance(4)
+        self.simulation.testbed.timeline.stops(self.process(0))
+        self.cluster.stop(self.process(0))
+        self.cluster.advance(0.1)
+        self.assertEqual(reply_within(0.1, self.lines[2], "SETNX", "mutex", 1), 1)
+        self.assertEqual(self.primaries(), [2])
+
     def test_only_copy(self) -> None:
         """Node 1 waits for a write that no other node has, but not for long."""
         listener = self.connect(1)

@@ -130,6 +130,13 @@ SICK_DISKS = tuple(
             "StalledReplicaTests.test_only_copy",
         ),
         (
+            "R23",
+            "without sites, a replica whose disk stalls stays next in line",
+            "or is_stalled or",
+            "or (site and is_stalled) or",
+            "StalledReplicaTests.test_next_in_line",
+        ),
+        (
             "R30",
             "reads wait for the primary's disk",
             "if is_slow and not",

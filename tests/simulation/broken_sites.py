@@ -229,8 +229,8 @@ SITES = (
     _broken(
         "R39",
         "a replica with a stalled disk counts as healthy",
-        "(is_stalled or is_outvoted)",
-        "is_outvoted",
+        "or is_stalled or",
+        "or",
         test=f"{_FIRST_SITE}.test_a_stalled_replica_is_no_successor",
     ),
     _broken(

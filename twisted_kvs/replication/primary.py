@@ -146,7 +146,7 @@ class PrimaryOrder:
         is_stalled = self._replica_set.replica.durable_commit < self._commits[0]
         # Such a primary would make way again, for majority keys (R53).
         is_outvoted = lost and 2 * (len(members.alive()) - len(lost)) <= len(order)
-        is_sick = self.undiallable_by() or (site and (is_stalled or is_outvoted))
+        is_sick = self.undiallable_by() or is_stalled or (site and is_outvoted)
         return site == members.site_of(order[0]) and not is_sick
 
     def undiallable(self) -> tuple[Name, ...]:
