@@ -137,6 +137,19 @@ class PopTests(OneNodeCase):
         self.cluster.advance(RESET_S)
         self.assertEqual(line.received(), [b"a"])
 
+    def test_input_between_the_two_writes(self) -> None:
+        """The node may see the close before the last command, whose reply must wait."""
+        self.ask("SET", "k", "v")
+        for first, replies in (POP, [b"a"]), (INCR + POP, [1, b"b"]):
+            line = self.connect()
+            line.ask("GET", "k")
+            self.patch(side_of(line).outbox, "closed_by_peer", lambda: True)
+            line.write(first)
+            self.cluster.advance(RESET_S / 2)
+            line.send("GET", "k")
+            self.cluster.advance(RESET_S)
+            self.assertEqual(line.received(), [*replies, b"v"])
+
 
 class SuspensionTests(OneNodeCase):
     """The only node is suspended, so its clients cannot have written elsewhere."""

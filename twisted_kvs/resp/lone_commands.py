@@ -99,7 +99,7 @@ class ShortcutConnection(RedisConnection):
         self._say(answered, self._began)
         self.stage = READING
         self.outbox.send()
-        self._is_ready = not self.outbox.full
+        self._is_ready = not (self.outbox.full or self.outbox.is_held)
         state.connection_limit.idles(self, self._is_ready)
 
     def _get_alone(self, data: bytes, key: str, began: float, wall_us: int) -> bool:
