@@ -51,8 +51,8 @@ class FailingTests(SpeculationCase):
         for at in 0, 2, 3, 3, 3:
             self.assertEqual(self.connect(at).ask("MGET", "k", "x"), [b"new", None])
 
-    def test_writes_at_two_replicas(self) -> None:
-        """A read of both keys is refused rather than wrong."""
+    def scatter(self) -> None:
+        """Also leave a write of another key only at node 2."""
         self.hold_pushes(2)
         self.simulation.injector.full(0, True)
         self.simulation.injector.partition(0b0100)
@@ -61,8 +61,19 @@ class FailingTests(SpeculationCase):
         self.fail_one_by_one()
         self.simulation.injector.heal()
         self.cluster.advance(5)
+
+    def test_writes_at_two_replicas(self) -> None:
+        """A read of both keys is refused rather than wrong."""
+        self.scatter()
         self.assert_refused(self.lines[3].ask("MGET", "k", "x"), "TRYAGAIN")
         self.assertEqual(self.lines[3].ask("GET", "k"), b"new")
+
+    def test_after_a_read_at_another_replica(self) -> None:
+        """No replica has all that the node's clients have seen, and none needs to."""
+        self.scatter()
+        for line in self.lines:
+            found = [line.ask("GET", key) for key in "kxkx"]
+            self.assertEqual(found, [b"new", b"1"] * 2)
 
 
 @slow

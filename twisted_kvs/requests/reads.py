@@ -165,7 +165,7 @@ class ReadRequests:
         options, disks = request.options, self._sick_disks
         is_plain = request.waits and options.steps and not options.majority
         if is_plain and disks.lacks_sound_primary(options.site):
-            result = await disks.read_newest(request, self.read) or result
+            result = await disks.read_newest(request, result, self.read)
         if not isinstance(result, Replied) or result.replies:
             return result
         if request.options.majority:

@@ -21,10 +21,10 @@ from twisted.internet.defer import ensureDeferred
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.core.causality import EMPTY, Name, join, leq, restrict
+from twisted_kvs.core.causality import EMPTY, Name, VersionVector, join, leq, restrict
 from twisted_kvs.core.errors import NotServing, Overloaded
 from twisted_kvs.core.messages.results import Replied, Result
-from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import TIER, ReplicaSet
 
@@ -86,31 +86,40 @@ class SickDisks:
         return (order.place if is_me else self.replica_set.of(first).place) >= 2 * TIER
 
     async def read_newest(
-        self, request: KeyRequest, here: Callable[[KeyRequest], Awaitable[Result]]
-    ) -> Result | None:
+        self,
+        request: KeyRequest,
+        first: Result,
+        here: Callable[[KeyRequest], Awaitable[Result]],
+    ) -> Result:
         """
-        Run steps at all near replicas, and return the result that has seen the writes
-        of all the others.  Return None if there is none, but the steps have one key:
-        its writes are then concurrent.
+        Repeat a read at all near replicas, and return the result that has seen the
+        writes of all the others.  If there is none, the writes of a single key are
+        concurrent, and the ``first`` result stands.
 
-        :param here: runs them at this node.
+        :param here: runs the read at this node.
         :raises NotServing: if there is none for several keys.
         """
+        # The session may name writes of other keys, which no one replica has.
+        request = replace(request, payload=EMPTY_PAYLOAD)
         sites, peers = self.members.sites, self.replica_set.serving_peers()
         asked = [self._ask(request, [n]) for n in peers if not sites.is_distant(n)]
         results = [await one for one in [*map(ensureDeferred, asked)]]
         if results and self.replica_set.replica.holds_all:
             results.append(await here(request.with_options(ordered=False)))
         found = [one for one in results if isinstance(one, Replied) and one.fresh]
-        seen = [join(one.payload.vector, one.early or EMPTY) for one in found]
-        for one, vector in zip(found, seen, strict=True):
-            if all(leq(other, vector) for other in seen):
+        for one in (first, *found):
+            if one.fresh and all(leq(_seen(other), _seen(one)) for other in found):
                 return one
         if found and len(request.keys) != 1:
             raise NotServing(SCATTERED)
-        return None
+        return first
 
     async def _ask(self, request: KeyRequest, names: Sequence[Name]) -> Result | None:
         deadline = self.runtime.now() + self.runtime.settings.request_s
         unordered = replace(request.with_options(ordered=False), deadline=deadline)
         return await self.forwarder.forward(unordered, names) if names else None
+
+
+def _seen(result: Result) -> VersionVector:
+    early = result.early if isinstance(result, Replied) else None
+    return join(result.payload.vector, early or EMPTY)
