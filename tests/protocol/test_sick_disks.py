@@ -41,7 +41,7 @@ class FailingTests(SpeculationCase):
         full = self.simulation.injector.full
         full(0, True)
         full(2, True)
-        self.assertEqual(self.lines[1].ask("SET", "k", "new"), "OK")
+        self.assertEqual(self.lines[1].ask("MSET", "k", "new", "added", 1), "OK")
         full(1, True)
         self.assertNotEqual(self.lines[1].ask("SET", "other", 1, limit_s=15), "OK")
 
@@ -50,6 +50,16 @@ class FailingTests(SpeculationCase):
         self.fail_one_by_one()
         for at in 0, 2, 3, 3, 3:
             self.assertEqual(self.connect(at).ask("MGET", "k", "x"), [b"new", None])
+
+    def test_at_a_replica_without_data(self) -> None:
+        """It is still catching up, and its clients get the answer of another one."""
+        self.fail_one_by_one()
+        self.simulation.injector.replace(2)
+        self.simulation.injector.full(2, False)
+        self.slow_down(2, seconds=STALL_S)
+        self.cluster.advance(5)
+        self.assertFalse(self.node(2).standing.serves)
+        self.assertEqual(self.connect(2).ask("GET", "k"), b"new")
 
     def scatter(self) -> None:
         """Also leave a write of another key only at node 2."""

@@ -14,6 +14,7 @@ Rules: R8, eager push; R30, one order for Redis clients.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
 from msgspec.structs import replace
@@ -22,7 +23,7 @@ from twisted.internet.defer import ensureDeferred
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, Name, VersionVector, join, leq, restrict
-from twisted_kvs.core.errors import NotServing, Overloaded
+from twisted_kvs.core.errors import NotServing, Overloaded, ValueDamaged
 from twisted_kvs.core.messages.results import Replied, Result
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.replication.primary import PrimaryOrder
@@ -105,7 +106,8 @@ class SickDisks:
         asked = [self._ask(request, [n]) for n in peers if not sites.is_distant(n)]
         results = [await one for one in [*map(ensureDeferred, asked)]]
         if results and self.replica_set.replica.holds_all:
-            results.append(await here(request.with_options(ordered=False)))
+            with suppress(NotServing, ValueDamaged):
+                results.append(await here(request.with_options(ordered=False)))
         found = [one for one in results if isinstance(one, Replied) and one.fresh]
         for one in (first, *found):
             if one.fresh and all(leq(_seen(other), _seen(one)) for other in found):
