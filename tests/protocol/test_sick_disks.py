@@ -51,6 +51,15 @@ class FailingTests(SpeculationCase):
         for at in 0, 2, 3, 3, 3:
             self.assertEqual(self.connect(at).ask("MGET", "k", "x"), [b"new", None])
 
+    def test_listings(self) -> None:
+        """They have the key that only another replica has."""
+        self.fail_one_by_one()
+        keys = [b"added", b"k"]
+        for line in self.lines[0], self.lines[3]:
+            self.assertEqual(line.ask("DBSIZE"), 2)
+            self.assertEqual(line.ask("KEYS", "*"), keys)
+            self.assertEqual(line.ask("SCAN", 0), [b"0", keys])
+
     def test_at_a_replica_without_data(self) -> None:
         """It is still catching up, and its clients get the answer of another one."""
         self.fail_one_by_one()

@@ -134,7 +134,7 @@ class ReadRequests:
         request = self._begin(
             operation, (Write(key),) if key else (), payload, options, deadline
         )
-        return self._in_flight.run(self._answer(self._waiting(request, waits)))
+        return self._in_flight.run(self._newest(self._waiting(request, waits)))
 
     def query(
         self,
@@ -160,12 +160,17 @@ class ReadRequests:
         until = self._runtime.now() + self._runtime.settings.redis_wait_s
         return msgspec.structs.replace(request, waits_until=until)
 
-    async def _query(self, request: KeyRequest) -> Result:
+    async def _newest(self, request: KeyRequest) -> Result:
         result = await self._answer(request)
         options, disks = request.options, self._sick_disks
-        is_plain = request.waits and options.steps and not options.majority
+        shows_data = options.steps or request.operation is Operation.KEYS
+        is_plain = request.waits and shows_data and not options.majority
         if is_plain and disks.lacks_sound_primary(options.site):
-            result = await disks.read_newest(request, result, self.read)
+            return await disks.read_newest(request, result, self.read)
+        return result
+
+    async def _query(self, request: KeyRequest) -> Result:
+        result = await self._newest(request)
         if not isinstance(result, Replied) or result.replies:
             return result
         if request.options.majority:

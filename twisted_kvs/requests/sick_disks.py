@@ -24,7 +24,7 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, Name, VersionVector, join, leq, restrict
 from twisted_kvs.core.errors import NotServing, Overloaded, ValueDamaged
-from twisted_kvs.core.messages.results import Replied, Result
+from twisted_kvs.core.messages.results import Listed, Replied, Result
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import TIER, ReplicaSet
@@ -108,7 +108,8 @@ class SickDisks:
         if results and self.replica_set.replica.holds_all:
             with suppress(NotServing, ValueDamaged):
                 results.append(await here(request.with_options(ordered=False)))
-        found = [one for one in results if isinstance(one, Replied) and one.fresh]
+        found = [one for one in results if isinstance(one, Replied | Listed)]
+        found = [one for one in found if one.fresh]
         for one in (first, *found):
             if one.fresh and all(leq(_seen(other), _seen(one)) for other in found):
                 return one
