@@ -7,7 +7,10 @@ from itertools import product
 from tests.protocol.test_speculation import SpeculationCase
 from tests.selection import slow
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
+from twisted_kvs.simulation.world.redis_client import (
+    SimulatedRedisClient,
+    encode_command,
+)
 from twisted_kvs.web.answers import Answers
 
 STALL_S = 100
@@ -86,6 +89,14 @@ class FailingTests(SpeculationCase):
         self.scatter()
         self.assert_refused(self.lines[3].ask("MGET", "k", "x"), "TRYAGAIN")
         self.assertEqual(self.lines[3].ask("GET", "k"), b"new")
+
+    def test_pipeline(self) -> None:
+        """Reads that only share a request are not refused for each other's keys."""
+        self.scatter()
+        line = self.lines[3]
+        line.write(encode_command("GET", "k") + encode_command("GET", "x"))
+        self.cluster.advance(5)
+        self.assertEqual(line.received(), [b"new", b"1"])
 
     def test_after_a_read_at_another_replica(self) -> None:
         """No replica has all that the node's clients have seen, and none needs to."""

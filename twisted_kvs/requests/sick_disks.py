@@ -22,6 +22,8 @@ from twisted.internet.defer import ensureDeferred
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.replies import pack_reply
+from twisted_kvs.commands.steps import ALONE
 from twisted_kvs.core.causality import EMPTY, Name, VersionVector, join, leq, restrict
 from twisted_kvs.core.errors import NotServing, Overloaded, ValueDamaged
 from twisted_kvs.core.messages.results import Listed, Replied, Result
@@ -113,9 +115,12 @@ class SickDisks:
         for one in (first, *found):
             if one.fresh and all(leq(_seen(other), _seen(one)) for other in found):
                 return one
-        if found and len(request.keys) != 1:
-            raise NotServing(SCATTERED)
-        return first
+        if not found or len(request.keys) == 1:
+            return first
+        if len(request.options.steps) > 1:
+            # Steps that only share a request need no common replica.
+            return Replied(replies=[pack_reply(ALONE)], payload=EMPTY_PAYLOAD)
+        raise NotServing(SCATTERED)
 
     async def _ask(self, request: KeyRequest, names: Sequence[Name]) -> Result | None:
         deadline = self.runtime.now() + self.runtime.settings.request_s
