@@ -5,8 +5,10 @@ from __future__ import annotations
 from itertools import product
 
 from tests.protocol.test_speculation import SpeculationCase
+from tests.resp.test_sites import SitesCase
 from tests.selection import slow
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.simulation.world import disk
 from twisted_kvs.simulation.world.redis_client import (
     SimulatedRedisClient,
     encode_command,
@@ -171,3 +173,29 @@ class StalledPrimaryTests(SpeculationCase):
         self.assertEqual(self.lines[0].ask("GET", "k"), b"old")
         self.assertIn(b"new", [line.ask("GET", "k") for line in self.lines[1:3]])
         self.assertEqual(self.everywhere("GET", "k"), [b"new"] * 4)
+
+
+@slow
+class SiteTests(SitesCase):
+    """The primary of a site stalls; the last node is at another site."""
+
+    def stall(self, seconds: float) -> None:
+        self.patch(disk, "EARLY_EVERY", 2**30)
+        self.spread("aaab", k=4)
+        writer = self.connect(0)
+        writer.ask("MSET", "k", "old", "far", "old")
+        self.lines[0].ask("GET", "k")
+        self.cluster.advance(3)
+        process = self.cluster.process(self.node(0))
+        assert process is not None
+        process.disk.delay_s = seconds, seconds
+        writer.send("SET", "k", "new")
+        self.cluster.advance(2)
+        # It comes after the stalled write, which reads must therefore see.
+        self.lines[3].ask("SET", "far", "new")
+        self.cluster.advance(1)
+
+    def test_first_read_of_a_connection(self) -> None:
+        """It goes on, although no replica can vouch for the other site's writes."""
+        self.stall(STALL_S)
+        self.assertEqual(reply_within(1, self.connect(1), "GET", "k"), b"new")

@@ -109,7 +109,7 @@ class SickDisks:
         results = [await one for one in [*map(ensureDeferred, asked)]]
         if results and self.replica_set.replica.holds_all:
             with suppress(NotServing, ValueDamaged):
-                results.append(await here(request.with_options(ordered=False)))
+                results.append(await here(_unordered(request)))
         found = [one for one in results if isinstance(one, Replied | Listed)]
         found = [one for one in found if one.fresh]
         for one in (first, *found):
@@ -124,8 +124,13 @@ class SickDisks:
 
     async def _ask(self, request: KeyRequest, names: Sequence[Name]) -> Result | None:
         deadline = self.runtime.now() + self.runtime.settings.request_s
-        unordered = replace(request.with_options(ordered=False), deadline=deadline)
+        unordered = replace(_unordered(request), deadline=deadline)
         return await self.forwarder.forward(unordered, names) if names else None
+
+
+def _unordered(request: KeyRequest) -> KeyRequest:
+    # With a bound on staleness, each answer would count as stale for a distant site.
+    return request.with_options(ordered=False, max_staleness_s=None)
 
 
 def _seen(result: Result) -> VersionVector:
