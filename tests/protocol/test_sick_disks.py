@@ -199,3 +199,11 @@ class SiteTests(SitesCase):
         """It goes on, although no replica can vouch for the other site's writes."""
         self.stall(STALL_S)
         self.assertEqual(reply_within(1, self.connect(1), "GET", "k"), b"new")
+
+    def test_no_read_goes_back(self) -> None:
+        """A peer has shown the other site's write, which takes a further commit."""
+        self.stall(6)
+        self.assertEqual(self.lines[1].ask("GET", "far"), b"new")
+        self.cluster.advance(4)
+        for line in self.lines[:3]:
+            self.assertEqual(reply_within(1, line, "GET", "far"), b"new")

@@ -152,6 +152,13 @@ SICK_DISKS = tuple(
         ),
         (
             "R30",
+            "the primary forgets what a peer has shown of another site's writes",
+            "meet(self._shown, replica.applied_vv)",
+            "meet(self._shown, {replica.actor: 2**40})",
+            "SiteTests.test_no_read_goes_back",
+        ),
+        (
+            "R30",
             "without a primary, a replica hides the writes that it could not store",
             "if is_plain and disks",
             "if False and disks",

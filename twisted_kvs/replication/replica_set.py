@@ -30,6 +30,7 @@ from twisted_kvs.core.causality import (
     including,
     join,
     leq,
+    meet,
 )
 from twisted_kvs.core.cluster.gossip import digest
 from twisted_kvs.core.gc.retired_actors import NOTHING
@@ -323,10 +324,10 @@ class ReplicaSet:
         self._shown = join(self._shown, vector)
 
     def shown_by_peers(self) -> VersionVector:
-        """Return those writes for as long as this node commits its own among them."""
+        """Return those writes for as long as this node commits some of them."""
         if self._shown:
-            actor = self.replica.actor
-            if covers(self.replica.durable.vv, (actor, self._shown.get(actor, 0))):
+            replica = self.replica
+            if leq(meet(self._shown, replica.applied_vv), replica.durable.vv):
                 self._shown = EMPTY
         return self._shown
 

@@ -24,7 +24,15 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.replies import pack_reply
 from twisted_kvs.commands.steps import ALONE
-from twisted_kvs.core.causality import EMPTY, Name, VersionVector, join, leq, restrict
+from twisted_kvs.core.causality import (
+    EMPTY,
+    Name,
+    VersionVector,
+    join,
+    leq,
+    meet,
+    restrict,
+)
 from twisted_kvs.core.errors import NotServing, Overloaded, ValueDamaged
 from twisted_kvs.core.messages.results import Listed, Replied, Result
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
@@ -65,8 +73,9 @@ class SickDisks:
         """
         replica_set, replica = self.replica_set, self.replica_set.replica
         own = restrict(request.payload.vector, [replica.actor])
-        is_slow = bool(replica_set.shown_by_peers())
-        while replica.is_committing(own) and not leq(own, replica.durable.vv):
+        is_slow = bool(shown := replica_set.shown_by_peers())
+        needed = join(own, meet(shown, replica.applied_vv))
+        while replica.is_committing(own) and not leq(needed, replica.durable.vv):
             if is_slow and not request.options.majority:
                 peers = self.forwarder.targets()
                 holders = [name for name in peers if leq(own, replica_set.of(name).vv)]
