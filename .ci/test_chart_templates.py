@@ -140,8 +140,6 @@ class ReleasedTests(ChartCase):
             ("kvs", f"{QUICK},podAnnotations.a=b,nodeSelector.c=d,global.team=data"),
         ):
             old = self.render(values, release=release, chart=RELEASED)
-            # The one change of the pods: they get more time for a handover.
-            pod(old)["terminationGracePeriodSeconds"] += 280
             self.install([])
             new = self.render(values, release=release)
             self.assertEqual(lasting(new), lasting(old))
