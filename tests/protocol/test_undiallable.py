@@ -76,6 +76,16 @@ class UndiallableTests(PrimaryCase):
             _, jobs = self.run_all(["LPOP jobs"], 2)
             self.assertCountEqual(filter(None, jobs), [b"%d" % n for n in range(30)])
 
+    def test_the_majority_keeps_its_primary(self) -> None:
+        """A node that can dial no majority could not serve the majority keys."""
+        for letters in "aab", "ab":
+            self.spread(letters, 20, majority_keys=("m",))
+            for name in self.names[:-1]:
+                self.simulation.injector.block(self.names[-1], name, NAT)
+            self.lines[-1].send("SET", "k", "v")
+            self.cluster.advance(NOTICED_S + 4)
+            self.assertEqual(self.lines[0].ask("INCR", "m", limit_s=15), 1)
+
     def test_the_primary_returns(self) -> None:
         """It does when the first site can be dialled again."""
         self.spread("ab", 20)

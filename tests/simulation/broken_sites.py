@@ -199,6 +199,13 @@ SITES = (
         test=f"{_UNDIALLABLE}.test_no_client_waits",
     ),
     _broken(
+        "R53",
+        "the primary hands over to a node that can dial no majority",
+        "() if self._members.is_outvoted else tuple(",
+        "tuple(",
+        test=f"{_UNDIALLABLE}.test_the_majority_keeps_its_primary",
+    ),
+    _broken(
         "R38",
         "a primary stops before an undiallable replica has its writes",
         "if n in order.unreachable()",

@@ -448,6 +448,15 @@ class Members:
         """List the live members to which this node cannot connect."""
         return sorted(n for n in self.alive() if self.peer(n).undiallable)
 
+    @property
+    def is_outvoted(self) -> bool:
+        """Whether undiallable members keep this node from serving majority keys."""
+        if not (self._runtime.settings.majority_keys and self.undiallable()):
+            return False
+        # The other members whose messages fail may be found undiallable in a moment.
+        dialled = [n for n in self.alive() if self.peer(n).failed_since is None]
+        return 2 * len(dialled) + (self.first[0] in dialled) <= len(self.view.order)
+
     def skip(self, name: Name) -> None:
         """Make clients' requests avoid a peer for ``peer_skip_s``."""
         settings = self._runtime.settings

@@ -142,11 +142,9 @@ class PrimaryOrder:
     def is_preferred(self) -> bool:
         """Whether this node is healthy, and at the first site if there are sites."""
         members, site = self._members, self._members.sites.own
-        order, lost = members.view.order or (members.me,), members.undiallable()
+        order = members.view.order or (members.me,)
         is_stalled = self._replica_set.replica.durable_commit < self._commits[0]
-        # Such a primary would make way again, for majority keys (R53).
-        is_outvoted = lost and 2 * (len(members.alive()) - len(lost)) <= len(order)
-        is_sick = self.undiallable_by() or is_stalled or (site and is_outvoted)
+        is_sick = self.undiallable_by() or is_stalled or (site and members.is_outvoted)
         return site == members.site_of(order[0]) and not is_sick
 
     def undiallable(self) -> tuple[Name, ...]:
@@ -154,8 +152,9 @@ class PrimaryOrder:
         List the live members that neither this node nor its primary can dial.
 
         Every node tells them: across an idle link, they hear only one node of a site.
+        An outvoted node names none, or it would get a role that it cannot fill.
         """
-        lost = tuple(self._members.undiallable())
+        lost = () if self._members.is_outvoted else tuple(self._members.undiallable())
         if not lost or self.is_primary:
             return lost
         named = self._replica_set.of(self.first).undiallable if self.first else ()
