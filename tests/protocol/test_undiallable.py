@@ -13,6 +13,7 @@ from tests.resp.test_sites import LOCAL_S
 from tests.selection import slow
 from tests.web.test_metrics_api import MetricsCase
 from twisted_kvs.cli.admin.status_table import status_table
+from twisted_kvs.cluster.members import Members
 from twisted_kvs.node import Node
 from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world.network import NAT
@@ -103,6 +104,19 @@ class UndiallableTests(PrimaryCase):
         hide(self.simulation, 1)
         longest_s, _ = self.run_all(["SET k v", "PUBLISH news x"], 4, self.lines[:1])
         self.assertLess(longest_s, LOCAL_S)
+
+    def test_a_short_partition(self) -> None:
+        """A message that fails after the heal does not make a member undiallable."""
+        self.spread("aaa", 0, named=False)
+        members, peer = self.node(0).members, self.names[1]
+        now = self.cluster.clock.seconds
+        self.simulation.injector.partition(1)
+        members.failed(peer, asked_at=now(), refused=False)
+        self.patch(members, "failed", lambda *_, **__: None)
+        self.cluster.advance(4)
+        members.heard(peer, members.peer(peer).boot_id)
+        Members.failed(members, peer, asked_at=now() - 1, refused=False)
+        self.assertEqual(members.undiallable(), [])
 
     def test_its_blocked_client(self) -> None:
         """It gets its job, although the primary cannot send it."""

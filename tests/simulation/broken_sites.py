@@ -206,6 +206,13 @@ SITES = (
         test=f"{_UNDIALLABLE}.test_the_majority_keeps_its_primary",
     ),
     _broken(
+        "R23",
+        "the end of a short partition makes a member undiallable",
+        "self._members.believed_dead(name)",
+        "pass",
+        test=f"{_UNDIALLABLE}.test_a_short_partition",
+    ),
+    _broken(
         "R38",
         "a primary stops before an undiallable replica has its writes",
         "if n in order.unreachable()",

@@ -492,6 +492,10 @@ class Members:
             self._replicas_of = ()
         self._detect_undiallable(name, peer)
 
+    def believed_dead(self, name: Name) -> None:
+        """Record that a peer's silence explains the messages that have failed."""
+        self.peer(name).fails_alive_since = math.inf
+
     def _detect_undiallable(self, name: Name, peer: Peer) -> None:
         # Neither a crash nor the end of a partition shows both for so long.
         now, was = self._runtime.now(), peer.undiallable

@@ -190,7 +190,7 @@ class OwnStanding:
         while, see ``step_down``.
         """
         members, replica = self._members, self._replica_set.replica
-        self._log_alive(members.alive())
+        self._note_alive(members.alive())
         is_replica = members.is_replica and not members.removed
         if not is_replica:
             # Pushes no longer come here, so no peer may catch up with this node.
@@ -214,11 +214,12 @@ class OwnStanding:
             self._demoted_at = None if is_replica else self._runtime.now()
         self._settle_standing()
 
-    def _log_alive(self, alive: frozenset[Name]) -> None:
+    def _note_alive(self, alive: frozenset[Name]) -> None:
         if alive is self._alive:
             return
         members, liveness = self._members.view.members, self._members.liveness
         for name in sorted((self._alive - alive) & members):
+            self._members.believed_dead(name)
             self._log.warn(
                 "{peer} is believed dead, last heard {seconds:.1f} s ago; check its "
                 "process and the network",
