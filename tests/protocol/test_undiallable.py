@@ -53,10 +53,10 @@ class UndiallableTests(PrimaryCase):
 
     def test_a_restart_beside_writes_that_cannot_come(self) -> None:
         """They are too many for gossip, and the replica resumes without them."""
-        self.spread("ab", 20)
+        self.spread("ab", 20, delta_part_versions_max=1)
         self.simulation.injector.kill(0)
         hide(self.simulation, 1)
-        self.lines[1].ask("SET", "k", "x" * 100_000)
+        self.lines[1].ask("MSET", "k", "v", "other", "v")
         self.simulation.injector.start(0)
         self.cluster.advance(NOTICED_S + 3)
         self.assertEqual(self.connect(0).ask("SET", "lock", "mine", "NX"), "OK")
@@ -117,6 +117,19 @@ class UndiallableTests(PrimaryCase):
         members.heard(peer, members.peer(peer).boot_id)
         Members.failed(members, peer, asked_at=now() - 1, refused=False)
         self.assertEqual(members.undiallable(), [])
+
+    def test_its_backlog(self) -> None:
+        """It sends what is too large for gossip between sites: no pull can fetch it."""
+        self.spread("ab", 20)
+        self.simulation.injector.partition(1)
+        self.cluster.advance(5)
+        self.lines[1].ask("SET", "k", "x" * 100_000)
+        self.cluster.advance(5)
+        self.simulation.injector.heal()
+        hide(self.simulation, 1)
+        self.cluster.advance(3)
+        self.assertEqual(self.lines[0].ask("STRLEN", "k"), 100_000)
+        self.assertEqual(self.primaries(), [0])
 
     def test_its_blocked_client(self) -> None:
         """It gets its job, although the primary cannot send it."""

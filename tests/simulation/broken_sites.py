@@ -213,6 +213,13 @@ SITES = (
         test=f"{_UNDIALLABLE}.test_a_short_partition",
     ),
     _broken(
+        "R41",
+        "a peer that cannot pull gets only small deltas",
+        "if self.members.me in self.replica_set.of(peer).undiallable:",
+        "if False:",
+        test=f"{_UNDIALLABLE}.test_its_backlog",
+    ),
+    _broken(
         "R38",
         "a primary stops before an undiallable replica has its writes",
         "if n in order.unreachable()",

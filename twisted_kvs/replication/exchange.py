@@ -77,6 +77,9 @@ from .replica_set import ReplicaSet
 from .site_links import PART_SCALE, IdleLinks, crosses_sites, detours, is_small
 from .speculation import Taken, may_take
 
+PUSHED_SCALE = 16
+"""A delta for a peer that cannot pull may have the bytes of so many parts."""
+
 
 @dataclass(eq=False, repr=False)
 class Exchanges:
@@ -344,6 +347,11 @@ class Exchanges:
         if self.replica_set.bypassed_by():
             return None
         crosses = crosses_sites(self.members, peer)
+        # A peer that cannot dial this node gets only what fits into one message.
+        if self.members.me in self.replica_set.of(peer).undiallable:
+            return self.sender.make(
+                peer, base, one_part=one_part, staged=staged, scale=PUSHED_SCALE
+            )
         scale = PART_SCALE if crosses and not one_part else 1
         delta = self.sender.make(
             peer, base, one_part=one_part, staged=staged, scale=scale

@@ -230,6 +230,7 @@ class IdleLinks:
         )
         # A member behind a broken link is heard of only through the gossip of others.
         is_cut = any(members.peer(name).failed_since is not None for name in live)
+        is_cut |= any(members.me in self._replica_set.of(n).undiallable for n in live)
         if state != self._state or is_behind or is_cut or members.leaving():
             self._state, self._changed_at = state, self._runtime.now()
             self._exchanged.clear()
