@@ -132,6 +132,14 @@ class FirstSiteTests(PrimaryCase):
         self.assertEqual(self.primaries(), [0])
         self.assertEqual(self.node(0).replica.durable.vv, written)
 
+    def test_going_last(self) -> None:
+        """A primary that makes way does not jump to the front in the next round."""
+        self.spread("ab", 80)
+        order = self.node(0).primary_order
+        order.go_last()
+        order.beat()
+        self.assertEqual(order.queue()[0], self.names[1])
+
     def test_another_first_site(self) -> None:
         """The primary follows when the first member is moved to the end."""
         self.spread("ab", 80)

@@ -125,7 +125,7 @@ class PrimaryOrder:
             self.is_first()
 
     def _due_band(self) -> int:
-        members, own = self._members, _band(self._place)
+        members, own = self._members, _band(self.place)
         is_preferred = self.is_preferred()
         if self.is_primary:
             return FRONT if is_preferred else min(own, STAND_IN)
