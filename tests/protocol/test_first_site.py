@@ -5,6 +5,8 @@ from __future__ import annotations
 from tests.resp.test_sites import LOCAL_S, SitesCase
 from tests.selection import slow
 from twisted_kvs.replication.handover import RETURN_S
+from twisted_kvs.simulation.excuses.events import Cause
+from twisted_kvs.simulation.excuses.promises import HANDOVER
 from twisted_kvs.simulation.violation import Violation
 
 SOON_S = RETURN_S + 5
@@ -154,6 +156,24 @@ class FirstSiteTests(PrimaryCase):
         self.simulation.injector.stop(0)
         self.simulation.injector.start(0)
         self.assertNotIn(0, self.seen_primaries(2 * RETURN_S))
+
+    def test_the_simulator_excuses_one_handover(self) -> None:
+        """It excuses neither the time before, nor a second one without a new cause."""
+        self.stand_in("ab")
+        timeline = self.simulation.testbed.timeline
+
+        def excuse(seconds: float) -> Cause | None:
+            since = timeline.now
+            self.cluster.advance(seconds)
+            return timeline.find(HANDOVER, since=since)
+
+        self.assertIsNone(excuse(5))
+        self.assertIs(excuse(RETURN_S), Cause.RETURN)
+        self.node(0).primary_order.go_last()
+        self.assertIsNone(excuse(3))
+        self.assertEqual(self.primaries(), [1])
+        self.assertIsNone(excuse(2 * SOON_S))
+        self.assertEqual(self.primaries(), [0])
 
     def test_the_simulator_checks_it(self) -> None:
         """A history fails if the primary never returns."""

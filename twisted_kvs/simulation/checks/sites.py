@@ -113,7 +113,17 @@ class SiteChecks:
 
     def await_first_site(self) -> None:
         """Check that the primary of a repaired cluster returns to the first site."""
-        away = self._timeline.stand_ins
+        site = self._cluster.sites.get
+
+        def away() -> list[Name]:
+            return [
+                name
+                for name, node in self._cluster.nodes.items()
+                if node.primary_order._has_taken_over
+                for first in node.members.first[:1]
+                if site(name) != site(first)
+            ]
+
         if away() and not self._cluster.advance(RETURNED_S, until=lambda: not away()):
             raise Violation("sites", f"the primary stays at {away()}")
 

@@ -12,7 +12,8 @@ A checker asks it for a cause, and tells ``Verdicts`` the answer::
         assert not refused
 
 Invariant: only an act of the simulator begins an excuse.  The state of a node may end
-one, so a faulty node cannot turn off its own check.
+one, so a faulty node cannot turn off its own check.  Of ``Cause.RETURN`` a node chooses
+the moment, but each needs an act of its own.
 
 Rules: R39, sites; R40, round trips.
 """
@@ -82,7 +83,7 @@ class Cause(Enum):
     LAST_REPLICA_STOPS = Event.NODE_FAILURE, "the same, while a node stops or is down"
     SLOW_TAKEOVER = Event.OVERLOAD, "a disk is slow while the primary may change"
     STOP = Event.OVERLOAD, "a process is told to stop, and still runs"
-    STAND_IN = Event.OVERLOAD, "the primary is yet to return to the first site"
+    RETURN = Event.OVERLOAD, "after a fault, a primary that goes on running hands over"
     FULL_DISK = Event.OVERLOAD, "a disk is full"
     FULL_OWING = Event.OVERLOAD, "the same, while writes are only in its journal"
     SLOW_DISK = Event.OVERLOAD, "a disk is slow"
@@ -111,9 +112,11 @@ class Cause(Enum):
 
 _CHANGES = (
     *(Cause.STOP, Cause.START, Cause.KILL, Cause.VIEW_CHANGE, Cause.FULL_DISK),
-    *(Cause.CUT, Cause.LOST_MESSAGE, Cause.PAUSE, Cause.SPLIT, Cause.STAND_IN),
+    *(Cause.CUT, Cause.LOST_MESSAGE, Cause.PAUSE, Cause.SPLIT),
 )
 """The causes that can lead to a failover or handover of the primary."""
+_DISPLACES = (*_CHANGES, Cause.SLOW_DISK, Cause.SLOW_NETWORK, Cause.BUSY)
+"""The causes after which the primary may have to return to the first site (R39)."""
 
 
 class Verdicts:
@@ -171,6 +174,7 @@ class Timeline:
         """When each running replica had caught up.  Only those count that every view
         lists among its first K members."""
         self._primary_since: dict[Process, float] = {}
+        self._yielded_at: dict[Process, float] = {}
         self._cuts: set[tuple[Name, Name]] = set()
         self._lost = self._duplicated = 0
 
@@ -344,20 +348,23 @@ class Timeline:
             for process in self._cluster.processes
             if process.node.primary_order._has_taken_over
         }
-        if self.stand_ins():
-            self.note(Cause.STAND_IN)
 
-    def stand_ins(self) -> list[Name]:
-        """List the primaries of the cluster that are not at the first site (R39)."""
-        site = self._cluster.sites.get
-        firsts = {p.name: p.node.members.first for p in self._primary_since}
-        return [n for n, first in firsts.items() if first and site(n) != site(first[0])]
+    def _look_at_return(self, process: Process) -> None:
+        """Excuse a handover if it is the first, or a fault has followed the last."""
+        self._yielded_at[process] = process.node.handover._yielded_at
+        since = self._last[Cause.RETURN].get(None, -math.inf) - TAKEOVER_S
+        times = [at for cause in _DISPLACES for at in self._last[cause].values()]
+        is_due = max(times, default=0.0) >= since
+        if is_due and not process.node.primary_order._has_taken_over:
+            self.note(Cause.RETURN)
 
     def _look_at_replicas(self) -> None:
         """Record a slow disk during a failover, and that no replica has all data."""
         now, last = self._cluster.clock.rightNow, self._last
         if max(last[Cause.SLOW_DISK].values(), default=-1.0) == now:
-            changed_at = [at for c in _CHANGES for at in last[c].values()]
+            changed_at = [
+                at for c in (*_CHANGES, Cause.RETURN) for at in last[c].values()
+            ]
             if max(changed_at, default=0.0) > now - TAKEOVER_S:
                 self.note(Cause.SLOW_TAKEOVER)
         if not (last[Cause.STOP] or last[Cause.DOWN] or last[Cause.VIEW_CHANGE]):
@@ -391,6 +398,9 @@ class Timeline:
                 note(Cause.FULL_DISK, process.name)
             if disk.delay_s[1] > SLOW_S:
                 note(Cause.SLOW_DISK, process.name)
+            yielded_at = self._yielded_at.get(process, -math.inf)
+            if process.node.handover._yielded_at > yielded_at:
+                self._look_at_return(process)
             if process.paused_at is not None:
                 note(Cause.PAUSE, process.name)
                 self._paused_at[process.name] = process.paused_at

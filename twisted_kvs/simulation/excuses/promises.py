@@ -81,7 +81,7 @@ NO_ANSWER = (
 """The faults after which a replica may get a request and not answer in time, so that
 the client gets 504 or ``UNKNOWN``."""
 
-HANDOVER = (Cause.STOP, Cause.START, Cause.VIEW_CHANGE, Cause.STAND_IN)
+HANDOVER = (Cause.STOP, Cause.START, Cause.VIEW_CHANGE, Cause.RETURN)
 """The planned events that may change the primary: stops, starts, view changes and its
 return to the first site.  Between far nodes that change takes longer than the one
 second that an HTTP request may take, so a conditional write may get 503 or 504."""
