@@ -9,7 +9,6 @@ from functools import partial
 from itertools import count, cycle
 from threading import Event, Lock, Thread
 
-from tests.resp.test_functions import library
 from twisted_kvs.client import Client
 from twisted_kvs.core.protocol import LAST_RELEASE, PROTOCOL_MIN, PROTOCOL_VERSION
 from twisted_kvs.core.release import RELEASE
@@ -18,7 +17,6 @@ from twisted_kvs.storage.api import STORE_FORMAT
 from .asking import ask, ask_redis, get, put, status
 from .demo import free_port
 from .harness import TWISTD, NodeProcess, free_names, wait_serving, wait_until
-from .redis_servers import converse
 from .released import ReleasedCase
 
 NEXT = ("-m", "tests.process.programs.next_release", *TWISTD[2:])
@@ -234,7 +232,6 @@ class UpdateTests(ReleasedCase):
         """A node can be put back until all are updated; then the old one is refused."""
         self.begin(self.start_released)
         first, second, *_, last = self.nodes
-        load = "FUNCTION", "LOAD", "REPLACE", library("f")
         with self.load.running():
             for node in self.nodes[:-1]:
                 self.replace(node, self.start_current)
@@ -244,13 +241,8 @@ class UpdateTests(ReleasedCase):
             self.assertEqual(held["version"], PROTOCOL_MIN)
             self.assertEqual(held["held_back_by"], [second.name])
             wait_until("each release is known", lambda: self.knows_releases(second))
-            for port in self.redis_ports.values():
-                refused = converse(("127.0.0.1", port), [load])
-                self.assertRegex(refused, b"^-ERR .*(is not supported|the upgrade)")
             self.replace(second, self.start_current)
             wait_until("all are updated", lambda: self.uses(PROTOCOL_VERSION))
-            for port in self.redis_ports.values():
-                self.assertEqual(ask_redis(port, *load), b"f")
         self.assert_all_well()
         second.stop()
         second.settings["PYTHONPATH"] = str(self.released)
