@@ -225,8 +225,9 @@ class OvertakenWriteTests(RedisCase):
         only_pushes = self.patch(
             network,
             "carries",
-            lambda *link: (
-                carries(*link) and network.last_sent[link] not in {"Pull", "Exchange"}
+            lambda *link, **how: (
+                carries(*link, **how)
+                and network.last_sent[link] not in {"Pull", "Exchange"}
             ),
         )
         ids = add(first, "a")
