@@ -193,7 +193,7 @@ class PrimaryOrder:
         return first is not None and name in of(first).held_back
 
     def beat(self) -> None:
-        """Note who is out of reach, and choose a band; call it in each gossip round."""
+        """Note unreachable replicas, and choose a band; call it in each round."""
         self._commits.append(self._replica_set.replica.last_commit)
         self.move(self._due_band())
         queue, of, me = self.queue(), self._replica_set.of, self._members.me

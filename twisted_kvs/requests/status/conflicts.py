@@ -153,7 +153,7 @@ class Conflicts:
         return newest([Losses(found[: asked.limit + 1], kept.dropped_ts)], asked.limit)
 
     async def gather(self, asked: AskLosses) -> tuple[Losses, list[Name]]:
-        """Return the losses that all members have found, and who has not answered."""
+        """Return the losses of all members, and the members that did not answer."""
         members, answers = self._members, {self._members.me: self.answer(asked)}
         may_ask = self._protocol.version >= LOSSES_PROTOCOL
         peers = sorted(members.peers & members.alive()) if may_ask else []
