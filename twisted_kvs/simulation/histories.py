@@ -6,16 +6,12 @@ Rule: R47, pages.
 
 from __future__ import annotations
 
-import gc
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from dataclasses import dataclass, replace
-
-from twisted.logger import ILogObserver, LogEvent, LogLevel, globalLogPublisher
-from zope.interface import implementer
 
 from twisted_kvs.core.settings import PageSize, Settings
 
+from .checks.errors import no_failures
 from .fault_kinds import Op
 from .knobs import Knobs, turned
 from .model.jobs import ID_KEYS
@@ -208,39 +204,6 @@ def _watch(simulation: Simulation, observe: Callable[[str], None]) -> None:
 
     simulation.clients.observe = tell
     simulation.cluster.network.observe = lambda line: tell("  " + line)
-
-
-@implementer(ILogObserver)
-class _Failures:
-    """Collects critical errors that nodes log."""
-
-    def __init__(self) -> None:
-        self.seen: list[LogEvent] = []
-
-    def __call__(self, event: LogEvent) -> None:
-        ours = str(event.get("log_namespace", "")).startswith("twisted_kvs.")
-        if ours and event.get("log_level") is LogLevel.critical:
-            self.seen.append(event)
-
-
-@contextmanager
-def no_failures() -> Iterator[None]:
-    """Raise a violation if a node logs a critical error in this block."""
-    observer = _Failures()
-    # No garbage collection meanwhile: it would log errors that nodes of earlier
-    # histories have left behind.
-    collecting = gc.isenabled()
-    gc.disable()
-    globalLogPublisher.addObserver(observer)
-    try:
-        yield
-    finally:
-        globalLogPublisher.removeObserver(observer)
-        if collecting:
-            gc.enable()
-    if observer.seen:
-        event = observer.seen[0]
-        raise Violation("errors", str(event.get("log_failure", event)))
 
 
 def checker_of(plan: Plan) -> str | None:

@@ -21,8 +21,9 @@ from typing import TypeAlias
 
 from twisted_kvs.core.crdt.contents import is_paged
 from twisted_kvs.core.settings import MIB, PageSize, Settings
+from twisted_kvs.simulation.checks.errors import no_failures
 from twisted_kvs.simulation.excuses.events import Event
-from twisted_kvs.simulation.histories import BRISK, no_failures
+from twisted_kvs.simulation.histories import BRISK
 from twisted_kvs.simulation.knobs import turned
 from twisted_kvs.simulation.violation import Violation, checking
 
