@@ -4,65 +4,71 @@ from __future__ import annotations
 
 from tests.simulation.mutation import Mutation
 
-
-def _broken(says: str, old: str, new: str, test: str) -> Mutation:
-    named = f"tests.protocol.test_full_disks.{test}"
-    return Mutation("R6", says, ((old, new),), test=named)
-
-
-FULL_DISKS = (
+MUTATIONS = (
     Mutation(
         "R6",
         "a checkpoint needs more room than the ballast has",
-        ((" or outgrows:", ":"),),
-        test="tests.storage.sqlite.test_files.BallastTests.test_enough_for_a_checkpoint",
+        " or outgrows:",
+        ":",
+        "tests.storage.sqlite.test_files.BallastTests.test_enough_for_a_checkpoint",
     ),
-    _broken(
+    Mutation(
+        "R6",
         "writes use the room that is kept for deletes",
         "return StorageFull(_DISK_FULL)",
         "return None",
-        "ShortTests.test_all_replicas",
+        "tests.protocol.test_full_disks.ShortTests.test_all_replicas",
     ),
-    _broken(
+    Mutation(
+        "R6",
         "a primary without room stays although another replica has some",
         "else int(committer.is_short)",
         "else 0",
-        "ShortTests.test_a_replica_with_room_is_the_primary",
+        "tests.protocol.test_full_disks.ShortTests."
+        "test_a_replica_with_room_is_the_primary",
     ),
-    _broken(
+    Mutation(
+        "R6",
         "a replica that could not store the last writes becomes the primary",
         "tier = 2 if committer.falls_behind",
         "tier = 1 if committer.falls_behind",
-        "ShortTests.test_a_replica_that_is_behind_is_not",
+        "tests.protocol.test_full_disks.ShortTests."
+        "test_a_replica_that_is_behind_is_not",
     ),
-    _broken(
+    Mutation(
+        "R6",
         "deletes outrun a replica with a full disk",
         "if is_bulk_delete and",
         "if False and",
-        "ShortTests.test_deletes_wait_for_a_slow_replica",
+        "tests.protocol.test_full_disks.ShortTests."
+        "test_deletes_wait_for_a_slow_replica",
     ),
-    _broken(
+    Mutation(
+        "R6",
         "one full disk makes a cache evict",
         "replica_set.of(name).place > TIER",
         "True",
-        "ShortTests.test_a_cache_evicts",
+        "tests.protocol.test_full_disks.ShortTests.test_a_cache_evicts",
     ),
-    _broken(
+    Mutation(
+        "R6",
         "a cache evicts keys that cannot end the shortage",
         " and self._can_end_shortage():",
         ":",
-        "ShortTests.test_no_eviction_in_vain",
+        "tests.protocol.test_full_disks.ShortTests.test_no_eviction_in_vain",
     ),
-    _broken(
+    Mutation(
+        "R6",
         "a rewrite that cannot fit is committed",
         "if size > SMALL_BYTES:",
         "if False:",
-        "ShortTests.test_a_rewrite_that_does_not_fit",
+        "tests.protocol.test_full_disks.ShortTests.test_a_rewrite_that_does_not_fit",
     ),
-    _broken(
+    Mutation(
+        "R6",
         "a site keeps a primary without room",
         "return place // TIER, members",
         "return 0, members",
-        "SiteTests.test_another_site_stands_in",
+        "tests.protocol.test_full_disks.SiteTests.test_another_site_stands_in",
     ),
 )

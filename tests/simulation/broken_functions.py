@@ -4,39 +4,37 @@ from __future__ import annotations
 
 from tests.simulation.mutation import Mutation
 
-_CLUSTER = "tests.resp.test_functions.ClusterTests"
-
-
-def _broken(says: str, old: str, new: str, test: str) -> Mutation:
-    return Mutation("R61", says, ((old, new),), test=test)
-
-
-FUNCTIONS = (
-    _broken(
+MUTATIONS = (
+    Mutation(
+        "R61",
         "one sibling of the catalog hides the others",
         "[_decode_stored(value[1:]) for value in values]",
         "[_decode_stored(value[1:]) for value in values[:1]]",
-        f"{_CLUSTER}.test_partition",
+        "tests.resp.test_functions.ClusterTests.test_partition",
     ),
-    _broken(
+    Mutation(
+        "R61",
         "the catalog forgets a deleted library at once",
         "deleted[:-LIBRARIES_MAX]",
         "deleted",
-        f"{_CLUSTER}.test_partition",
+        "tests.resp.test_functions.ClusterTests.test_partition",
     ),
-    _broken(
+    Mutation(
+        "R61",
         "the clock decides between consecutive loads",
         "max(x, keyspace.wall_us)",
         "keyspace.wall_us",
-        f"{_CLUSTER}.test_clock_behind",
+        "tests.resp.test_functions.ClusterTests.test_clock_behind",
     ),
-    _broken(
+    Mutation(
+        "R61",
         "a library stays in its group",
         "await shards.spread_catalog()",
         "pass",
         "tests.groups.test_catalogs.CatalogTests.test_one_load",
     ),
-    _broken(
+    Mutation(
+        "R61",
         "a split gives the catalog to one group",
         "elif key == CATALOG:",
         "elif False:",

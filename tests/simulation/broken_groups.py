@@ -1,142 +1,192 @@
-"""
-Ways to break the rules for splits and moves; they are tried on histories with those.
-
-``python -m tests.simulation.mutations`` prints the checker that notices each.
-"""
+"""Ways to break the rules for splits and moves."""
 
 from __future__ import annotations
 
-from tests.simulation.mutation import Mutation
+from tests.simulation.mutation import Mutation, Search
 
 _KEPT = "copies[place_of(key)].add_row(dot, stage, hash_)"
 _GRAVES = "copies[place_of(key)].add_grave(dot, key)"
 _COPY = "make_record(state, self._count.tally(whole))"
+_COPY_WITH = _COPY.replace("state", "msgspec.structs.replace(state, {})")
 _LAST = "self._execute('SELECT a.name, max(dot & (1 << 43) - 1) FROM main.version"
 _LAST += " JOIN main.actor a ON a.id = dot >> 43 GROUP BY 1')"
-_MOVES = "tests.simulation.test_groups.MoveTests"
 _HAS_CAUGHT_UP = "return not (has_all and peer in self._members.replicas())"
 
-
-def _broken(rule: str, says: str, old: str, new: str, test: str = "") -> Mutation:
-    return Mutation(rule, says, ((old, new),), test, groups=True)
-
-
-def _without(says: str, change: str, *, test: str = "") -> Mutation:
-    copy = _COPY.replace("state", f"msgspec.structs.replace(state, {change})")
-    return Mutation(
-        "G8", f"a split does not copy {says}", ((_COPY, copy),), test, groups=True
-    )
-
-
-GROUPS = (
-    _broken(
+MUTATIONS = (
+    Mutation(
         "G2",
         "all groups have the same keys for messages",
         '_derive(secret, b"peer") for secret in known',
         '_derive(secret, b"peer") for secret in self._given',
+        Search("plain", "merging", "groups"),
     ),
-    _broken(
+    Mutation(
         "G5",
         "a machine that has not split accepts a finer payload",
         "        if label >= 2 * groups:\n",
         "        if label >= 2 * groups:\n"
         "            return list(range(groups))\n"
         "        if not groups:\n",
-        test="tests.groups.test_parts.CheckpointTests.test_split",
+        "tests.groups.test_parts.CheckpointTests.test_split",
     ),
-    _broken(
+    Mutation(
         "G5",
         "a payload from before a split is ignored",
         "(label + 1) * halves - groups)",
         "(label + 1) * halves - groups)[: halves == 1]",
+        Search("plain", "merging", "groups"),
     ),
-    _broken(
+    Mutation(
         "G8",
         "a split keeps the checksum of the whole store",
         "live_hash=self._hash,",
         "live_hash=whole.live_hash,",
+        Search("plain", "merging", "groups"),
     ),
-    _broken(
+    Mutation(
         "G8",
         "a split keeps foreign keys",
         _KEPT,
         "copies[1].add_row(dot, stage, hash_)",
+        Search("plain", "merging", "groups"),
     ),
-    _broken(
+    Mutation(
         "G8",
         "a split leaves out the versions of stages",
         _KEPT,
         f"stage or {_KEPT}",
+        Search("plain", "merging", "groups"),
     ),
-    _broken(
+    Mutation(
         "G8",
         "a split does not copy fences",
         _COPY,
         _COPY.replace("whole", "Tally(serial=whole.serial, valid=whole.valid)"),
+        Search(
+            "plain",
+            "merging",
+            "groups",
+            operations="split_at_state 'fence' 2 0; restore_deleted_key 0 0",
+        ),
     ),
-    _broken("G8", "a split does not copy graves", _GRAVES, "pass"),
-    _broken(
-        "G8", "a split keeps foreign graves", _GRAVES, "copies[1].add_grave(dot, key)"
+    Mutation(
+        "G8",
+        "a split does not copy graves",
+        _GRAVES,
+        "pass",
+        Search(
+            "plain",
+            "merging",
+            "groups",
+            operations="put 0 0 0; advance 200; watch 2 0 True; watch 2 0 True; "
+            "watch 2 2 True; delete_and_compact 0 0; advance 5000; "
+            "advance 5000; split_all 0 2 0; advance 700",
+        ),
     ),
-    _without("VV", f"vv=dict({_LAST})"),
-    _without("the clock", "clock={}"),
-    _without("the floor", "floor={}"),
-    _without(
-        "the cuts",
-        "cuts={}",
-        test="tests.protocol.test_lost_writes.ReturnTests.test_h22_also_after_a_split",
+    Mutation(
+        "G8",
+        "a split keeps foreign graves",
+        _GRAVES,
+        "copies[1].add_grave(dot, key)",
+        Search(
+            "plain",
+            "merging",
+            "groups",
+            operations="use_any_group 0 0 0; use_any_group 0 0 1; advance 200; "
+            "batch 0 0 0; advance 200; delete_and_compact 0 0; "
+            "delete_and_compact 0 1; delete_and_compact 0 2; advance 5000; "
+            "advance 5000; split_all 0 4 0; advance 700",
+        ),
     ),
-    _broken(
+    Mutation(
+        "G8",
+        "a split does not copy VV",
+        _COPY,
+        _COPY_WITH.format(f"vv=dict({_LAST})"),
+        Search("plain", "merging", "groups"),
+    ),
+    Mutation(
+        "G8",
+        "a split does not copy the clock",
+        _COPY,
+        _COPY_WITH.format("clock={}"),
+        Search("plain", "merging", "groups"),
+    ),
+    Mutation(
+        "G8",
+        "a split does not copy the floor",
+        _COPY,
+        _COPY_WITH.format("floor={}"),
+        Search("plain", "merging", "groups"),
+    ),
+    Mutation(
+        "G8",
+        "a split does not copy the cuts",
+        _COPY,
+        _COPY_WITH.format("cuts={}"),
+        "tests.protocol.test_lost_writes.ReturnTests.test_h22_also_after_a_split",
+    ),
+    Mutation(
         "R16",
         "a member is moved while another one is silent",
         "sorted(members.peers):\n            if peer not in theirs:",
         "sorted(theirs):\n            if peer not in theirs:",
-        test="tests.simulation.test_views.ViewTests"
-        ".test_a_move_does_not_undo_a_removal_that_its_node_has_missed",
+        "tests.simulation.test_views.ViewTests."
+        "test_a_move_does_not_undo_a_removal_that_its_node_has_missed",
     ),
-    _broken(
+    Mutation(
         "R16",
         "a member is moved while another one has a different view",
         "if theirs[peer] != mine:",
         "if not theirs[peer]:",
-        test="tests.simulation.test_views.ViewTests"
-        ".test_a_move_does_not_undo_a_removal_that_its_node_has_missed",
+        "tests.simulation.test_views.ViewTests."
+        "test_a_move_does_not_undo_a_removal_that_its_node_has_missed",
     ),
     Mutation(
         "R16",
         "after a move, a former replica counts as serving",
-        ((_HAS_CAUGHT_UP, "return not has_all"),),
-        test=f"{_MOVES}.test_no_node_catches_up_with_a_former_replica",
+        _HAS_CAUGHT_UP,
+        "return not has_all",
+        "tests.simulation.test_groups.MoveTests."
+        "test_no_node_catches_up_with_a_former_replica",
     ),
     Mutation(
         "R16",
         "after a move, a delta from before it counts",
-        ((_HAS_CAUGHT_UP, "return peer not in self._members.replicas()"),),
-        test=f"{_MOVES}.test_no_node_catches_up_with_an_earlier_delta",
+        _HAS_CAUGHT_UP,
+        "return peer not in self._members.replicas()",
+        "tests.simulation.test_groups.MoveTests."
+        "test_no_node_catches_up_with_an_earlier_delta",
     ),
     Mutation(
         "R15",
         "equal hashes confirm a view that has changed since",
-        (("hello.header, vv, view,", "hello.header, vv, self.members.view,"),),
-        test=f"{_MOVES}.test_equal_hashes_from_before_a_move_confirm_nothing",
+        "hello.header, vv, view,",
+        "hello.header, vv, self.members.view,",
+        "tests.simulation.test_groups.MoveTests."
+        "test_equal_hashes_from_before_a_move_confirm_nothing",
     ),
     Mutation(
         "R15",
         "a write is marked stale because its replica has become a proxy since",
-        (("is_replica else was_fresh", "is_replica else False"),),
-        test="tests.requests.routing.test_policy.RaceTests.test_stand_in_steps_down",
+        "is_replica else was_fresh",
+        "is_replica else False",
+        "tests.requests.routing.test_policy.RaceTests.test_stand_in_steps_down",
     ),
     Mutation(
         "R15",
         "a former replica serves before it has noticed its promotion",
-        (("and self.was_replica is not False", ""),),
-        test=f"{_MOVES}.test_a_former_replica_that_is_cut_off_with_a_proxy",
+        "and self.was_replica is not False",
+        "",
+        "tests.simulation.test_groups.MoveTests."
+        "test_a_former_replica_that_is_cut_off_with_a_proxy",
     ),
     Mutation(
         "R28",
         "the seal that ends a return has the key of a client",
-        (("writer.mint((NO_KEY,", 'writer.mint(("-",'),),
-        test="tests.protocol.test_lost_writes.ReturnTests"
-        ".test_the_last_seal_deletes_no_value",
+        "writer.mint((NO_KEY,",
+        'writer.mint(("-",',
+        "tests.protocol.test_lost_writes.ReturnTests."
+        "test_the_last_seal_deletes_no_value",
     ),
 )

@@ -2,56 +2,87 @@
 
 from __future__ import annotations
 
-from tests.simulation.mutation import Mutation
+from tests.simulation.mutation import Mutation, Search
 
-
-def _broken(says: str, old: str, new: str, test: str = "") -> Mutation:
-    named = test and f"tests.protocol.test_journal.{test}"
-    return Mutation("R55", says, ((old, new),), test=named, early=True)
-
-
-JOURNAL = (
-    _broken(
+MUTATIONS = (
+    Mutation(
+        "R55",
         "a start ignores the journal",
         "self._replay(_expanded(self._journal.left, self._replica))",
         "pass",
+        Search(
+            "plain",
+            "merging",
+            "early",
+            operations="advance 2000; fail_owing 'crash' 0 1",
+        ),
     ),
-    _broken(
+    Mutation(
+        "R55",
         "the payload of an early answer names its write",
         "payload=accepted.request.payload,",
         "payload=Payload(early, accepted.request.payload.lamport),",
+        Search(
+            "plain", "merging", "early", operations="advance 2000; fail_owing 'not' 0 1"
+        ),
     ),
-    _broken(
+    Mutation(
+        "R55",
         "only gossip commits promised writes",
         "callLater(self._delay_s, self._commit_now)",
         "callLater(60, self._commit_now)",
+        Search(
+            "plain",
+            "merging",
+            "early",
+            operations="change_crdt 0 0; advance 700; change_crdt 0 1; advance 700; "
+            "change_crdt 0 2; advance 700; change_crdt 0 3; advance 700; "
+            "change_crdt 0 4; advance 700; change_crdt 0 5; advance 700",
+        ),
     ),
-    _broken(
+    Mutation(
+        "R55",
         "a read ignores that its replica lacks early writes",
         "not seen or leq(seen, self._showable(site))",
         "True",
+        Search(
+            "plain",
+            "merging",
+            "early",
+            operations="advance 2000; fail_owing 'crash' 4000 1",
+        ),
     ),
-    _broken(
+    Mutation(
+        "R55",
         "connections stay open after a loss",
         "open_session(self._abort_all)",
         "open_session(lambda: None)",
+        Search(
+            "plain",
+            "merging",
+            "early",
+            operations="advance 2000; fail_owing 'power-cut' 4000 1",
+        ),
     ),
-    _broken(
+    Mutation(
+        "R55",
         "commands go on without early writes that cannot be committed",
         "            raise result.error\n        if leq(self.vector, seen):",
         "            return\n        if leq(self.vector, seen):",
-        "FullDiskTests.test_reads_that_settle",
+        "tests.protocol.test_journal.FullDiskTests.test_reads_that_settle",
     ),
-    _broken(
+    Mutation(
+        "R55",
         "at a full disk, a long read misses early writes",
         "if early.is_stranded(request.options.site):",
         "if False:",
-        "FullDiskTests.test_long_read",
+        "tests.protocol.test_journal.FullDiskTests.test_long_read",
     ),
-    _broken(
+    Mutation(
+        "R55",
         "the last record of a journal may have any length",
         "0 < length == len(body)",
         "length",
-        "PowerCutTests.test_wrong_length",
+        "tests.protocol.test_journal.PowerCutTests.test_wrong_length",
     ),
 )

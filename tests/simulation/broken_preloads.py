@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from tests.simulation.mutation import Mutation
 
-_TESTS = "tests.resp.test_large_values.PreloadTests"
-
-PRELOADS = (
+MUTATIONS = (
     Mutation(
         "R8",
         "a replica applies a push whose preloaded value it has dropped",
-        ((".completed(peer, request):", ".completed(peer, request) or request:"),),
-        test=f"{_TESTS}.test_value_is_gone",
+        ".completed(peer, request):",
+        ".completed(peer, request) or request:",
+        "tests.resp.test_large_values.PreloadTests.test_value_is_gone",
     ),
     Mutation(
         "R8",
         "gossip repeats a large value that is being pushed",
-        (("serves and self.large_values.is_under_way(vectors.vv)", "False"),),
-        test=f"{_TESTS}.test_sent_once",
+        "serves and self.large_values.is_under_way(vectors.vv)",
+        "False",
+        "tests.resp.test_large_values.PreloadTests.test_sent_once",
     ),
 )

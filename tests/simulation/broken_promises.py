@@ -2,46 +2,39 @@
 
 from __future__ import annotations
 
-from tests.simulation.mutation import Mutation
+from tests.simulation.mutation import Mutation, Search
 
-PROMISES = (
+MUTATIONS = (
     Mutation(
         "R55",
         "a commit clears the journal although later promises are owed",
-        (
-            (
-                "            if self._journal is not None:\n"
-                "                self._journal.clear()\n        return True",
-                "        if self._journal is not None:\n"
-                "            self._journal.clear()\n        return True",
-            ),
-        ),
-        early=True,
+        "            if self._journal is not None:\n"
+        "                self._journal.clear()\n        return True",
+        "        if self._journal is not None:\n"
+        "            self._journal.clear()\n        return True",
+        Search("plain", "merging", "early"),
     ),
     Mutation(
         "R52",
         "a long step misses what another long step has written",
-        (("other.view.ordering(keys)", "pass"),),
+        "other.view.ordering(keys)",
+        "pass",
+        Search("plain", "merging"),
     ),
     Mutation(
         "R53",
         "a vote leaves before its watermark is durable",
-        (
-            (
-                "if committer.stored.watermark != replica.watermark:",
-                "committer.kick()\n        if False:",
-            ),
-        ),
-        majority=True,
+        "if committer.stored.watermark != replica.watermark:",
+        "committer.kick()\n        if False:",
+        Search("plain", "merging", "majority"),
     ),
     Mutation(
         "R8",
         "a push is acknowledged before its commit",
-        (
-            (
-                "on_applied()\n        try:\n            await stored",
-                "on_applied()\n        try:\n            stored.addErrback(repr)",
-            ),
+        "on_applied()\n        try:\n            await stored",
+        "on_applied()\n        try:\n            stored.addErrback(repr)",
+        Search("plain", "merging"),
+        also=(
             (
                 "restrict(replica.durable.vv, sorted(",
                 "restrict(replica.applied.vv, sorted(",
@@ -51,62 +44,50 @@ PROMISES = (
     Mutation(
         "R12",
         "a node reports writes before their commit",
-        (("    vv=durable.vv,", "    vv=dict(replica.applied.vv),"),),
+        "    vv=durable.vv,",
+        "    vv=dict(replica.applied.vv),",
+        Search("plain", "merging"),
     ),
     Mutation(
         "R53",
         "a witness votes without raising its watermark",
-        (
-            (
-                "if not leq(asked.upto, mark.vv):",
-                "if not (asked.witness or leq(asked.upto, mark.vv)):",
-            ),
-        ),
-        majority=True,
+        "if not leq(asked.upto, mark.vv):",
+        "if not (asked.witness or leq(asked.upto, mark.vv)):",
+        Search("plain", "merging", "majority"),
     ),
     Mutation(
         "R53",
         "a round names the present state as what its requests have seen",
-        (
-            (
-                "base=next(iter(self.open)).base if self.open else durable.vv,",
-                "base=durable.vv,",
-            ),
-        ),
-        test="tests.resp.test_majority_keys.PrimaryTests"
-        ".test_read_from_before_the_heal",
+        "base=next(iter(self.open)).base if self.open else durable.vv,",
+        "base=durable.vv,",
+        "tests.resp.test_majority_keys.PrimaryTests.test_read_from_before_the_heal",
     ),
     Mutation(
         "R55",
         "a node forgets the early answers that came while it settled others",
-        (("if leq(self.vector, seen):", "if leq(seen, self.vector):"),),
-        early=True,
+        "if leq(self.vector, seen):",
+        "if leq(seen, self.vector):",
+        Search("plain", "merging", "early"),
     ),
     Mutation(
         "R52",
         "a long step does not lock a missing key",
-        (
-            (
-                "if self.locks and key[0] != ROWS:",
-                "if self.locks and found and key[0] != ROWS:",
-            ),
-        ),
+        "if self.locks and key[0] != ROWS:",
+        "if self.locks and found and key[0] != ROWS:",
+        Search("plain", "merging"),
     ),
     Mutation(
         "R52",
         "a second change of a key shows the first one to a long step",
-        (("if not self.is_void and key not in self._former:", "if not self.is_void:"),),
+        "if not self.is_void and key not in self._former:",
+        "if not self.is_void:",
+        Search("plain", "merging"),
     ),
     Mutation(
         "R38",
         "a primary consents to a takeover before its last write is on disk",
-        (
-            (
-                "self.last_decision = self._replica_set.replica.last_commit",
-                "self.last_decision = self._replica_set.replica.durable_commit",
-            ),
-        ),
-        test="tests.requests.routing.test_policy.RaceTests"
-        ".test_resignation_during_a_commit",
+        "self.last_decision = self._replica_set.replica.last_commit",
+        "self.last_decision = self._replica_set.replica.durable_commit",
+        "tests.requests.routing.test_policy.RaceTests.test_resignation_during_a_commit",
     ),
 )

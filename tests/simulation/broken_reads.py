@@ -1,127 +1,148 @@
-"""
-One or more ways to break each rule from R24 on: lists, the feed, expiry, updates.
-
-``python -m tests.simulation.mutations`` prints the checker that notices each.
-"""
+"""One or more ways to break each rule from R24 on: lists, the feed, expiry, updates."""
 
 from __future__ import annotations
 
-from tests.simulation.mutation import Mutation
+from tests.simulation.mutation import Mutation, Search
 
 _BELOW_HORIZON = "not leq(durable.horizon, since.done))"
 
-READS = (
+MUTATIONS = (
     Mutation(
         "R24",
         "a key counts if any of its siblings has a value",
-        (
-            (
-                "won = visible(siblings, wall_us=max(passed, default=0))",
-                "won = next((v for v in siblings if not v.is_over(0)), None)",
-            ),
-        ),
+        "won = visible(siblings, wall_us=max(passed, default=0))",
+        "won = next((v for v in siblings if not v.is_over(0)), None)",
+        Search("plain", "merging"),
     ),
     Mutation(
         "R24",
         "DBSIZE counts the keys that have just expired",
-        (("return recounted(counts, gone, come)", "return counts"),),
-        test="tests.resp.test_listings.ListingTests.test_counting",
+        "return recounted(counts, gone, come)",
+        "return counts",
+        "tests.resp.test_listings.ListingTests.test_counting",
     ),
     Mutation(
         "R24",
         "the payload of a page leaves out deleted keys",
-        (
-            (
-                "            examined.append(siblings)\n",
-                "            examined.append(siblings if visible(siblings) else ())\n",
-            ),
+        "            examined.append(siblings)\n",
+        "            examined.append(siblings if visible(siblings) else ())\n",
+        Search(
+            "plain",
+            "merging",
+            operations="batch 0 0 0; advance 200; delete 0 0 0; advance 50; "
+            "list 1 0 0; advance 200",
         ),
     ),
     Mutation(
         "R24",
         "a page shows what is not on disk",
-        (
-            (
-                "self._steps[pending[at]][step][1]",
-                "self._steps[pending[at]][-1][1]",
-            ),
+        "self._steps[pending[at]][step][1]",
+        "self._steps[pending[at]][-1][1]",
+        Search(
+            "plain",
+            "merging",
+            operations="slow 0 900; put 0 0 0; list 1 0 0; advance 700",
         ),
     ),
     Mutation(
         "R24",
         "a page counts as fresh without what its writes depend on",
-        (
-            (
-                'fresh = not replica.lacks("", vector)',
-                'fresh = not replica.lacks("", request.payload.vector)',
-            ),
+        'fresh = not replica.lacks("", vector)',
+        'fresh = not replica.lacks("", request.payload.vector)',
+        Search(
+            "plain",
+            "merging",
+            operations="partition 4; put 0 2 0; advance 1100; put 0 0 1; advance 700; "
+            "list 2 0 0; advance 700",
         ),
     ),
     Mutation(
         "R25",
         "the VV of a peer counts before this node covers it",
-        (
-            (
-                "in self._ahead if leq(had, mine)]:",
-                "in self._ahead]:",
-            ),
+        "in self._ahead if leq(had, mine)]:",
+        "in self._ahead]:",
+        Search(
+            "plain",
+            "merging",
+            operations="cut 0 1 True; put 0 0 0; advance 1100; full 1 True; heal; "
+            "advance 2500; get_with_max_staleness 2 1 1; advance 700",
         ),
     ),
     Mutation(
         "R25",
         "what a peer had counts from when this node covers it",
-        (
-            (
-                "return self.of(peer).acknowledged.until(self.replica.durable.vv)",
-                "known = self.of(peer).acknowledged.until(self.replica.durable.vv)\n"
-                "        return NEVER if known == NEVER else self._runtime.moment()",
-            ),
+        "return self.of(peer).acknowledged.until(self.replica.durable.vv)",
+        "known = self.of(peer).acknowledged.until(self.replica.durable.vv)\n"
+        "        return NEVER if known == NEVER else self._runtime.moment()",
+        Search(
+            "plain",
+            "merging",
+            operations="slow 1 900; put 0 0 0; advance 700; forget 2; "
+            "get_with_max_staleness 2 1 1; put 0 0 0; advance 700; "
+            "forget 2; get_with_max_staleness 2 1 1; put 0 0 0; "
+            "advance 700; forget 2; get_with_max_staleness 2 1 1; "
+            "put 0 0 0; advance 700; forget 2; "
+            "get_with_max_staleness 2 1 1; put 0 0 0; advance 700; "
+            "forget 2; get_with_max_staleness 2 1 1",
         ),
     ),
     Mutation(
         "R25",
         "the wall clock does not show that a virtual machine was paused",
-        (
-            ("(self.wall_us() - since.wall_us) / 1e6", "0.0"),
-            (" or self.wall_us < other.wall_us", ""),
-        ),
+        "(self.wall_us() - since.wall_us) / 1e6",
+        "0.0",
+        Search("plain", "merging", operations="suspend_vm 0 0"),
+        also=((" or self.wall_us < other.wall_us", ""),),
     ),
     Mutation(
         "R25",
         "a Redis client that reconnects finds what its new node has",
-        (("recent=not self.used, site", "recent=False, site"),),
+        "recent=not self.used, site",
+        "recent=False, site",
+        Search("plain", "merging", operations="k 0 3; advance 2500"),
     ),
     Mutation(
         "R9",
         "the cache keeps the seals that a range has dropped",
-        (("self._recent.discard(dropped.values())", "pass"),),
-        test="tests.simulation.test_deletes.CompactionTests"
-        ".test_seals_are_dropped_without_reading_their_keys",
+        "self._recent.discard(dropped.values())",
+        "pass",
+        "tests.simulation.test_deletes.CompactionTests."
+        "test_seals_are_dropped_without_reading_their_keys",
     ),
     Mutation(
         "R9",
         "a range leaves its seals in the write buffer",
-        (('for table in _INDEXED, "fresh":', "for table in [_INDEXED]:"),),
-        test="tests.storage.sqlite.test_store.SqliteTests.test_seals_of_unusual_keys",
+        'for table in _INDEXED, "fresh":',
+        "for table in [_INDEXED]:",
+        "tests.storage.sqlite.test_store.SqliteTests.test_seals_of_unusual_keys",
     ),
     Mutation(
         "R26",
         "a dropped seal leaves no grave",
-        (("for seal in seals if not is_internal(seal[1])", "for seal in ()"),),
+        "for seal in seals if not is_internal(seal[1])",
+        "for seal in ()",
+        Search(
+            "plain",
+            "merging",
+            operations="put 0 0 0; advance 200; watch 2 0 True; watch 2 0 True; "
+            "watch 2 2 True; delete_and_compact 0 0; advance 5000; "
+            "advance 5000",
+        ),
     ),
     Mutation(
         "R26",
         "a seal that is dropped by range leaves no grave",
-        (("self._graveyard.bury(pasts.seals)", "pass"),),
+        "self._graveyard.bury(pasts.seals)",
+        "pass",
+        Search("plain", "merging"),
     ),
     Mutation(
         "R26",
         "a seal leaves no grave if its key has other versions",
-        (
-            (
-                "bury(compaction.dropped_seals(before, siblings))",
-                "bury([] if siblings else compaction.dropped_seals(before, siblings))",
-            ),
+        "bury(compaction.dropped_seals(before, siblings))",
+        "bury([] if siblings else compaction.dropped_seals(before, siblings))",
+        Search("plain", "merging", operations="seal_without_loser 0 0"),
+        also=(
             (
                 "bury(pasts.seals)",
                 "bury(s for s in pasts.seals if not self.antichains.applied(s[1])[1:])",
@@ -131,208 +152,236 @@ READS = (
     Mutation(
         "R26",
         "a full join does not raise the horizon",
-        (
-            (
-                "if stage.fence is not None:\n            self._graveyard.lose()",
-                "if stage.fence is not None:\n            assert self._graveyard",
-            ),
-        ),
+        "if stage.fence is not None:\n            self._graveyard.lose()",
+        "if stage.fence is not None:\n            assert self._graveyard",
+        Search("plain", "merging", operations="restore_deleted_key 0 0"),
     ),
     Mutation(
         "R26",
         "a reader below the horizon continues without a reset",
-        ((_BELOW_HORIZON, "False)"),),
-    ),
-    Mutation(
-        "R26",
-        "a reader below the floor gets a reset",
-        ((_BELOW_HORIZON, _BELOW_HORIZON.replace("horizon", "floor")),),
-    ),
-    Mutation(
-        "R26",
-        "a node continues a feed if it covers what is done, not what was seen",
-        (("leq(self._since.seen, vv)", "leq(self._since.done, vv)"),),
-        test=(
-            "tests.core.queries.test_feed.TrapTests.test_page_may_show_more_than_its_checkpoint"
+        _BELOW_HORIZON,
+        "False)",
+        Search(
+            "plain",
+            "merging",
+            operations="batch 0 0 0; advance 200; watch 2 0 True; advance 1; "
+            "watch 2 2 True; delete_and_compact 0 0; "
+            "delete_and_compact 0 1; delete_and_compact 0 2; advance 5000; "
+            "replace 1; advance 2500",
         ),
     ),
     Mutation(
         "R26",
+        "a reader below the floor gets a reset",
+        _BELOW_HORIZON,
+        _BELOW_HORIZON.replace("horizon", "floor"),
+        Search(
+            "plain",
+            "merging",
+            operations="put 0 0 0; advance 200; watch 2 0 True; advance 1; "
+            "watch 2 2 True; put 0 0 0; advance 5000; advance 5000",
+        ),
+    ),
+    Mutation(
+        "R26",
+        "a node continues a feed if it covers what is done, not what was seen",
+        "leq(self._since.seen, vv)",
+        "leq(self._since.done, vv)",
+        "tests.core.queries.test_feed.TrapTests."
+        "test_page_may_show_more_than_its_checkpoint",
+    ),
+    Mutation(
+        "R26",
         "a node that lacks writes continues a feed at once",
-        (("is None\n            or self.lacks(vv)\n", "is None\n"),),
+        "is None\n            or self.lacks(vv)\n",
+        "is None\n",
+        Search(
+            "plain",
+            "merging",
+            operations="partition 1; put 0 0 0; advance 200; watch 2 0 True; "
+            "advance 1; watch 2 1 False; advance 1",
+        ),
     ),
     Mutation(
         "R26",
         "changes during the first listing are not reported",
-        (
-            (
-                "since = since._replace(after=after)",
-                "since = since._replace(after=after, done=vv)",
-            ),
+        "since = since._replace(after=after)",
+        "since = since._replace(after=after, done=vv)",
+        Search(
+            "plain",
+            "merging",
+            operations="batch 0 0 0; advance 200; watch 1 0 True; batch 0 0 0; "
+            "advance 200; advance 1; advance 1",
         ),
     ),
     Mutation(
         "R26",
         "a change that a page had no room for counts as reported",
-        (
-            (
-                "done if before is None else join(done, until(upto, before))",
-                "join(done, until(upto, dot))",
-            ),
+        "done if before is None else join(done, until(upto, before))",
+        "join(done, until(upto, dot))",
+        Search(
+            "plain",
+            "merging",
+            operations="watch 1 0 True; advance 1; batch 0 0 0; advance 200; "
+            "advance 1; advance 1",
         ),
     ),
     Mutation(
         "R26",
         "a feed is live although changes came during its round",
-        (
-            (
-                "live = since.after is None and leq(vv, since.done)",
-                "live = since.after is None and self._round is None",
-            ),
+        "live = since.after is None and leq(vv, since.done)",
+        "live = since.after is None and self._round is None",
+        Search(
+            "plain",
+            "merging",
+            operations="watch 1 0 True; advance 1; batch 0 0 0; advance 200; "
+            "put 0 0 0; advance 50; put 0 0 0; advance 50; put 0 0 0; "
+            "advance 50; advance 1",
         ),
     ),
     Mutation(
         "R27",
         "a value that has expired is shown",
-        (
-            (
-                "self.value is None or 0 < self.expires <= (wall_us or EMPTIED)",
-                "self.value is None",
-            ),
-        ),
+        "self.value is None or 0 < self.expires <= (wall_us or EMPTIED)",
+        "self.value is None",
+        Search("plain", "merging"),
     ),
     Mutation(
         "R27",
         "a value is removed when it has expired by one clock",
-        (("min([self._runtime.wall_us(), *told])", "self._runtime.wall_us()"),),
+        "min([self._runtime.wall_us(), *told])",
+        "self._runtime.wall_us()",
+        Search(
+            "plain",
+            "merging",
+            operations="skew 0 3600; put_with_ttl 0 1 0 5; advance 2500; advance 2500",
+        ),
     ),
     Mutation(
         "R27",
         "an expired value is sealed before it is stable",
-        (
-            (
-                "all(leq(version.upto, stable) for version in siblings)",
-                "(won.value is not None or all(leq(v.upto, stable) for v in siblings))",
-            ),
-        ),
-        test=(
-            "tests.core.gc.test_compaction.SettledTests"
-            ".test_an_expired_value_is_sealed_only_when_it_is_stable"
-        ),
+        "all(leq(version.upto, stable) for version in siblings)",
+        "(won.value is not None or all(leq(v.upto, stable) for v in siblings))",
+        "tests.core.gc.test_compaction.SettledTests."
+        "test_an_expired_value_is_sealed_only_when_it_is_stable",
     ),
     Mutation(
         "R27",
         "an expired value is replaced by an ordinary tombstone",
-        (
-            (
-                "((key, None, 0), SEAL_TS, ()) for key in rest",
-                "((key, None, 0), max(v.expires - 1 for v in "
-                "self.antichains.applied(key)), ()) for key in rest",
-            ),
+        "((key, None, 0), SEAL_TS, ()) for key in rest",
+        "((key, None, 0), max(v.expires - 1 for v in "
+        "self.antichains.applied(key)), ()) for key in rest",
+        Search(
+            "plain",
+            "merging",
+            operations="put_with_ttl 0 0 0 1; advance 5000; advance 5000",
         ),
     ),
     Mutation(
         "R27",
         "a delete leaves a value that has expired at its node only",
-        (
-            (
-                "replica.has_value(write.key)",
-                "replica.etag(write.key, wall_us=self._runtime.wall_us())",
-            ),
+        "replica.has_value(write.key)",
+        "replica.etag(write.key, wall_us=self._runtime.wall_us())",
+        Search(
+            "plain",
+            "merging",
+            operations="put_with_ttl 0 1 0 5; advance 200; skew 0 3600; delete 0 0 0; "
+            "advance 200; get 0 1 0; advance 200",
         ),
     ),
     Mutation(
         "R28",
         "VV covers lost writes, and nothing says so (H22)",
-        (("self.cuts.give_up(lost, self._vv)", "assert self.cuts"),),
-        test="tests.protocol.test_lost_writes.ReturnTests"
-        ".test_h22_the_old_disk_is_put_back",
+        "self.cuts.give_up(lost, self._vv)",
+        "assert self.cuts",
+        "tests.protocol.test_lost_writes.ReturnTests.test_h22_the_old_disk_is_put_back",
     ),
     Mutation(
         "R28",
         "a write that was given up is not written again (H23)",
-        (("if not any(replica.cuts.above(version.dot)", "if any(version.dot"),),
+        "if not any(replica.cuts.above(version.dot)",
+        "if any(version.dot",
+        Search("plain", "merging", operations="return_deleted_write 0 0"),
     ),
     Mutation(
         "R28",
         "what such writes had deleted is not removed elsewhere",
-        (("copied.returned.end()", "assert copied"),),
-        test="tests.protocol.test_lost_writes.ReturnTests"
-        ".test_h23_also_if_its_seal_was_given_up",
+        "copied.returned.end()",
+        "assert copied",
+        "tests.protocol.test_lost_writes.ReturnTests."
+        "test_h23_also_if_its_seal_was_given_up",
     ),
     Mutation(
         "R28",
         "of several lost writes only one is given up (H24)",
-        (
-            (
-                "self._know(join(self._vv, named), EMPTY)",
-                "self._know(including(self._vv, min(lost.items())), EMPTY)",
-            ),
-        ),
-        test="tests.protocol.test_lost_writes.GivenUpTests"
-        ".test_h24_writes_are_given_up_with_their_past",
+        "self._know(join(self._vv, named), EMPTY)",
+        "self._know(including(self._vv, min(lost.items())), EMPTY)",
+        "tests.protocol.test_lost_writes.GivenUpTests."
+        "test_h24_writes_are_given_up_with_their_past",
     ),
     Mutation(
         "R28",
         "versions are taken from nodes that know other cuts (H25)",
-        (
-            ("if theirs != self.known:", "if self.known is None:"),
+        "if theirs != self.known:",
+        "if self.known is None:",
+        "tests.protocol.test_lost_writes.ReturnTests."
+        "test_h25_a_delta_arrives_before_the_cuts",
+        also=(
             ("if request.cuts != cuts_id(replica.cuts.known):", "if not request:"),
             ("return known.known == cuts", "return known is not None"),
         ),
-        test="tests.protocol.test_lost_writes.ReturnTests"
-        ".test_h25_a_delta_arrives_before_the_cuts",
     ),
     Mutation(
         "R28",
         "a reader continues that has received what was given up (H26)",
-        (("actor, cut in cuts.items()):", "actor, cut in ()):"),),
+        "actor, cut in cuts.items()):",
+        "actor, cut in ()):",
+        Search("plain", "merging", operations="lose_only_copy 0 0"),
     ),
     Mutation(
         "R28",
         "two processes under one name give up each other's writes",
-        (("replica_set.of(peer).hears_double", "False"),),
-        test=(
-            "tests.protocol.test_lost_writes.GivenUpTests"
-            ".test_h12_two_processes_under_one_name"
-        ),
+        "replica_set.of(peer).hears_double",
+        "False",
+        "tests.protocol.test_lost_writes.GivenUpTests."
+        "test_h12_two_processes_under_one_name",
     ),
     Mutation(
         "R28",
         "a write is given up while a member may be getting it",
-        (("max(since, members.last_loss)", "since"),),
-        test=(
-            "tests.protocol.test_lost_writes.GivenUpTests"
-            ".test_h12_the_wait_begins_anew_when_a_member_restarts"
-        ),
+        "max(since, members.last_loss)",
+        "since",
+        "tests.protocol.test_lost_writes.GivenUpTests."
+        "test_h12_the_wait_begins_anew_when_a_member_restarts",
     ),
     Mutation(
         "R28",
         "a node goes on under an actor that was cut",
-        (("if any(actor in replica.cuts.heard for", "if any(not actor for"),),
-        test="tests.protocol.test_lost_writes.ReturnTests"
-        ".test_h23_a_removed_node_returns_with_its_writes",
+        "if any(actor in replica.cuts.heard for",
+        "if any(not actor for",
+        "tests.protocol.test_lost_writes.ReturnTests."
+        "test_h23_a_removed_node_returns_with_its_writes",
     ),
     Mutation(
         "R28",
         "the delete of a write that was given up is sealed (H27)",
-        (("if value is None and self.after_missing:", "if not self.actor:"),),
-        test="tests.protocol.test_lost_writes.DeletedMeanwhileTests"
-        ".test_h27_the_value_stays_deleted",
+        "if value is None and self.after_missing:",
+        "if not self.actor:",
+        "tests.protocol.test_lost_writes.DeletedMeanwhileTests."
+        "test_h27_the_value_stays_deleted",
     ),
     Mutation(
         "R29",
         "a protocol version is used as soon as all live members speak it",
-        (
-            (
-                "for name in members.peers]",
-                "for name in members.alive() - {members.me}]",
-            ),
-        ),
+        "for name in members.peers]",
+        "for name in members.alive() - {members.me}]",
+        Search("plain", "merging", operations="update_all_but_one 0 0"),
     ),
     Mutation(
         "R29",
         "members follow a protocol version that a new node only assumes",
-        (("protocol=self._protocol.agreed,", "protocol=self._protocol.version,"),),
+        "protocol=self._protocol.agreed,",
+        "protocol=self._protocol.version,",
+        Search("plain", "merging", operations="reinstall 0; advance 2500"),
     ),
 )

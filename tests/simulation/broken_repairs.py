@@ -8,458 +8,455 @@ from __future__ import annotations
 
 from tests.simulation.mutation import Mutation
 
-
-def _undone(rule: str, says: str, old: str, new: str, *, test: str) -> Mutation:
-    return Mutation(rule, says, ((old, new),), test=f"tests.{test}")
-
-
-REPAIRS = (
+MUTATIONS = (
     Mutation(
         "R15",
         "a full disk lets a former proxy resume",
-        ((" and not self._was_proxy", ""),),
-        test="tests.protocol.test_catching_up.NewReplicaTests"
-        ".test_a_full_disk_does_not_undo_a_demotion",
+        " and not self._was_proxy",
+        "",
+        "tests.protocol.test_catching_up.NewReplicaTests."
+        "test_a_full_disk_does_not_undo_a_demotion",
     ),
-    _undone(
+    Mutation(
         "R51",
         "a tracked read takes the position of the feed for a payload",
         "self._seen, turn = watched.payload.vector,",
         "self._seen, turn = checkpoint.seen,",
-        test="resp.test_tracking.PastTests",
+        "tests.resp.test_tracking.PastTests",
     ),
-    _undone(
+    Mutation(
         "R38",
         "a primary resigns while its successor is far behind",
         "await self._close_gap([one for one in orders if one.is_primary])",
         "None",
-        test="resp.test_handover.HandoverTests.test_next_large_transaction",
+        "tests.resp.test_handover.HandoverTests.test_next_large_transaction",
     ),
-    _undone(
+    Mutation(
         "R38",
         "a handover takes a large transfer for a stall",
         "self.parts_stored += 1",
         "pass",
-        test="resp.test_handover.HandoverTests.test_large_transaction",
+        "tests.resp.test_handover.HandoverTests.test_large_transaction",
     ),
-    _undone(
+    Mutation(
         "R38",
         "a node that stops cuts off a running command",
         "if (works := self._is_working()) or has_worked:",
         "if works := False:",
-        test="resp.test_handover.HandoverTests.test_long_command_of_own_client",
+        "tests.resp.test_handover.HandoverTests.test_long_command_of_own_client",
     ),
-    _undone(
+    Mutation(
         "R55",
         "the confirmation of a pop is lost with an early answer",
         "self._orphans.put(key, True)",
         "pass",
-        test="resp.test_early_pops.ConfirmationTests.test_primary_is_killed",
+        "tests.resp.test_early_pops.ConfirmationTests.test_primary_is_killed",
     ),
-    _undone(
+    Mutation(
         "R55",
         "a confirmation waits for the commit of its pop",
         "is_same = not seen or order.first == order.of(self._sites.own).first",
         "is_same = not seen",
-        test="resp.test_early_pops.ConfirmationTests.test_hurried_stop",
+        "tests.resp.test_early_pops.ConfirmationTests.test_hurried_stop",
     ),
-    _undone(
+    Mutation(
         "R55",
         "a read beside a late commit misses an early write",
         "if key in changed or antichains.is_changing_all:",
         "if False:",
-        test="resp.test_early_pops.SlowDiskTests",
+        "tests.resp.test_early_pops.SlowDiskTests",
     ),
-    _undone(
+    Mutation(
         "R49",
         "a repeated answer lacks the records of its reads",
         "found.list_reads if found else list_reads",
         "list_reads",
-        test="resp.test_late_elements.RepeatTests",
+        "tests.resp.test_late_elements.RepeatTests",
     ),
-    _undone(
+    Mutation(
         "R47",
         "a blocked pop is not served when its summary is complete",
         "self._on_ready(key)",
         "pass",
-        test="resp.test_pages.SummaryTests.test_a_blocked_pop",
+        "tests.resp.test_pages.SummaryTests.test_a_blocked_pop",
     ),
-    _undone(
+    Mutation(
         "R6",
         "the seals of a client's command stay counted after their commit",
         "self.waiting += len(sizes) - len(versions)",
         "pass",
-        test="resp.test_queues.GroupCommitTests",
+        "tests.resp.test_queues.GroupCommitTests",
     ),
-    _undone(
+    Mutation(
         "R47",
         "writers change pages faster than a summary is built",
         "budget = leaves + min(changed,",
         "budget = leaves + min(0,",
-        test="resp.test_pages.SummaryTests.test_writers_starve_no_command",
+        "tests.resp.test_pages.SummaryTests.test_writers_starve_no_command",
     ),
-    _undone(
+    Mutation(
         "R6",
         "a write after the stop cancels the timer of a commit again",
         "must not cancel this timer again.\n        self._starting = None",
         "must not cancel this timer again.",
-        test="storage.test_committer.CommitterTests.test_a_write_after_the_stop",
+        "tests.storage.test_committer.CommitterTests.test_a_write_after_the_stop",
     ),
-    _undone(
+    Mutation(
         "R7",
         "the abandoned deltas of one peer keep others from pulling",
         "receivers.count(session.peer) > 1",
         "session.peer == peer",
-        test="protocol.test_deltas.AbandonedDeltaTests"
-        ".test_abandoned_deltas_of_one_peer",
+        "tests.protocol.test_deltas.AbandonedDeltaTests."
+        "test_abandoned_deltas_of_one_peer",
     ),
-    _undone(
+    Mutation(
         "R7",
         "a resumed full join lists its live dots anew",
         "folded = not snapshot.result.unfolded",
         "folded = False",
-        test="protocol.test_deltas.ResumedFullJoinTests"
-        ".test_finishes_under_steady_writes",
+        "tests.protocol.test_deltas.ResumedFullJoinTests."
+        "test_finishes_under_steady_writes",
     ),
-    _undone(
+    Mutation(
         "R7",
         "a resumed full join keeps its list although the sender has compacted since",
         "and leq(delta.floor, join(fence.claim, stage.base))",
         "and fence",
-        test="core.replica.test_staging.StageTests.test_when_the_rest_continues_a_list",
+        "tests.core.replica.test_staging.StageTests."
+        "test_when_the_rest_continues_a_list",
     ),
-    _undone(
+    Mutation(
         "R11",
         "an empty CRDT keeps its past beside a tombstone",
         "awaited and all(v.value is not None or v.is_seal for v in siblings)",
         "awaited",
-        test="protocol.test_crdt_compaction.PassTests"
-        ".test_an_empty_value_beside_a_tombstone",
+        "tests.protocol.test_crdt_compaction.PassTests."
+        "test_an_empty_value_beside_a_tombstone",
     ),
-    _undone(
+    Mutation(
         "R46",
         "expired values wait for the backoff after a wasted pass",
         "if absence is None and now < self._backoff_ends:",
         "if now < self._backoff_ends:",
-        test="protocol.test_absences.SecondAbsenceTests"
-        ".test_expired_values_go_on_being_freed",
+        "tests.protocol.test_absences.SecondAbsenceTests."
+        "test_expired_values_go_on_being_freed",
     ),
-    _undone(
+    Mutation(
         "R12",
         "seals wait for the backoff after a wasted pass",
         "if self._passes.received_seals > self._backoff_seals:",
         "if False:",
-        test="protocol.test_absences.HealTests"
-        ".test_other_replicas_keep_up_with_the_seals",
+        "tests.protocol.test_absences.HealTests."
+        "test_other_replicas_keep_up_with_the_seals",
     ),
-    _undone(
+    Mutation(
         "R43",
         "a pop is undone while its confirmation is on the way",
         "any(one.is_seal for one in replica.antichains.durable(key))",
         "False",
-        test="resp.test_queues.ReceiptTests.test_a_confirmation_behind_a_backlog",
+        "tests.resp.test_queues.ReceiptTests.test_a_confirmation_behind_a_backlog",
     ),
-    _undone(
+    Mutation(
         "R12",
         "a suspension counts as the cost of a pass",
         "min(now - self._counted_at, SLICE_S_MAX)",
         "now - self._counted_at",
-        test="protocol.test_crdt_compaction.PassTests.test_a_pause_during_a_pass",
+        "tests.protocol.test_crdt_compaction.PassTests.test_a_pause_during_a_pass",
     ),
-    _undone(
+    Mutation(
         "R14",
         "a read does not ask a node that was just removed",
         "return name in self._members.leaving() and self._members.heard_lately(name)",
         "return False",
-        test="protocol.test_reads.SessionTests.test_own_write_at_a_removed_node",
+        "tests.protocol.test_reads.SessionTests.test_own_write_at_a_removed_node",
     ),
-    _undone(
+    Mutation(
         "R15",
         "a proxy says that it serves until its next round",
         "catch up with this node.\n            self.level,",
         "catch up with this node.\n            _,",
-        test="protocol.test_catching_up.CatchUpTests"
-        ".test_a_former_replica_stops_serving_at_once",
+        "tests.protocol.test_catching_up.CatchUpTests."
+        "test_a_former_replica_stops_serving_at_once",
     ),
-    _undone(
+    Mutation(
         "R15",
         "new replicas catch up with each other when a peer has raised K",
         "moved |= bool(mine) and count.k > members.k",
         "pass",
-        test="protocol.test_catching_up.CatchUpTests.test_k_is_raised_in_a_partition",
+        "tests.protocol.test_catching_up.CatchUpTests.test_k_is_raised_in_a_partition",
     ),
-    _undone(
+    Mutation(
         "R15",
         "a former stand-in does not wait for the replicas when it raises K",
         "self._members.me not in view.order[:old_k]",
         "not stored.holds_all",
-        test="protocol.test_catching_up.CatchUpTests"
-        ".test_k_is_raised_at_a_former_stand_in",
+        "tests.protocol.test_catching_up.CatchUpTests."
+        "test_k_is_raised_at_a_former_stand_in",
     ),
-    _undone(
+    Mutation(
         "R15",
         "a node that has missed its removal does not catch up",
         "added |= by_peer and _missed_removal(",
         "added |= False and _missed_removal(",
-        test="protocol.test_catching_up.CatchUpTests"
-        ".test_return_after_an_unnoticed_removal",
+        "tests.protocol.test_catching_up.CatchUpTests."
+        "test_return_after_an_unnoticed_removal",
     ),
-    _undone(
+    Mutation(
         "R16",
         "a restart ends the wait of a new replica for the former one",
         "        self.was_replica = None\n",
         "        self.was_replica = None\n"
         "        replica_set.replica.membership.set_after_move(False)\n",
-        test="protocol.test_catching_up.CatchUpTests.test_restart_after_a_move",
+        "tests.protocol.test_catching_up.CatchUpTests.test_restart_after_a_move",
     ),
-    _undone(
+    Mutation(
         "R20",
         "a forwarded payload with an unknown marker is refused",
         "convert, retired.unpack)",
         "convert, convert)",
-        test="protocol.test_payloads.UnknownMarkerTests.test_a_forwarded_read",
+        "tests.protocol.test_payloads.UnknownMarkerTests.test_a_forwarded_read",
     ),
-    _undone(
+    Mutation(
         "R22",
         "the id of a request is not passed on with its second execution",
         "if indexed and counter > next(",
         "if indexed and known.first == request.first and counter > next(",
-        test="core.replica.test_executed.ExecutedTwiceTests"
-        ".test_the_second_one_is_passed_on",
+        "tests.core.replica.test_executed.ExecutedTwiceTests."
+        "test_the_second_one_is_passed_on",
     ),
-    _undone(
+    Mutation(
         "R23",
         "an overtaken header takes the place of a replica away",
         "if header.place or header.wall_us > state.wall_us:",
         "if True:",
-        test="protocol.test_primary.QueueTests.test_an_overtaken_header",
+        "tests.protocol.test_primary.QueueTests.test_an_overtaken_header",
     ),
-    _undone(
+    Mutation(
         "R23",
         "a restarted node overlooks a primary that stands in for a dead replica",
         "if len(replicas) < len(order) and ",
         "if False and ",
-        test="protocol.test_primary.QueueTests"
-        ".test_restart_while_a_stand_in_is_the_primary",
+        "tests.protocol.test_primary.QueueTests."
+        "test_restart_while_a_stand_in_is_the_primary",
     ),
-    _undone(
+    Mutation(
         "R24",
         "a page does not wait for the writes that its keys come after",
         "for _ in range(RELISTS_MAX):",
         "for _ in range(0):",
-        test="protocol.test_reads.SessionTests.test_page_while_pushes_cross",
+        "tests.protocol.test_reads.SessionTests.test_page_while_pushes_cross",
     ),
-    _undone(
+    Mutation(
         "R25",
         "the answer to a pull does not name the writes that a proxy has dropped",
         "{} if header.whole else dict(durable.dropped)",
         "{}",
-        test="protocol.test_reads.StalenessTests.test_a_proxy_that_has_dropped_writes",
+        "tests.protocol.test_reads.StalenessTests.test_a_proxy_that_has_dropped_writes",
     ),
-    _undone(
+    Mutation(
         "R28",
         "the copies of all returning writes share their actors",
         "whole = leq(past, replica.applied.vv)",
         "whole = True",
-        test="protocol.test_lost_writes.ReturnTests"
-        ".test_a_copy_replaces_no_write_that_another_key_names",
+        "tests.protocol.test_lost_writes.ReturnTests."
+        "test_a_copy_replaces_no_write_that_another_key_names",
     ),
-    _undone(
+    Mutation(
         "R58",
         "the search of a starting node is no part of a command's second",
         "await send(payload, began)",
         "await send(payload, self._runtime.now())",
-        test="protocol.test_time_limits.ReplyTimeTests.test_command_is_forwarded_late",
+        "tests.protocol.test_time_limits.ReplyTimeTests.test_command_is_forwarded_late",
     ),
-    _undone(
+    Mutation(
         "R58",
         "a node confirms a request that it has passed on to a silent primary",
         "return [one for one in ids if one not in silent]",
         "return ids",
-        test="protocol.test_time_limits.ReplyTimeTests"
-        ".test_request_that_is_passed_on_to_a_silent_primary",
+        "tests.protocol.test_time_limits.ReplyTimeTests."
+        "test_request_that_is_passed_on_to_a_silent_primary",
     ),
-    _undone(
+    Mutation(
         "R58",
         "the primary does not learn how little time a late command has left",
         "request = request.with_options(fetch_s=left_s)",
         "pass",
-        test="protocol.test_time_limits.ReplyTimeTests.test_command_is_forwarded_late",
+        "tests.protocol.test_time_limits.ReplyTimeTests.test_command_is_forwarded_late",
     ),
-    _undone(
+    Mutation(
         "R58",
         "each silent try of an increment begins its time limit again",
         "route.discount_busy_time(self.runtime.now(), idle_s=settings.dead_after_s)",
         "route.ends_at = self.runtime.now() + settings.failover_s",
-        test="protocol.test_time_limits.ReplyTimeTests.test_many_silent_tries",
+        "tests.protocol.test_time_limits.ReplyTimeTests.test_many_silent_tries",
     ),
-    _undone(
+    Mutation(
         "R33",
         "an increment is sent to a replica whose answers do not arrive",
         "if not request.once or self.may_send(name, request):",
         "if True:",
-        test="protocol.test_retries.SilentReplicaTests"
-        ".test_increment_over_a_one_way_link",
+        "tests.protocol.test_retries.SilentReplicaTests."
+        "test_increment_over_a_one_way_link",
     ),
-    _undone(
+    Mutation(
         "R33",
         "a write that may have run is refused as if it had not",
         "if self.unanswered_at is None and not was_sent:",
         "if self.unanswered_at is None:",
-        test="protocol.test_retries.SilentReplicaTests"
-        ".test_write_that_waits_for_the_data_in_vain",
+        "tests.protocol.test_retries.SilentReplicaTests."
+        "test_write_that_waits_for_the_data_in_vain",
     ),
-    _undone(
+    Mutation(
         "R34",
         "removals are dropped before the last writes of a removed node arrive",
         " or self._lacks_last_writes()",
         "",
-        test="protocol.test_crdts.RemovedNodeTests"
-        ".test_its_changes_arrive_long_after_its_confirmation",
+        "tests.protocol.test_crdts.RemovedNodeTests."
+        "test_its_changes_arrive_long_after_its_confirmation",
     ),
     Mutation(
         "R38",
         "a node that stops cancels a timer that has fired",
-        (
-            ("or let the node stop.\n        self._ticking = None", ""),
+        "or let the node stop.\n        self._ticking = None",
+        "",
+        "tests.protocol.test_primary.StopTests.test_stop_while_a_request_times_out",
+        also=(
             (
                 "if self._awaited and self._ticking is None:",
                 "self._ticking = None\n        if self._awaited:",
             ),
         ),
-        test="tests.protocol.test_primary.StopTests"
-        ".test_stop_while_a_request_times_out",
     ),
-    _undone(
+    Mutation(
         "R39",
         "a session fetches far writes from a far node although its site has them",
         "origins |= {name for name in peers if self._replica_set.of(name).holds_all}",
         "pass",
-        test="protocol.test_sites.NearFetchTests.test_only_a_demoted_replica_has_it",
+        "tests.protocol.test_sites.NearFetchTests.test_only_a_demoted_replica_has_it",
     ),
-    _undone(
+    Mutation(
         "R40",
         "a command spends all its round trips on a primary that refuses it",
         "ANSWER_TRIPS + 1 if request.options.tried else 2",
         "ANSWER_TRIPS + 1 if request.options.tried else -HANDOVER_TRIPS",
-        test="protocol.test_time_limits.RefusalTests"
-        ".test_a_far_primary_that_keeps_refusing",
+        "tests.protocol.test_time_limits.RefusalTests."
+        "test_a_far_primary_that_keeps_refusing",
     ),
-    _undone(
+    Mutation(
         "R15",
         "a reinstated member takes its new place in the view for a missed removal",
         "> last + reinstated + 1",
         "> last + 1",
-        test="simulation.test_views.LastMemberTests"
-        ".test_replicas_that_had_removed_each_other_go_on_serving",
+        "tests.simulation.test_views.LastMemberTests."
+        "test_replicas_that_had_removed_each_other_go_on_serving",
     ),
-    _undone(
+    Mutation(
         "R15",
         "a step runs although its node has become a proxy while it waited",
         "self._door.check(accepted.request)",
         "pass",
-        test="protocol.test_catching_up.DemotionTests.test_first_command",
+        "tests.protocol.test_catching_up.DemotionTests.test_first_command",
     ),
-    _undone(
+    Mutation(
         "R15",
         "a queued step is refused if its node has become a proxy",
         "NotPrimary, Postponed, NotReady)",
         "NotPrimary, NotReady)",
-        test="protocol.test_catching_up.DemotionTests.test_later_command",
+        "tests.protocol.test_catching_up.DemotionTests.test_later_command",
     ),
-    _undone(
+    Mutation(
         "R28",
         "a new node gives up the writes of the cluster to which it will be added",
         "and (self.members.view or replica.durable.vv)",
         "",
-        test="protocol.test_lost_writes.NewNodeTests"
-        ".test_an_empty_node_gives_up_nothing",
+        "tests.protocol.test_lost_writes.NewNodeTests."
+        "test_an_empty_node_gives_up_nothing",
     ),
-    _undone(
+    Mutation(
         "R42",
         "the sweeper forgets the rows whose seals a full disk has undone",
         "self.compactor.rows.rolled_back()",
         "pass",
-        test="protocol.test_pages.SweepTests.test_the_disk_is_full",
+        "tests.protocol.test_pages.SweepTests.test_the_disk_is_full",
     ),
-    _undone(
+    Mutation(
         "R49",
         "a lagging replica trims while it believes all members alive",
         "partial(self._has_received, past)",
         "lambda dots: self._members.peers <= self._members.alive()"
         " or self._has_received(past, dots)",
-        test="protocol.test_trims.SilentPrimaryTests"
-        ".test_a_replica_that_lacks_what_was_read",
+        "tests.protocol.test_trims.SilentPrimaryTests."
+        "test_a_replica_that_lacks_what_was_read",
     ),
-    _undone(
+    Mutation(
         "R49",
         "a trim whose commit has failed uses up the record of its read",
         "self.result.addErrback(undo).chainDeferred(result)",
         "self.result.chainDeferred(result)",
-        test="resp.test_late_elements.FailedTrimTests.test_full_disks",
+        "tests.resp.test_late_elements.FailedTrimTests.test_full_disks",
     ),
-    _undone(
+    Mutation(
         "R49",
         "a trim that has found no room uses up the record of its read",
         "store_view.list_reads.undo()",
         "pass",
-        test="resp.test_late_elements.FailedTrimTests.test_slow_disk",
+        "tests.resp.test_late_elements.FailedTrimTests.test_slow_disk",
     ),
-    _undone(
+    Mutation(
         "R49",
         "a read during a trim that fails begins the next round",
         "[carried(trim), carried(record)]",
         "[carried(record)]",
-        test="resp.test_late_elements.UndoTests.test_late_elements_return",
+        "tests.resp.test_late_elements.UndoTests.test_late_elements_return",
     ),
-    _undone(
+    Mutation(
         "R49",
         "a failed request restores the record of another failed one",
         "earlier.next = change",
         "pass",
-        test="resp.test_late_elements.FailedTrimTests.test_read_among_scripts",
+        "tests.resp.test_late_elements.FailedTrimTests.test_read_among_scripts",
     ),
-    _undone(
+    Mutation(
         "R36",
         "the time limit of PUBLISH includes the wait for earlier batches",
         "if latest <= since:",
         "if True:",
-        test="resp.test_pubsub.FarTests.test_burst",
+        "tests.resp.test_pubsub.FarTests.test_burst",
     ),
-    _undone(
+    Mutation(
         "R49",
         "a read is forgotten when the commit of its request is slow",
         "self._site_rules.list_reads.redo(found.id)",
         "pass",
-        test="web.test_commands.CommandTests.test_repeated_read_of_list",
+        "tests.web.test_commands.CommandTests.test_repeated_read_of_list",
     ),
-    _undone(
+    Mutation(
         "R55",
         "a direct read leaves a marker among the unsettled writes",
         "self._expanded(answer.early)",
         "answer.early",
-        test="resp.test_early_answers_together.NoLossTests"
-        ".test_direct_reads_with_retired_actors",
+        "tests.resp.test_early_answers_together.NoLossTests."
+        "test_direct_reads_with_retired_actors",
     ),
-    _undone(
+    Mutation(
         "R50",
         "a node that has removed all others gives the ids of a stream no offset",
         "if len(view.entries) > 1 else None",
         "if self._members.peers else None",
-        test="protocol.test_stream_ids.RemovalTests.test_two_nodes_remove_each_other",
+        "tests.protocol.test_stream_ids.RemovalTests.test_two_nodes_remove_each_other",
     ),
-    _undone(
+    Mutation(
         "R9",
         "seals do not wait for a slower replica",
         "while self._replica_set.outruns_pushes():",
         "while False:",
-        test="protocol.test_seals.ManySealsTests.test_slow_replica",
+        "tests.protocol.test_seals.ManySealsTests.test_slow_replica",
     ),
-    _undone(
+    Mutation(
         "R11",
         "a tombstone is rewritten just before its seal",
         "is_due or compaction.is_sealed_soon(before[0])",
         "is_due",
-        test="protocol.test_seals.ManySealsTests.test_tombstones_are_not_rewritten",
+        "tests.protocol.test_seals.ManySealsTests.test_tombstones_are_not_rewritten",
     ),
 )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.simulation.mutation import Mutation
+from tests.simulation.mutation import Mutation, Search
 
 _HERE = "return join(self._floor, *upto)"
 _NONE = "upto={} if covered else {},"
@@ -26,204 +26,262 @@ _EMPTY_BASE = (
 )
 _DIALS = "if name in members.peers and now - self._dialled.get(name, -1e9) >= wait:"
 
-REQUESTS = (
+MUTATIONS = (
     Mutation(
         "R13",
         "the delta of a proxy has no base (H5)",
-        (
-            (_EMPTY_BASE, "base = asker if replica.holds_all else {}"),
-            (
-                _CLAIMS,
-                _CLAIMS.replace("(base,", "(base if replica.holds_all else {},"),
-            ),
+        _EMPTY_BASE,
+        "base = asker if replica.holds_all else {}",
+        "tests.protocol.test_deltas.DeltaTests."
+        "test_h05_a_late_delta_of_a_proxy_has_a_base_too",
+        also=(
+            (_CLAIMS, _CLAIMS.replace("(base,", "(base if replica.holds_all else {},")),
         ),
-        test="tests.protocol.test_deltas.DeltaTests"
-        ".test_h05_a_late_delta_of_a_proxy_has_a_base_too",
     ),
     Mutation(
         "R13",
         "a proxy follows the VVs of its peers, but not their clocks (H7)",
-        (("replica.hear_clock(vectors.clock)", "assert vectors"),),
+        "replica.hear_clock(vectors.clock)",
+        "assert vectors",
+        Search("plain", "merging"),
     ),
     Mutation(
         "R13",
         "a write replaces versions that its node has only heard of",
-        ((_HERE, "return join(self._vv, self._clock)"),),
+        _HERE,
+        "return join(self._vv, self._clock)",
+        Search(
+            "plain",
+            "merging",
+            operations="partition 4; put 0 2 0; advance 1100; put 0 0 1; advance 700; "
+            "put 2 1 0; advance 700",
+        ),
     ),
     Mutation(
         "R13",
         "a write replaces missing versions that another client has named",
-        (("self.first if leq(past, vv) else self.second", "self.first"),),
+        "self.first if leq(past, vv) else self.second",
+        "self.first",
+        Search("plain", "merging", operations="write_at_isolated_proxy 0 0"),
     ),
     Mutation(
         "R13",
         "a forwarded write does not replace what the forwarder has",
-        (("upto={} if covered else replica.has(request.keys),", _NONE),),
+        "upto={} if covered else replica.has(request.keys),",
+        _NONE,
+        Search(
+            "plain",
+            "merging",
+            operations="partition 4; put 0 2 0; advance 1100; kill 2; heal; "
+            "delay 150; start 2; put 1 2 0; advance 700",
+        ),
     ),
     Mutation(
         "R13",
         "GETs that share a message get each other's answers",
-        (("zip(gets, answers, strict=True)", "zip(gets, answers[::-1], strict=True)"),),
+        "zip(gets, answers, strict=True)",
+        "zip(gets, answers[::-1], strict=True)",
+        Search(
+            "plain",
+            "merging",
+            operations="batch 0 0 0; advance 200; read_in_one_turn 0 2 0",
+        ),
     ),
     Mutation(
         "R14",
         "the payload of a read names only the winner (H3)",
-        (
-            (
-                _READ_PAYLOAD,
-                _READ_PAYLOAD.replace(
-                    "*upto",
-                    "*(v.upto for v in siblings"
-                    " if v is visible(siblings, wall_us=wall_us))",
-                ),
-            ),
+        _READ_PAYLOAD,
+        _READ_PAYLOAD.replace(
+            "*upto",
+            "*(v.upto for v in siblings if v is visible(siblings, wall_us=wall_us))",
         ),
+        Search("plain", "merging"),
     ),
     Mutation(
         "R14",
         "the payload for an absent key leaves out the floor (H16)",
-        ((_READ_PAYLOAD, _READ_PAYLOAD.replace("self.durable.floor, ", "")),),
+        _READ_PAYLOAD,
+        _READ_PAYLOAD.replace("self.durable.floor, ", ""),
+        Search("plain", "merging"),
     ),
     Mutation(
         "R14",
         "a read does not wait for the writes that its payload names",
-        (
-            (
-                "await self._fetch.for_read(key, payload.vector, request.deadline)",
-                "assert payload",
-            ),
-        ),
+        "await self._fetch.for_read(key, payload.vector, request.deadline)",
+        "assert payload",
+        Search("plain", "merging"),
     ),
     Mutation(
         "R14",
         "an answer that lacks writes from its payload is not flagged",
-        (("_lamport),\n            fresh=fresh,\n", "_lamport),\n"),),
+        "_lamport),\n            fresh=fresh,\n",
+        "_lamport),\n",
+        Search("plain", "merging"),
     ),
     Mutation(
         "R15",
         "a node serves before its first delta (H15)",
-        ((_LAG, _LAG.replace("LAGGING", "SERVING")),),
+        _LAG,
+        _LAG.replace("LAGGING", "SERVING"),
+        Search("plain", "merging"),
     ),
     Mutation(
         "R15",
         "provisional answers are not flagged",
-        ((_SERVING, "found"),),
+        _SERVING,
+        "found",
+        Search(
+            "plain",
+            "merging",
+            operations="put 0 0 0; advance 200; partition 1; replace 0; advance 700; "
+            "get 1 0 0; advance 700; get_with_max_staleness 1 0 0; "
+            "advance 700",
+        ),
     ),
     Mutation(
         "R15",
         "a demoted node drops writes that other replicas lack",
-        (
-            (
-                "if self._covered() and replica_set.replica.idle:",
-                "if members.replicas() and replica_set.replica.idle:",
-            ),
+        "if self._covered() and replica_set.replica.idle:",
+        "if members.replicas() and replica_set.replica.idle:",
+        Search(
+            "plain",
+            "merging",
+            operations="kill 0; advance 5000; partition 4; put 0 2 0; advance 200; "
+            "start 0; advance 700; full 0 True; full 1 True; heal; "
+            "advance 5000; advance 5000",
         ),
     ),
     Mutation(
         "R15",
         "a successor serves before it has the data of removed members",
-        (("if vv is None or not leq(vv, durable)", "if False"),),
+        "if vv is None or not leq(vv, durable)",
+        "if False",
+        Search("plain", "merging", operations="remove_all_replicas 0 0"),
     ),
     Mutation(
         "R16",
         "removed members are not told of their removal",
-        (("if now >= self._next_unaware:", "if not now:"),),
+        "if now >= self._next_unaware:",
+        "if not now:",
+        Search(
+            "plain",
+            "merging",
+            operations="partition 3; view 0 2; view 0 3; view 2 0; view 2 1; "
+            "advance 5000",
+        ),
     ),
     Mutation(
         "R16",
         "members that remove each other leave the view empty",
-        (("        if present or not self._entries:\n", "        if True:\n"),),
+        "        if present or not self._entries:\n",
+        "        if True:\n",
+        Search("plain", "merging", operations="remove_each_other 0 0"),
     ),
     Mutation(
         "R16",
         "of members that remove each other, only the last one stays",
-        (("parted = min(twice, default=max(counts))", "parted = max(counts)"),),
+        "parted = min(twice, default=max(counts))",
+        "parted = max(counts)",
+        Search("plain", "merging", operations="remove_each_other 0 0"),
     ),
     Mutation(
         "R16",
         "a view change does not increase n",
-        (("n = 1 + max((member.n for", "n = max((member.n for"),),
+        "n = 1 + max((member.n for",
+        "n = max((member.n for",
+        Search("plain", "merging", operations="view 0 1; advance 700"),
     ),
     Mutation(
         "R16",
         "of two view changes with the same n, each side keeps its own",
-        ((_NEWER, "newer = max(self, other, key=lambda member: member.n)"),),
+        _NEWER,
+        "newer = max(self, other, key=lambda member: member.n)",
+        Search("plain", "merging", operations="readd_on_both_sides 0 2"),
     ),
     Mutation(
         "R16",
         "a node does not adopt K from its peers",
-        (
-            (
-                "register = register.join(count) if mine.entries else count",
-                "register = register if mine.entries else count",
-            ),
-        ),
+        "register = register.join(count) if mine.entries else count",
+        "register = register if mine.entries else count",
+        Search("plain", "merging", operations="k 0 3; advance 2500"),
     ),
     Mutation(
         "R17",
         "different data under equal VVs is not reported",
-        (("replica_set.hash_mismatches += 1", "replica_set.hash_mismatches += 0"),),
+        "replica_set.hash_mismatches += 1",
+        "replica_set.hash_mismatches += 0",
+        Search("plain", "merging", operations="corrupt_disk 0"),
     ),
     Mutation(
         "R17",
         "the checksum still contains overwritten versions",
-        ((_LEAVES_SUM, "            self.visible -= 1\n"),),
+        _LEAVES_SUM,
+        "            self.visible -= 1\n",
+        Search("plain", "merging"),
     ),
     Mutation(
         "R18",
         "a node ignores the L of its peers (H19)",
-        (("if self._lamport < lamport < COUNTER_MAX:", "if not lamport:"),),
+        "if self._lamport < lamport < COUNTER_MAX:",
+        "if not lamport:",
+        Search("plain", "merging"),
     ),
     Mutation(
         "R18",
         "a read does not increase L",
-        ((_READ_L, _READ_L.replace(" + 1", "")),),
+        _READ_L,
+        _READ_L.replace(" + 1", ""),
+        Search("plain", "merging"),
     ),
     Mutation(
         "R19",
         "a node gossips only with live members (H13)",
-        (
-            (
-                "self._shuffle.draw(members.peers, self.runtime.rng)",
-                "self._shuffle.draw(members.peers & members.alive(), self.runtime.rng)",
-            ),
-            (_DIALS, _DIALS.replace("members.peers", "members.alive()")),
+        "self._shuffle.draw(members.peers, self.runtime.rng)",
+        "self._shuffle.draw(members.peers & members.alive(), self.runtime.rng)",
+        Search(
+            "plain",
+            "merging",
+            operations="partition 3; advance 5000; put 0 0 0; advance 200",
         ),
+        also=((_DIALS, _DIALS.replace("members.peers", "members.alive()")),),
     ),
     Mutation(
         "R20",
         "payloads leave out retired actors without a marker",
-        (("packed[Actor(MARKER + generation)] = 1", "assert generation"),),
+        "packed[Actor(MARKER + generation)] = 1",
+        "assert generation",
+        Search("plain", "merging"),
     ),
     Mutation(
         "R20",
         "clients get a marker before every member knows it",
-        (
-            (
-                "self.of(peer).retired == head for peer in",
-                "self.of(peer) for peer in",
-            ),
-        ),
-        test="tests.simulation.test_deletes.GrowthTests"
-        ".test_no_marker_before_all_have_said_that_they_know_it",
+        "self.of(peer).retired == head for peer in",
+        "self.of(peer) for peer in",
+        "tests.simulation.test_deletes.GrowthTests."
+        "test_no_marker_before_all_have_said_that_they_know_it",
     ),
     Mutation(
         "R20",
         "a node only pulls for a marker that it does not know",
-        (("if has_marker(missing):", "if has_marker({}):"),),
-        test="tests.simulation.test_deletes.GrowthTests"
-        ".test_a_read_asks_for_a_marker_that_its_node_does_not_know",
+        "if has_marker(missing):",
+        "if has_marker({}):",
+        "tests.simulation.test_deletes.GrowthTests."
+        "test_a_read_asks_for_a_marker_that_its_node_does_not_know",
     ),
     Mutation(
         "R20",
         "a node does not read the marker in a payload",
-        (("expanded = self.retired.unpack(vector)", "expanded = vector"),),
+        "expanded = self.retired.unpack(vector)",
+        "expanded = vector",
+        Search("plain", "merging"),
     ),
     Mutation(
         "R20",
         "an actor is retired while it still writes",
-        (
-            ("        and actor not in writing\n", ""),
+        "        and actor not in writing\n",
+        "",
+        Search("plain", "merging"),
+        also=(
             (
                 "dict(layered.above)",
                 "{a: n for a, n in vector.items() if a not in layered.base.entries}",
@@ -233,117 +291,159 @@ REQUESTS = (
     Mutation(
         "R20",
         "a received past keeps its marker",
-        (("message = _with_pasts(message, convert)", "pass"),),
-        test="tests.protocol.test_retired.PushTests.test_marker",
+        "message = _with_pasts(message, convert)",
+        "pass",
+        "tests.protocol.test_retired.PushTests.test_marker",
     ),
     Mutation(
         "R20",
         "a stored past keeps its marker",
-        (("self.vectors.unpack(past)", "past"),),
-        test="tests.protocol.test_retired.PushTests.test_marker",
+        "self.vectors.unpack(past)",
+        "past",
+        "tests.protocol.test_retired.PushTests.test_marker",
     ),
     Mutation(
         "R20",
         "the markers of a journal are not expanded",
-        (
-            (
-                "list(takewhile(lambda one: not has_marker(one.past), versions))",
-                "versions and left.versions",
-            ),
-        ),
-        test="tests.protocol.test_retired.JournalTests.test_kill",
+        "list(takewhile(lambda one: not has_marker(one.past), versions))",
+        "versions and left.versions",
+        "tests.protocol.test_retired.JournalTests.test_kill",
     ),
     Mutation(
         "R20",
         "a stored vector of majority keys cannot fall",
-        (("if has_fallen or ", "if "),),
-        test="tests.storage.sqlite.test_vectors.VectorTests.test_majority_vectors_fall",
+        "if has_fallen or ",
+        "if ",
+        "tests.storage.sqlite.test_vectors.VectorTests.test_majority_vectors_fall",
     ),
     Mutation(
         "R20",
         "vectors are compared without their bases",
-        (("EMPTY if base.name == vector.base.name else", "EMPTY if base else"),),
-        test="tests.core.gc.test_retired_actors.LayeredTests.test_like_dicts",
+        "EMPTY if base.name == vector.base.name else",
+        "EMPTY if base else",
+        "tests.core.gc.test_retired_actors.LayeredTests.test_like_dicts",
     ),
     Mutation(
         "R21",
         "writes of a batch do not come after each other",
-        (("if writes > 1:", "if not writes:"),),
+        "if writes > 1:",
+        "if not writes:",
+        Search("plain", "merging"),
     ),
     Mutation(
         "R21",
         "a write that comes after missing ones shares the batch of its turn",
-        (("has_all(request.payload.vector, request.upto)", "has_all()"),),
-        "tests.requests.write.test_coalescer.TurnTests.test_a_missing_write_concerns_one_client",
+        "has_all(request.payload.vector, request.upto)",
+        "has_all()",
+        "tests.requests.write.test_coalescer.TurnTests."
+        "test_a_missing_write_concerns_one_client",
     ),
     Mutation(
         "R21",
         "two writes of one key share the batch of their turn",
-        (("if write.key in keys:\n                return False", "assert write"),),
+        "if write.key in keys:\n                return False",
+        "assert write",
+        Search("plain", "merging"),
     ),
     Mutation(
         "R21",
         "a push can end within a batch",
-        (
-            (
-                "if version.past.get(version.actor, 0) <= version.counter:",
-                "if version:",
-            ),
+        "if version.past.get(version.actor, 0) <= version.counter:",
+        "if version:",
+        Search(
+            "plain",
+            "merging",
+            operations="batch 0 0 0; advance 200; batch 0 1 1; advance 200",
         ),
     ),
     Mutation(
         "R21",
         "a restored sibling comes after its winner",
-        (("first.actor: first.counter - 1}", "first.actor: writer.counter}"),),
+        "first.actor: first.counter - 1}",
+        "first.actor: writer.counter}",
+        Search("plain", "merging"),
     ),
     Mutation(
         "R21",
         "a restored sibling has the timestamp of its winner",
-        (("max(won.version.ts - place, 0)", "won.version.ts"),),
+        "max(won.version.ts - place, 0)",
+        "won.version.ts",
+        Search("plain", "merging"),
     ),
     Mutation(
         "R22",
         "a repeated request is executed again",
-        (("find_execution(executed, name) if name else None", "executed.find('')"),),
+        "find_execution(executed, name) if name else None",
+        "executed.find('')",
+        Search(
+            "plain",
+            "merging",
+            operations="get 1 0 0; advance 50; put 1 0 0; advance 200; repeat 0 0; "
+            "advance 200",
+        ),
     ),
     Mutation(
         "R22",
         "deltas do not name the requests that made their writes",
-        (("executed.between(base, frontier.vv)", "executed.between({}, {})"),),
+        "executed.between(base, frontier.vv)",
+        "executed.between({}, {})",
+        Search(
+            "plain",
+            "merging",
+            operations="get 1 0 0; advance 50; partition 1; put 1 0 0; advance 5000; "
+            "heal; advance 2500; repeat 0 1; advance 200",
+        ),
     ),
     Mutation(
         "R23",
         "a condition is checked against what is on disk",
-        (
-            (
-                "siblings = self.antichains.applied(key)\n        return siblings_etag",
-                "siblings = self.antichains.durable(key)\n        return siblings_etag",
-            ),
+        "siblings = self.antichains.applied(key)\n        return siblings_etag",
+        "siblings = self.antichains.durable(key)\n        return siblings_etag",
+        Search(
+            "plain",
+            "merging",
+            operations="put 0 0 0; advance 200; race_compare_and_set 0 0; "
+            "advance 200; race_compare_and_set 1 0; advance 200",
         ),
     ),
     Mutation(
         "R23",
         "every replica decides about conditions",
-        (("self.is_first() and self._has_taken_over", "bool(self.place)"),),
+        "self.is_first() and self._has_taken_over",
+        "bool(self.place)",
+        Search(
+            "plain",
+            "merging",
+            operations="put 0 0 0; advance 200; race_compare_and_set 0 0; "
+            "advance 200; race_compare_and_set 1 0; advance 200",
+        ),
     ),
     Mutation(
         "R37",
         "a node serves alone before it has joined",
-        (("        if self.joining:\n", "        if False:\n"),),
+        "        if self.joining:\n",
+        "        if False:\n",
+        Search("plain", "merging", operations="join_by_seeds 0 0"),
     ),
     Mutation(
         "R37",
         "a removed node may join",
-        (("if members.view.removed(name):", "if not name:"),),
+        "if members.view.removed(name):",
+        "if not name:",
+        Search("plain", "merging", operations="rejoin_with_empty_disk 0 0"),
     ),
     Mutation(
         "R37",
         "an empty founder does not ask its seeds",
-        (("View() if seeds.names else first_view", "first_view"),),
+        "View() if seeds.names else first_view",
+        "first_view",
+        Search("plain", "merging", operations="return_empty_founder 0 0"),
     ),
     Mutation(
         "R37",
         "an empty founder does not wait for a silent seed",
-        (("values()} == {_NO_CLUSTER}", "values()} >= {_NO_CLUSTER}"),),
+        "values()} == {_NO_CLUSTER}",
+        "values()} >= {_NO_CLUSTER}",
+        Search("plain", "merging", operations="return_empty_founder 0 0"),
     ),
 )

@@ -4,37 +4,40 @@ from __future__ import annotations
 
 from tests.simulation.mutation import Mutation
 
-_TESTS = "tests.simulation.test_site_links"
-
-SITE_LINKS = (
+MUTATIONS = (
     Mutation(
         "R41",
         "all nodes of a site fetch a large delta at once",
-        (("competes and self.pulls.turn.objects(peer)", "False"),),
-        test=f"{_TESTS}.CatchUpTests.test_once",
+        "competes and self.pulls.turn.objects(peer)",
+        "False",
+        "tests.simulation.test_site_links.CatchUpTests.test_once",
     ),
     Mutation(
         "R41",
         "gossip carries large deltas between sites",
-        (("delta if is_small(delta) else None", "delta"),),
-        test=f"{_TESTS}.CatchUpTests.test_once",
+        "delta if is_small(delta) else None",
+        "delta",
+        "tests.simulation.test_site_links.CatchUpTests.test_once",
     ),
     Mutation(
         "R41",
         "a peer that withholds a delta never reports",
-        (("(members.last_loss, state.reported_at) == before", "False"),),
-        test=f"{_TESTS}.CatchUpTests.test_compaction_under_load",
+        "(members.last_loss, state.reported_at) == before",
+        "False",
+        "tests.simulation.test_site_links.CatchUpTests.test_compaction_under_load",
     ),
     Mutation(
         "R41",
         "idle sites gossip as busy ones do",
-        (("self._idle.thin_out(targets)", "targets"),),
-        test=f"{_TESTS}.IdleTests.test_traffic",
+        "self._idle.thin_out(targets)",
+        "targets",
+        "tests.simulation.test_site_links.IdleTests.test_traffic",
     ),
     Mutation(
         "R41",
         "signs of life take a detour at the usual pace",
-        ((" + detours(members)", ""),),
-        test=f"{_TESTS}.IdleTests.test_one_link",
+        " + detours(members)",
+        "",
+        "tests.simulation.test_site_links.IdleTests.test_one_link",
     ),
 )

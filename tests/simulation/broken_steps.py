@@ -1,342 +1,388 @@
-"""
-Ways to break the rules for Redis clients: order, renewals, databases and messages.
-
-``python -m tests.simulation.mutations`` prints the checker that notices each.
-"""
+"""Ways to break the rules for Redis clients: order, renewals, databases, messages."""
 
 from __future__ import annotations
 
 from tests.simulation.broken_crdts import PROXY_REPORTS_CLOCK
-from tests.simulation.mutation import Mutation
+from tests.simulation.mutation import Mutation, Search
 
 _STAYS = "stays = self.readonly and needs is StepKind.READS"
-_HANDOVER = "tests.resp.test_failover.HandoverTests"
-_RESTS = "tests.resp.test_rests.RestTests"
 _PEER = "an at-most-once request would stay unknown.\n"
-_OPEN = "tests.resp.test_open_values"
 
-STEPS = (
+MUTATIONS = (
     Mutation(
         "R59",
         "steps run together past a blocked client",
-        (("room and room.is_awaited(", "False and room.is_awaited("),),
-        test=f"{_OPEN}.TogetherTests.test_blocked_client",
+        "room and room.is_awaited(",
+        "False and room.is_awaited(",
+        "tests.resp.test_open_values.TogetherTests.test_blocked_client",
     ),
     Mutation(
         "R59",
         "steps with different tokens run together",
-        ((" or step.token != token", ""),),
-        test=f"{_OPEN}.TogetherTests.test_tokens",
+        " or step.token != token",
+        "",
+        "tests.resp.test_open_values.TogetherTests.test_tokens",
     ),
     Mutation(
         "R59",
         "steps run together at the cap",
-        (("or writes.refusal  #", "#"),),
-        test=f"{_OPEN}.CapTests.test_each_step",
+        "or writes.refusal  #",
+        "#",
+        "tests.resp.test_open_values.CapTests.test_each_step",
     ),
     Mutation(
         "R59",
         "a summary keeps the changes of steps that have failed together",
-        ((" view.forget_changes()", " pass"),),
-        test=f"{_OPEN}.TogetherTests.test_failure",
+        " view.forget_changes()",
+        " pass",
+        "tests.resp.test_open_values.TogetherTests.test_failure",
     ),
     Mutation(
         "R57",
         "a summary keeps the changes of a failed step",
-        (("self.store_view.forget_changes()", "pass"),),
-        test=f"{_OPEN}.TogetherTests.test_failed_script",
+        "self.store_view.forget_changes()",
+        "pass",
+        "tests.resp.test_open_values.TogetherTests.test_failed_script",
     ),
     Mutation(
         "R59",
         "the first step waits for a summary that later steps need",
-        (("alone_until: int = 1", "alone_until: int = 0"),),
-        test=f"{_OPEN}.TogetherTests.test_progress",
+        "alone_until: int = 1",
+        "alone_until: int = 0",
+        "tests.resp.test_open_values.TogetherTests.test_progress",
     ),
     Mutation(
         "R55",
         "a lone read misses an early answer",
-        (("applied=bool(state)", "applied=False"),),
-        test=f"{_OPEN}.EarlyTests.test_uncommitted",
+        "applied=bool(state)",
+        "applied=False",
+        "tests.resp.test_open_values.EarlyTests.test_uncommitted",
     ),
     Mutation(
         "R30",
         "reads stay at their node",
-        ((_STAYS, "stays = needs is StepKind.READS"),),
+        _STAYS,
+        "stays = needs is StepKind.READS",
+        Search(
+            "plain",
+            "merging",
+            operations="race 0 0 False; race 1 0 False; race 2 0 True",
+        ),
     ),
     Mutation(
         "R30",
         "blind writes stay at their node",
-        ((_STAYS, "stays = needs not in (StepKind.READS, StepKind.DECISION)"),),
+        _STAYS,
+        "stays = needs not in (StepKind.READS, StepKind.DECISION)",
+        Search(
+            "plain",
+            "merging",
+            operations="race 0 0 False; race 1 0 False; race 2 0 True",
+        ),
     ),
     Mutation(
         "R30",
         "the writes of a READONLY client stay at its node",
-        ((_STAYS, "stays = self.readonly"),),
+        _STAYS,
+        "stays = self.readonly",
+        Search(
+            "plain",
+            "merging",
+            operations="race 0 0 False; race 1 0 False; race 2 0 True",
+        ),
     ),
     Mutation(
         "R59",
         "a step does not see the earlier ones of its request",
-        (("edits,\n            step.token,", "{}, step.token,"),),
+        "edits,\n            step.token,",
+        "{}, step.token,",
+        Search(
+            "plain",
+            "merging",
+            operations="race 0 0 False; race 1 0 False; change_crdts_at_all 2",
+        ),
     ),
     Mutation(
         "R60",
         "a turn has time for any amount of work",
-        (("self._now() - self._began <= TURN_BUDGET_S", "True"),),
-        test="tests.test_turn_budget.TurnBudgetTests.test_work_waits_for_the_next_turn",
+        "self._now() - self._began <= TURN_BUDGET_S",
+        "True",
+        "tests.test_turn_budget.TurnBudgetTests.test_work_waits_for_the_next_turn",
     ),
     Mutation(
         "R57",
         "WATCH misses that a key was created and deleted",
-        (
-            (" and mark != _ABSENT:", ":"),
-            ("not in mark for dot in dots", "for dot in ()"),
-        ),
-        test="tests.resp.test_order.HealthyTests.test_watch_of_an_absent_key",
+        " and mark != _ABSENT:",
+        ":",
+        "tests.resp.test_order.HealthyTests.test_watch_of_an_absent_key",
+        also=(("not in mark for dot in dots", "for dot in ()"),),
     ),
     Mutation(
         "R31",
         "a renewal gets a new timestamp",
-        (("stamp=renewed.get(key, ts) if renewed else ts", "stamp=ts"),),
+        "stamp=renewed.get(key, ts) if renewed else ts",
+        "stamp=ts",
+        Search("plain", "merging", operations="put 0 0 0; advance 200; renew 0"),
     ),
     Mutation(
         "R31",
         "a renewal has no effect",
-        (("renewed = Held(held.value, expires)", "renewed = held"),),
+        "renewed = Held(held.value, expires)",
+        "renewed = held",
+        Search("plain", "merging"),
     ),
     Mutation(
         "R31",
         "a renewal has no effect on a version that it cannot replace",
-        (("version := shown_among(version, staying)", "version"),),
-        test="tests.resp.test_renewals.RenewalTests.test_a_session_from_the_other_side",
+        "version := shown_among(version, staying)",
+        "version",
+        "tests.resp.test_renewals.RenewalTests.test_a_session_from_the_other_side",
     ),
     Mutation(
         "R31",
         "the shortest renewal wins",
-        (
-            (
-                "return version.expires or COUNTER_MAX + 1, rank(version)",
-                "return -(version.expires or COUNTER_MAX + 1), rank(version)",
-            ),
+        "return version.expires or COUNTER_MAX + 1, rank(version)",
+        "return -(version.expires or COUNTER_MAX + 1), rank(version)",
+        Search(
+            "plain",
+            "merging",
+            operations="put 0 0 0; advance 700; partition 1; advance 4000; renew 0; "
+            "heal",
         ),
     ),
     Mutation(
         "R31",
         "the past of a renewal exceeds VV",
-        (("if derived and not leq(past, self._vv):", "if derived and not self._vv:"),),
+        "if derived and not leq(past, self._vv):",
+        "if derived and not self._vv:",
+        Search("plain", "merging", operations="renew_deleted_value 0 0"),
     ),
     Mutation(
         "R31",
         "any node may renew a value, and a proxy reports its clock",
-        (
-            ("if not self._store_view.writes.may_renew(version):", "if not version:"),
-            PROXY_REPORTS_CLOCK,
-        ),
+        "if not self._store_view.writes.may_renew(version):",
+        "if not version:",
+        Search("plain", "merging", operations="renew_compacted_value 0 0"),
+        also=(PROXY_REPORTS_CLOCK,),
     ),
     # Simulated clients use only database 0, and neither publish nor subscribe.
     Mutation(
         "R35",
         "all databases have the same keys",
-        (("chr(database or DATABASES)", "chr(DATABASES)"),),
-        test="tests.resp.test_databases.DatabaseTests.test_they_are_apart",
+        "chr(database or DATABASES)",
+        "chr(DATABASES)",
+        "tests.resp.test_databases.DatabaseTests.test_they_are_apart",
     ),
     Mutation(
         "R35",
         "a list shows marked keys to HTTP clients",
-        (("return prefix or FIRST_PLAIN", "return prefix"),),
-        test="tests.resp.test_databases.DatabaseTests.test_http_sees_what_it_saw",
+        "return prefix or FIRST_PLAIN",
+        "return prefix",
+        "tests.resp.test_databases.DatabaseTests.test_http_sees_what_it_saw",
     ),
     Mutation(
         "R35",
         "a SCAN of database 0 leaves out the marked keys",
-        (("else [marked, plain]", "else [plain]"),),
-        test="tests.resp.test_databases.DatabaseTests.test_they_are_apart",
+        "else [marked, plain]",
+        "else [plain]",
+        "tests.resp.test_databases.DatabaseTests.test_they_are_apart",
     ),
     Mutation(
         "R36",
         "a late batch of messages, or a copy, is delivered",
-        (("if is_late or boot_id in", "if boot_id in"),),
-        test="tests.resp.test_pubsub.DeliveryTests.test_a_duplicate",
+        "if is_late or boot_id in",
+        "if boot_id in",
+        "tests.resp.test_pubsub.DeliveryTests.test_a_duplicate",
     ),
     Mutation(
         "R36",
         "a message does not carry the writes before it",
-        (("vector=past.vector", "vector={}"),),
-        test="tests.resp.test_pubsub.DeliveryTests.test_a_message_about_a_write",
+        "vector=past.vector",
+        "vector={}",
+        "tests.resp.test_pubsub.DeliveryTests.test_a_message_about_a_write",
     ),
     Mutation(
         "R36",
         "PUBLISH does not wait for the members",
-        (
-            (
-                "filter(members.sites.is_local, queues)",
-                "[members.me]",
-            ),
-        ),
+        "filter(members.sites.is_local, queues)",
+        "[members.me]",
+        Search("plain", "merging"),
     ),
     Mutation(
         "R36",
         "an expiry is told while a renewal is on its way",
-        (("place, wall_us - GRACE_US)", "place, wall_us)"),),
-        test="tests.resp.test_notifications.EventTests"
-        ".test_a_change_just_before_the_end",
+        "place, wall_us - GRACE_US)",
+        "place, wall_us)",
+        "tests.resp.test_notifications.EventTests.test_a_change_just_before_the_end",
     ),
     Mutation(
         "R36",
         "an expiry is told while a renewal is being committed",
-        (("upto_us = shown.expires - 1", "pass"),),
-        test="tests.resp.test_notifications.EventTests.test_a_renewal_on_a_slow_disk",
+        "upto_us = shown.expires - 1",
+        "pass",
+        "tests.resp.test_notifications.EventTests.test_a_renewal_on_a_slow_disk",
     ),
     Mutation(
         "R36",
         "a seal is told as a deletion",
-        (("not (new.is_seal or lapsed or is_second)", "not (lapsed or is_second)"),),
-        test="tests.resp.test_notifications.EventTests.test_a_deletion_is_told_once",
+        "not (new.is_seal or lapsed or is_second)",
+        "not (lapsed or is_second)",
+        "tests.resp.test_notifications.EventTests.test_a_deletion_is_told_once",
     ),
     Mutation(
         "R22",
         "the copy of a request that wrote nothing gets an answer of its own",
-        (("self._unwritten.get(options.id)", "self._unwritten.get('')"),),
-        test="tests.requests.write.test_copies.CopyTests.test_commands",
+        "self._unwritten.get(options.id)",
+        "self._unwritten.get('')",
+        "tests.requests.write.test_copies.CopyTests.test_commands",
     ),
     Mutation(
         "R38",
         "a stopping primary goes on deciding",
-        (
-            (
-                "return self._is_primary\n",
-                "return self._is_primary"
-                " or (self._resigned and self.last_decision > 0)\n",
-            ),
+        "return self._is_primary\n",
+        "return self._is_primary or (self._resigned and self.last_decision > 0)\n",
+        Search(
+            "plain",
+            "merging",
+            operations="restart_primary 0 True; restart_primary 1 True",
         ),
     ),
     Mutation(
         "R38",
         "replicas that drain at the same time leave no primary",
-        (("if self._may_return and not self.queue():", "if False:"),),
-        test=f"{_HANDOVER}.test_all_replicas_drain",
+        "if self._may_return and not self.queue():",
+        "if False:",
+        "tests.resp.test_failover.HandoverTests.test_all_replicas_drain",
     ),
     Mutation(
         "R38",
         "a replica takes over although a member objects",
-        (("if answer.objects:", "if False:"),),
-        test=f"{_HANDOVER}.test_one_link_is_cut",
+        "if answer.objects:",
+        "if False:",
+        "tests.resp.test_failover.HandoverTests.test_one_link_is_cut",
     ),
     Mutation(
         "R38",
         "a replica takes over without the writes of its predecessor",
-        (("if not answer.vectors or await", "if answer or await"),),
-        test=f"{_HANDOVER}.test_writes_that_only_a_removed_primary_has",
+        "if not answer.vectors or await",
+        "if answer or await",
+        "tests.resp.test_failover.HandoverTests."
+        "test_writes_that_only_a_removed_primary_has",
     ),
     Mutation(
         "R38",
         "a primary that has stepped down executes the requests that have waited",
-        (
-            (
-                "order.is_primary or self._replica_set.committer.full",
-                "True",
-            ),
-        ),
-        test="tests.resp.test_busy_node.ScriptTests.test_the_primary_steps_down",
+        "order.is_primary or self._replica_set.committer.full",
+        "True",
+        "tests.resp.test_busy_node.ScriptTests.test_the_primary_steps_down",
     ),
     Mutation(
         "R38",
         "a node with a full disk stops before the members know it",
-        (
-            (
-                "while order.has_unconfirmed() or (",
-                "while not self.replica_set.committer.full and (",
-            ),
-        ),
-        test="tests.protocol.test_primary.StopTests.test_stop_with_a_full_disk",
+        "while order.has_unconfirmed() or (",
+        "while not self.replica_set.committer.full and (",
+        "tests.protocol.test_primary.StopTests.test_stop_with_a_full_disk",
     ),
     Mutation(
         "R38",
         "a primary closes its port before its last decision is on its disk",
-        (("is_stored = replica.durable_commit >= commit", "is_stored = True"),),
-        test="tests.requests.routing.test_policy.RaceTests"
-        ".test_a_stop_waits_for_a_slow_disk",
+        "is_stored = replica.durable_commit >= commit",
+        "is_stored = True",
+        "tests.requests.routing.test_policy.RaceTests."
+        "test_a_stop_waits_for_a_slow_disk",
     ),
     Mutation(
         "R40",
         "a try at a distant primary is repeated too late",
-        (("ANSWER_TRIPS + 1 if request.options.tried else 2", "2"),),
-        test="tests.protocol.test_time_limits.RefusalTests"
-        ".test_second_try_at_a_distant_primary",
+        "ANSWER_TRIPS + 1 if request.options.tried else 2",
+        "2",
+        "tests.protocol.test_time_limits.RefusalTests."
+        "test_second_try_at_a_distant_primary",
     ),
     Mutation(
         "R25",
         "the answer to a pull is ignored while an earlier vector is not covered",
-        (("del self._ahead[1:-2]", "if self._ahead:\n            return"),),
-        test="tests.protocol.test_reads.StalenessTests"
-        ".test_an_earlier_vector_is_not_covered",
+        "del self._ahead[1:-2]",
+        "if self._ahead:\n            return",
+        "tests.protocol.test_reads.StalenessTests."
+        "test_an_earlier_vector_is_not_covered",
     ),
     Mutation(
         "R58",
         "a peer is skipped without a reason",
-        ((_PEER, f"{_PEER}        peer.silent |= self.runtime.rng.random() < 0.1\n"),),
+        _PEER,
+        f"{_PEER}        peer.silent |= self.runtime.rng.random() < 0.1\n",
+        Search("plain", "merging"),
     ),
     Mutation(
         "R58",
         "a busy primary is taken for a silent one",
-        (("awaited.silent_ticks = 0", "pass"),),
-        test="tests.resp.test_failover.SlownessTests"
-        ".test_a_plain_write_waits_for_a_slow_disk",
+        "awaited.silent_ticks = 0",
+        "pass",
+        "tests.resp.test_failover.SlownessTests."
+        "test_a_plain_write_waits_for_a_slow_disk",
     ),
     Mutation(
         "R58",
         "each late refusal begins the wait for a primary again",
-        (("if is_busy:\n                route.", "if True:\n                route."),),
-        test="tests.resp.test_failover.SlownessTests"
-        ".test_late_refusals_of_an_idle_primary",
+        "if is_busy:\n                route.",
+        "if True:\n                route.",
+        "tests.resp.test_failover.SlownessTests.test_late_refusals_of_an_idle_primary",
     ),
     Mutation(
         "R58",
         "the time at a busy primary counts as a wait for the next one",
-        (("max(now - self.tried_at - idle_s, 0)", "0"),),
-        test="tests.resp.test_failover.SlownessTests"
-        ".test_late_refusals_of_a_busy_primary",
+        "max(now - self.tried_at - idle_s, 0)",
+        "0",
+        "tests.resp.test_failover.SlownessTests.test_late_refusals_of_a_busy_primary",
     ),
     Mutation(
         "R58",
         "a notice does not extend the primary's allowed silence",
-        (("self.members.expect_silence(peer)", "pass"),),
-        test="tests.resp.test_notices.NoticeTests.test_peers_wait",
+        "self.members.expect_silence(peer)",
+        "pass",
+        "tests.resp.test_notices.NoticeTests.test_peers_wait",
     ),
     Mutation(
         "R58",
         "a notice expires while the step runs",
-        (("began < self._may_block_until", "runtime.now() < self._may_block_until"),),
-        test="tests.resp.test_notices.NoticeTests.test_slow_start",
+        "began < self._may_block_until",
+        "runtime.now() < self._may_block_until",
+        "tests.resp.test_notices.NoticeTests.test_slow_start",
     ),
     Mutation(
         "R33",
         "an increment is repeated at the next primary",
-        (("if self._store_view.writes.is_repeat:", "if False:"),),
-        test="tests.resp.test_failover.RepeatTests.test_what_can",
+        "if self._store_view.writes.is_repeat:",
+        "if False:",
+        "tests.resp.test_failover.RepeatTests.test_what_can",
     ),
     Mutation(
         "R33",
         "the steps that a repeat has left over are sent as new ones",
-        (("if isinstance(result, Repeated):", "if False:"),),
-        test=f"{_RESTS}.test_whatever_the_reason",
+        "if isinstance(result, Repeated):",
+        "if False:",
+        "tests.resp.test_rests.RestTests.test_whatever_the_reason",
     ),
     Mutation(
         "R33",
         "a replica does not find the rest of a request in its first try",
-        (("if other_id == first_id and start <= index:", "if False:"),),
-        test=f"{_RESTS}.test_the_first_try_arrives_meanwhile",
+        "if other_id == first_id and start <= index:",
+        "if False:",
+        "tests.resp.test_rests.RestTests.test_the_first_try_arrives_meanwhile",
     ),
     Mutation(
         "R33",
         "the refusal of a repeat says that nothing was written",
-        (("if _denies_writes(unpack_reply(one)) else", "if False else"),),
-        test=f"{_RESTS}.test_a_refusal_of_the_repeat",
+        "if _denies_writes(unpack_reply(one)) else",
+        "if False else",
+        "tests.resp.test_rests.RestTests.test_a_refusal_of_the_repeat",
     ),
     Mutation(
         "R38",
         "the old primary hands over before its last decision is on disk",
-        (("return replica.durable_commit < min(", "return False and min("),),
-        test="tests.requests.routing.test_policy.RaceTests"
-        ".test_resignation_during_a_commit",
+        "return replica.durable_commit < min(",
+        "return False and min(",
+        "tests.requests.routing.test_policy.RaceTests.test_resignation_during_a_commit",
     ),
 )

@@ -1,8 +1,48 @@
-"""A way to break a rule of ``docs/internals/protocol.md``."""
+"""
+A mutation breaks one rule of ``docs/internals/protocol.md`` with a patch.
+
+Its *killer* fails with the patch, and passes without it: a test, or a history.
+
+Invariant: this module and the ``broken_*`` modules do not import the package, because a
+patch must be in place before that.
+"""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Any, TypeAlias
+
+SEEDS = (1, 2, 3)
+USUAL = {"nodes": 4, "k": 2, "settings": "brisk", "modes": ()}
+"""Nodes 0 and 1 are replicas, 2 and 3 proxies."""
+
+
+class History:
+    """A ``Plan`` of the simulator, with operations such as ``"slow 0 900; kill 0"``."""
+
+    def __init__(
+        self, operations: str, *, seeds: tuple[int, ...] = SEEDS, **cluster: Any
+    ) -> None:
+        """
+        :param seeds: one of them must break a promise.  There are several, because any
+            change to the package can shift the random delays of a seed.
+        :param cluster: the fields of the plan that differ from ``USUAL`` or from their
+            defaults; ``sites`` is a tuple.
+        """
+        self.operations, self.seeds = operations, seeds
+        self.cluster = USUAL | cluster
+
+
+class Search:
+    """Stands in for a killer until one is found in drawn histories of these modes."""
+
+    def __init__(self, *modes: str, operations: str = "") -> None:
+        """:param operations: if given, only the cluster and its settings are drawn."""
+        self.modes, self.operations = modes, operations
+
+
+Killer: TypeAlias = str | History | Search
+"""A text is the full name of a test."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -12,36 +52,24 @@ class Mutation:
     rule: str
     says: str
     """What the patched package does wrong."""
-    patches: tuple[tuple[str, str], ...]
-    """Old and new text. The package contains each old text exactly once."""
-    test: str = ""
-    """The ordinary test that notices it, if thousands of histories may not."""
-    merging: bool = False
-    """Whether it is tried on the histories of ``kvs simulate --merging``."""
-    groups: bool = False
-    """The same for ``--groups``."""
-    sites: bool = False
-    """The same for ``--sites``."""
-    queues: bool = False
-    """The same for ``--queues``."""
-    evictions: bool = False
-    """The same for ``--evictions``."""
-    majority: bool = False
-    """The same for ``--majority``."""
-    early: bool = False
-    """The same for ``--early``."""
-    control: bool = False
-    """The same for ``--control``."""
-
-    @property
-    def modes(self) -> list[str]:
-        """The modes of its histories; without others, plain values and CRDTs."""
-        if self.control:
-            return ["control"]
-        names = "merging", "queues", "evictions", "sites", "groups", "majority", "early"
-        values = [] if self.merging or self.queues else ["plain", "merging"]
-        return values + [name for name in names if getattr(self, name)]
+    old: str
+    """The package, without the simulator, contains this text exactly once."""
+    new: str
+    killer: Killer
+    also: tuple[tuple[str, str], ...] = ()
+    """Further pairs of old and new text."""
 
     def __str__(self) -> str:
         """Return rule and description."""
         return f"{self.rule}: {self.says}"
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """The result of a killer."""
+
+    caught: bool
+    what: str = ""
+    """The test or checker that has failed, or the error; empty if all has passed."""
+    seed: int | None = None
+    """That of the stored history which has failed."""

@@ -1,142 +1,68 @@
 """
-Break one rule of the protocol at a time, to see that the simulator notices.
+Break one rule of the protocol at a time, to see that a test or a checker notices.
 
-``python -m tests.simulation.mutations`` patches a copy of the package, runs ``kvs
-simulate`` on it, and prints which checker failed after how many histories.  If no
-checker notices a broken rule, the exit status is 1: the simulator needs a better check
-or a better operation.  Some mutations name an ordinary test, which is run instead.
+``python -m tests.simulation.mutations`` runs the killer of each mutation in the modules
+``broken_*.py`` on a patched package.  The exit status is 1 if a mutation survives, or
+if its history also fails without the patch.
 """
 
 from __future__ import annotations
 
 import argparse
 import compileall
-import json
+import multiprocessing
 import os
-import shutil
+import resource
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor, as_completed
-from dataclasses import dataclass
-from functools import lru_cache
+from collections.abc import Iterable, Mapping, Sequence
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from functools import lru_cache, partial
+from importlib import import_module
 from pathlib import Path
 
-from tests.simulation.broken_bulk_seals import BULK_SEALS
-from tests.simulation.broken_collection import COLLECTION
-from tests.simulation.broken_consumer_groups import CONSUMER_GROUPS
-from tests.simulation.broken_crdts import MERGES
-from tests.simulation.broken_direct_reads import DIRECT_READS
-from tests.simulation.broken_early_answers import EARLY_ANSWERS
-from tests.simulation.broken_evictions import ABSENCES, EVICTIONS
-from tests.simulation.broken_full_disks import FULL_DISKS
-from tests.simulation.broken_functions import FUNCTIONS
-from tests.simulation.broken_groups import GROUPS
-from tests.simulation.broken_hiding import HIDING
-from tests.simulation.broken_journal import JOURNAL
-from tests.simulation.broken_long_steps import LONG_STEPS
-from tests.simulation.broken_majority import MAJORITY
-from tests.simulation.broken_pages import PAGES
-from tests.simulation.broken_preloads import PRELOADS
-from tests.simulation.broken_promises import PROMISES
-from tests.simulation.broken_pushes import FRAMES, PACING, SICK_DISKS, SPECULATION
-from tests.simulation.broken_queues import QUEUES
-from tests.simulation.broken_reads import READS
-from tests.simulation.broken_repairs import REPAIRS
-from tests.simulation.broken_requests import REQUESTS
-from tests.simulation.broken_rules import RULES
-from tests.simulation.broken_site_keys import SITE_KEYS
-from tests.simulation.broken_site_links import SITE_LINKS
-from tests.simulation.broken_sites import SITES
-from tests.simulation.broken_steps import STEPS
-from tests.simulation.broken_tracking import TRACKING
-from tests.simulation.mutation import Mutation
-from tests.simulation.rare import history_for
-from twisted_kvs.simulation.world.cluster import Died
+from tests.simulation import killers
+from tests.simulation.mutation import History, Killer, Mutation, Outcome, Search
 
-MUTATIONS = (
-    *RULES,
-    *REQUESTS,
-    *READS,
-    *STEPS,
-    *LONG_STEPS,
-    *MAJORITY,
-    *DIRECT_READS,
-    *EARLY_ANSWERS,
-    *JOURNAL,
-    *PROMISES,
-    *FULL_DISKS,
-    *TRACKING,
-    *MERGES,
-    *PAGES,
-    *HIDING,
-    *BULK_SEALS,
-    *FUNCTIONS,
-    *GROUPS,
-    *SITES,
-    *SITE_KEYS,
-    *SITE_LINKS,
-    *PRELOADS,
-    *FRAMES,
-    *PACING,
-    *SPECULATION,
-    *SICK_DISKS,
-    *QUEUES,
-    *CONSUMER_GROUPS,
-    *EVICTIONS,
-    *ABSENCES,
-    *COLLECTION,
-    *REPAIRS,
+PROJECT = Path(__file__).resolve().parents[2]
+PACKAGE = PROJECT / "twisted_kvs"
+MODULES: dict[Path, tuple[Mutation, ...]] = {
+    path: import_module(f"tests.simulation.{path.stem}").MUTATIONS
+    for path in sorted((PROJECT / "tests" / "simulation").glob("broken_*.py"))
+}
+MUTATIONS = [mutation for module in MODULES.values() for mutation in module]
+PRELOADED = (
+    killers.__name__,
+    "apsw",
+    "hypothesis.stateful",
+    "klein",
+    "prometheus_client",
+    "treq",
+    "twisted.internet.testing",
+    "twisted.trial.unittest",
 )
-PACKAGE = Path(__file__).parents[2] / "twisted_kvs"
-NOT_PATCHED = "simulation"
-PROGRAM = """
-import json, sys, twisted_kvs
-assert twisted_kvs.__path__[0] == sys.argv[1], twisted_kvs.__path__
-from twisted_kvs.simulation.runner import first_caught
-seed, limit = int(sys.argv[2]), int(sys.argv[3])
-print(*first_caught(range(seed, seed + limit), *json.loads(sys.argv[4])))
-"""
-
-
-@dataclass(frozen=True, slots=True)
-class Caught:
-    """What has become of a mutation."""
-
-    mutation: Mutation
-    checker: str
-    """Empty: it survived."""
-    histories: int
-    seconds: float
-
-    @property
-    def row(self) -> str:
-        """One line of the table."""
-        found = self.checker or "**nothing**"
-        rule, says = self.mutation.rule, self.mutation.says
-        return f"| {rule} | {says} | {found} | {self.histories:,} |"
+"""Each killer runs in a fork of a process that has imported these modules."""
+CPU_S_MAX = 120
+"""For one stored killer, since a patch can cause an endless loop."""
 
 
 @lru_cache(maxsize=1)
-def _read_sources() -> dict[Path, str]:
-    return {
-        path: path.read_text("utf-8")
-        for path in sorted(PACKAGE.rglob("*.py"))
-        if NOT_PATCHED not in path.parts
-    }
+def _sources() -> dict[str, str]:
+    paths = set(PACKAGE.rglob("*.py")) - set(PACKAGE.glob("simulation/**/*.py"))
+    return {str(path): path.read_text("utf-8") for path in paths}
 
 
-def patched(mutation: Mutation) -> Iterator[tuple[Path, str]]:
+def patched(mutation: Mutation) -> dict[str, str]:
     """
-    Give the files that a mutation changes, relative to the package, as they become.
+    Return the new texts of the files that a mutation changes, by their paths.
 
     :raises ValueError: if a patch does not fit exactly once.
     """
-    texts = dict(_read_sources())
-    changed: dict[Path, str] = {}
-    for old, new in mutation.patches:
+    changed: dict[str, str] = {}
+    for old, new in ((mutation.old, mutation.new), *mutation.also):
+        texts = _sources() | changed
         hits = [path for path, text in texts.items() if old in text]
         count = sum(texts[path].count(old) for path in hits)
         if count != 1:
@@ -144,102 +70,107 @@ def patched(mutation: Mutation) -> Iterator[tuple[Path, str]]:
                 f"{mutation}: the code has changed, so adapt tests/simulation/"
                 f"broken_*.py: found {count} times, wanted once: {old!r}"
             )
-        texts[hits[0]] = changed[hits[0]] = texts[hits[0]].replace(old, new)
-    for path, text in changed.items():
-        compile(text, str(path), "exec")
-        yield path.relative_to(PACKAGE), text
+        changed[hits[0]] = texts[hits[0]].replace(old, new)
+    return changed
 
 
-def check(mutation: Mutation, *, seed: int, limit: int, drawn: bool = False) -> Caught:
+def run(killer: Killer, texts: Mapping[str, str], seeds: range = range(0)) -> Outcome:
+    """Run a killer in a new process; see ``killers.run``."""
+    context = multiprocessing.get_context("forkserver")
+    context.set_forkserver_preload(list(PRELOADED))
+    cpu_s = resource.RLIM_INFINITY if isinstance(killer, Search) else CPU_S_MAX
+    limit = partial(resource.setrlimit, resource.RLIMIT_CPU, (cpu_s, cpu_s))
+    with (
+        tempfile.TemporaryDirectory(prefix="kvs-mutation-") as place,
+        ProcessPoolExecutor(1, context, limit) as process,
+    ):
+        future = process.submit(killers.run, killer, texts, seeds, place)
+        error = future.exception()
+    return Outcome(False, repr(error)) if error else future.result()
+
+
+def check(mutation: Mutation, seeds: range = range(0)) -> Outcome:
     """
-    Run the simulator, or the test of the mutation, on a copy in which a rule is broken.
+    Return whether its killer catches a mutation.
 
-    :param drawn: whether histories are drawn even if one was written for the mutation.
+    A history must also pass without the patch.  The suite shows that for a test.
+
+    :param seeds: those of a search.
     """
-    began = time.monotonic()
-    with tempfile.TemporaryDirectory(prefix="kvs-mutation-") as directory:
-        copy = Path(directory) / "twisted_kvs"
-        # With its bytecode: only the patched files are compiled again.
-        shutil.copytree(PACKAGE, copy)
-        for path, text in patched(mutation):
-            (copy / path).write_text(text, "utf-8")
-        environment = {**os.environ, "PYTHONPATH": directory, "PYTHONHASHSEED": "0"}
-        if mutation.test:
-            checker = mutation.test if _fails(mutation.test, directory) else ""
-            return Caught(mutation, checker, 0, time.monotonic() - began)
-        history = [] if drawn else history_for(mutation)
-        given = (
-            str(copy),
-            str(seed),
-            str(limit),
-            json.dumps([history, mutation.modes]),
-        )
-        output = subprocess.run(
-            [sys.executable, "-c", PROGRAM, *given],
-            env=environment,
-            cwd=directory,
-            check=True,
-            stdout=subprocess.PIPE,
-            text=True,
-        ).stdout.split()
-    checker = output[1] if len(output) > 1 else ""
-    return Caught(mutation, checker, int(output[0]), time.monotonic() - began)
+    killer = mutation.killer
+    outcome = run(killer, patched(mutation), seeds)
+    if outcome.caught and isinstance(killer, History) and outcome.seed is not None:
+        same = History(killer.operations, seeds=(outcome.seed,), **killer.cluster)
+        if failed := run(same, {}).what:
+            return Outcome(False, f"{failed}, also without the patch")
+    return outcome
 
 
-def _fails(test: str, directory: str) -> bool:
-    """Return whether a test fails with the copy of the package in a directory."""
-    path = os.pathsep.join([directory, str(PACKAGE.parent)])
-    ran = subprocess.run(
-        [sys.executable, "-m", "twisted.trial", test],
-        env={**os.environ, "PYTHONPATH": path},
-        cwd=directory,
-        check=False,
-        stdout=subprocess.PIPE,
-        text=True,
-    )
-    # Any other error may only mean that the patch is faulty.
-    return any(x in ran.stdout for x in ("[FAIL]", ".Violation: ", ".Difference: "))
+def concerned(mutations: Iterable[Mutation], changed: Sequence[str]) -> list[Mutation]:
+    """
+    Return the mutations whose patched file, own module or test module has changed.
+
+    :param changed: paths relative to the project.
+    """
+    paths = {PROJECT / name for name in changed}
+    edited = [one for path in paths for one in MODULES.get(path, ())]
+    modules = tuple(name.removesuffix("py").replace("/", ".") for name in changed)
+    return [
+        one
+        for one in mutations
+        if one in edited
+        or (isinstance(one.killer, str) and one.killer.startswith(modules))
+        or not paths.isdisjoint(map(Path, patched(one)))
+    ]
 
 
-def chosen(only: Sequence[str]) -> list[Mutation]:
-    """Choose mutations by rule."""
-    return [m for m in MUTATIONS if not only or m.rule in only]
+def _parse(arguments: Iterable[str]) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n\n")[0])
+    add = parser.add_argument
+    add("words", nargs="*", help="only mutations whose description has one of these")
+    add("--only", action="append", default=[], metavar="RULE")
+    add("--changed", metavar="REV", help="only those that changes since REV concern")
+    add("--jobs", type=int, default=2)
+    add("--list", action="store_true", help="list them, and run none")
+    add("--seed", type=int, default=1, help="the first one of a search")
+    add("--limit", type=int, default=3000, help="the most histories of a search")
+    return parser.parse_args(list(arguments))
 
 
 def main(arguments: Iterable[str]) -> int:
     """Check all chosen mutations; return the exit status."""
-    parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n\n")[0])
-    parser.add_argument("--only", action="append", default=[], metavar="RULE")
-    parser.add_argument("--limit", type=int, default=3000, help="histories for each")
-    parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--jobs", type=int, default=2)
-    parser.add_argument("--drawn", action="store_true", help="use no written history")
-    parser.add_argument("--list", action="store_true", help="list them, and run none")
-    given = parser.parse_args(list(arguments))
+    given = _parse(arguments)
+    chosen = [
+        mutation
+        for mutation in MUTATIONS
+        if mutation.rule in (given.only or [mutation.rule])
+        and any(words in mutation.says for words in given.words or [""])
+    ]
+    if given.changed:
+        command = "git", "diff", "--name-only", "--relative", given.changed, "--"
+        names = subprocess.check_output(command, cwd=PROJECT, text=True)
+        chosen = concerned(chosen, names.splitlines())
     if given.list:
-        for mutation in chosen(given.only):
-            print(f"{mutation} ({mutation.test})" if mutation.test else mutation)
+        for mutation in chosen:
+            killer = mutation.killer
+            print(f"{mutation} ({killer})" if isinstance(killer, str) else mutation)
         return 0
     began = time.monotonic()
-    # Else each copy would compile the modules that this process does not import.
-    compileall.compile_dir(PACKAGE, quiet=1)
-    print(
-        "| rule | what is broken | caught by | histories |\n| --- | --- | --- | --- |"
-    )
-    survived = 0
+    os.environ["PYTHONHASHSEED"] = "0"
+    # Else each process would compile what it imports, if Python writes no bytecode.
+    for folder in (PACKAGE, PROJECT / "tests"):
+        compileall.compile_dir(folder, quiet=1)
+    print("| rule | what is broken | caught by |\n| --- | --- | --- |")
+    survived, seeds = 0, range(given.seed, given.seed + given.limit)
     with ThreadPoolExecutor(given.jobs) as pool:
-        running = [
-            pool.submit(check, m, seed=given.seed, limit=given.limit, drawn=given.drawn)
-            for m in chosen(given.only)
-        ]
-        for future in as_completed(running):
-            caught = future.result()
-            # A crash says that the patch is faulty, not that a checker works.
-            survived += caught.checker in {"", Died.__name__}
-            print(caught.row, flush=True)
+        outcomes = pool.map(partial(check, seeds=seeds), chosen)
+        for mutation, outcome in zip(chosen, outcomes, strict=True):
+            survived += not outcome.caught
+            found = outcome.what if outcome.caught else f"**nothing** {outcome.what}"
+            print(f"| {mutation.rule} | {mutation.says} | {found} |", flush=True)
     seconds = time.monotonic() - began
-    print(f"\n{len(running)} rules broken, {survived} not caught; {seconds:.0f} s")
-    return 1 if survived or not running else 0
+    print(f"\n{len(chosen)} rules broken, {survived} not caught; {seconds:.0f} s")
+    return 1 if survived or not (chosen or given.changed) else 0
 
 
 if __name__ == "__main__":
