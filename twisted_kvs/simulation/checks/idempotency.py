@@ -89,16 +89,16 @@ class IdempotencyChecks:
         now, replica = self._cluster.clock.seconds(), process.node.replica
         versions = self._minted.pop(process.boot_id, ())
         grown = self._grown.setdefault(process.boot_id, [])
-        if not grown or grown[-1][1] is not replica.applied.vv:
-            grown.append((now, replica.applied.vv))
+        if not grown or grown[-1][1] is not replica.applied_vv:
+            grown.append((now, replica.applied_vv))
         if not versions:
-            self._known[process.boot_id] = replica.applied.vv
+            self._known[process.boot_id] = replica.applied_vv
             return
         for request in replica.executed.of(versions):
             execution = _Execution(request.first, now)
             self._first.setdefault(request.id, execution)
         # A full disk may have undone what was heard.
-        heard = meet(self.known(process), replica.applied.vv)
+        heard = meet(self.known(process), replica.applied_vv)
         for version in versions:
             value = version.value
             if value is None or value not in self._ids or value in self._blind:
@@ -123,7 +123,7 @@ class IdempotencyChecks:
                     f"heard of {first.dot}"
                 )
             stamps.add(version.ts)
-        self._known[process.boot_id] = replica.applied.vv
+        self._known[process.boot_id] = replica.applied_vv
 
     def _may_repeat(self, name: str, first: _Execution) -> bool:
         """

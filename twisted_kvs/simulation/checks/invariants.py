@@ -70,6 +70,8 @@ class Invariants:
             Replica, tuple[VersionVector, VersionVector, VersionVector, Frontier]
         ] = {}
         """Each replica's state at its last check, to skip an unchanged one."""
+        self._checked: set[tuple[object, ...]] = set()
+        """The inputs with which ``_check_state`` has run."""
         self._shown: dict[tuple[object, ...], frozenset[Dot]] = {}
         """A cache of ``_check_key``, by all its inputs."""
         self._seen: dict[tuple[object, ...], frozenset[Dot]] = {}
@@ -134,16 +136,20 @@ class Invariants:
         self, state: Frontier, read: ReadKey, foreign: frozenset[str]
     ) -> None:
         assert leq(state.floor, state.vv), f"the floor is above VV: {state}"
-        for dot in state.vv.items():
+        vv, floor = frozenset(state.vv.items()), frozenset(state.floor.items())
+        cuts = frozenset(state.cuts.items())
+        for dot in vv:
             assert dot not in self.oracle.unfinished, f"half a batch: {dot} (R21)"
         self.demand_closed(state.floor, foreign)
-        floor, get = frozenset(state.floor.items()), state.vv.get
-        cuts = frozenset(state.cuts.items())
-        live: set[Dot] = set()
-        for key, writes in self.oracle.by_key.items():
-            if key in foreign:
-                continue
-            siblings = read(key)
+        keys = [key for key in self.oracle.by_key if key not in foreign]
+        stored = tuple(map(read, keys))
+        # Most durable states were checked before, as the applied one.
+        if (whole := (vv, floor, cuts, foreign, stored)) in self._checked:
+            return
+        self._checked.add(whole)
+        live, get = set[Dot](), dict(vv).get
+        for key, siblings in zip(keys, stored, strict=True):
+            writes = self.oracle.by_key[key]
             # All that the check of a key depends on.  Most keys are in a state that was
             # checked before, here or at another replica.
             there = [get(write.actor, 0) >= write.counter for write in writes]
@@ -154,15 +160,14 @@ class Invariants:
                     self._check_value(version, foreign)
                 shown = self._shown[looked_at] = self._check_key(key, siblings, state)
             live |= shown
-        seen = frozenset(state.vv.items()), cuts, foreign
-        known = self._seen.setdefault(seen, frozenset(live))
+        known = self._seen.setdefault((vv, cuts, foreign), frozenset(live))
         assert known == live, f"equal VV {state.vv}, but different live versions"
 
     def _check_key(
         self, key: str, versions: Antichain, state: Frontier
     ) -> frozenset[Dot]:
         """Check the siblings of a key; return their dots, without those of seals."""
-        vv, writes = state.vv, self.oracle.by_key[key]
+        vv, writes = dict(state.vv.items()), self.oracle.by_key[key]
         siblings = [self._as_minted(version, state.floor) for version in versions]
         for write in siblings:
             assert write.key == key

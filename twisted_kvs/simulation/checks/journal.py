@@ -66,6 +66,8 @@ class JournalChecks:
         self._closed_at: dict[Process, float] = {}
         self._settled_at: dict[Process, float] = {}
         self._unsettled: dict[Process, VersionVector] = {}
+        self._pasts: dict[Process, object] = {}
+        """The last payload of each node's Redis clients that was checked."""
 
     def watch(self, process: Process) -> None:
         """Observe the promises of a new process, and the closing of its connections."""
@@ -125,11 +127,14 @@ class JournalChecks:
     def look(self) -> None:
         """Check the state of each process; call this after every step."""
         for process in self._cluster.processes if self.window_s else ():
-            name, vv = process.name, process.node.replica.applied.vv
+            name, vv = process.name, process.node.replica.applied_vv
             self._unsettled[process] = process.node.unsettled.vector
             if "redis" in vars(process.ports):
-                self.check_payloads(process.ports.redis.shared.session.past)
-            if self.has_lost(vv):
+                past = process.ports.redis.shared.session.past
+                if past is not self._pasts.get(process):
+                    self._pasts[process] = past
+                    self.check_payloads(past)
+            if self.lost and self.has_lost(vv):
                 self._demand("kept", False, f"{name} has read beyond a damaged record")
             if owed := self._owed(name):
                 what = f"{name} has only {vv}, and has promised {owed[-1].vv}"

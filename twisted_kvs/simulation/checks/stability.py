@@ -310,6 +310,8 @@ class StabilityChecks:
         owed = {}
         for process in self._cluster.processes:
             view = process.node.members.view
+            if self._views.get(process.boot_id) is view:
+                continue
             if view not in self._owed_by:
                 self._owed_by[view] = self._common()
             if self._views.setdefault(process.boot_id, view) is not view:

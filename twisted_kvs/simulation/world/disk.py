@@ -15,7 +15,7 @@ import resource
 import shutil
 import tempfile
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import closing
 from functools import lru_cache
 from pathlib import Path
@@ -39,6 +39,7 @@ from twisted_kvs.storage.sqlite.directory import (
     IDENTITY_FILE,
     StoreDirectory,
 )
+from twisted_kvs.storage.sqlite.queries import FoundRow
 from twisted_kvs.storage.sqlite.schema import create_database
 from twisted_kvs.storage.sqlite.split_copy import narrow_database
 from twisted_kvs.storage.sqlite.store import SqliteStorage
@@ -135,6 +136,7 @@ class SimulatedDisk(SqliteStorage):
     def open(self) -> ReplicaState | None:
         super().close()
         self._clock = self.clock
+        self._unpacked: dict[tuple[str, tuple[FoundRow, ...]], Antichain] = {}
         self.state = super().open()
         weakref.finalize(self, self.journal.close)
         weakref.finalize(self, self._progress.close)
@@ -195,6 +197,15 @@ class SimulatedDisk(SqliteStorage):
         if key not in self._read:
             self._read[key] = super().versions(key)
         return self._read[key]
+
+    def _visible(self, key: str, rows: Iterable[FoundRow]) -> Antichain:
+        # Equal rows give the same objects, by which checkers know what they have seen.
+        found = tuple(rows)
+        if self._tally.active_fences or any(r[6] or type(r[1]) is int for r in found):
+            return super()._visible(key, found)  # Stages, or values in pieces.
+        if (key, found) not in self._unpacked:
+            self._unpacked[key, found] = super()._visible(key, found)
+        return self._unpacked[key, found]
 
     @property
     def journal(self) -> Journal:
