@@ -11,6 +11,7 @@ import os
 import re
 import subprocess
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 from shutil import rmtree, which
 from tempfile import TemporaryDirectory
@@ -30,7 +31,6 @@ GATE = (
     "tests.process.test_counting.CountingTests.test_some",
     "tests.process.test_early_answers",
     "tests.process.test_failover_order.FailoverOrderTests.test_join_and_removal",
-    "tests.process.test_failover_order.FailoverOrderTests.test_rolling_restarts",
     "tests.process.test_health.HealthcheckTests",
     "tests.process.test_health.StopTests.test_told_twice",
     "tests.process.test_launcher.StopTests.test_lives_and_dies_as_a_whole",
@@ -43,7 +43,6 @@ GATE = (
     "tests.process.test_redis.RedisCase.test_tls",
     "tests.process.test_redis_files",
     "tests.process.test_redis_oracle",
-    "tests.process.test_redis_order",
     "tests.process.test_redis_scripts",
     "tests.process.test_released_stores",
     "tests.process.test_start.DaemonTests",
@@ -52,10 +51,22 @@ GATE = (
     "tests.process.test_tls.TlsTests.test_a_cluster_with_tls",
     "tests.process.test_unread_log.UnreadLogTests.test_lines_of_a_launcher",
     "tests.process.test_updates.UpdateTests.test_from_the_last_release",
+)
+"""
+The gate's tests with real processes.  Each must pass on a busy machine.
+
+The long run repeats only those that it holds to a time.
+"""
+SMALLER_IN_GATE = (
+    "tests.process.test_failover_order.FailoverOrderTests.test_rolling_restarts",
+    "tests.process.test_redis_order",
     "tests.process.worst.test_kills.EarlyKillTests",
     "tests.process.worst.test_kills.NodeKillTests",
 )
-"""The gate's tests with real processes.  Each must pass on a busy machine."""
+"""The gate runs these with ``GATE_SIZES``, and the long run at their full size."""
+GATE_SIZES = ("KVS_KILLS=20", "KVS_RACES=40", "KVS_RESTARTS=4")
+WITHOUT_NODES = ("tests.process.test_redis_source", "tests.process.test_streams_real")
+"""These are among the quick tests."""
 TOOLS = Path(".nox/tools/bin").absolute()
 PYTHON = str(TOOLS / "python")
 TIMED = "KVS_TIMED_TESTS=1"
@@ -68,8 +79,6 @@ SERVERS = (
 )
 HELM = "kubernetes-helm=4.2.0"
 KUBERNETES = ("kubernetes-server=1.34.3", "kubernetes-client=1.34.3", "coredns=1.8.4")
-HISTORIES = {"protocol", "simulation", "test_model"}
-"""Tests of the core and of simulated clusters, which take longest."""
 AS_ROOT = () if os.getuid() == 0 else ("sudo", "-n")
 TRIAL = ("-m", "twisted.trial", "--random=0")
 SIMULATE = (TOOLS / "kvs", "simulate", "--jobs=2", "--min-judged=50")
@@ -149,6 +158,18 @@ def find_process_tests(*, timed: bool) -> list[str]:
         for path in sorted(Path("tests/process").glob("test_*.py"))
         if timed == bool(re.search("_in_time|limit_s|STOP_S", path.read_text("utf-8")))
     ]
+
+
+def leave_out(
+    session: nox.Session, modules: Sequence[str], unwanted: Sequence[str]
+) -> list[str]:
+    """Return names for the tests of some modules, without the unwanted ones."""
+    prefixes = tuple(f"{name}." for name in unwanted)
+    partly = [m for m in modules if any(x.startswith(f"{m}.") for x in unwanted)]
+    listing = (PYTHON, *TRIAL, "--dry-run", "--reporter=bwverbose", *partly)
+    tests = re.findall(r"(?m)^(\S+) \.\.\. ", str(session.run(*listing, silent=True)))
+    names = [*(module for module in modules if module not in partly), *tests]
+    return sorted(name for name in names if not f"{name}.".startswith(prefixes))
 
 
 @nox.session(venv_backend="none")
@@ -246,9 +267,9 @@ def histories(session: nox.Session) -> None:
     session.run(*SIMULATE, "--runs=180", "--seed=121")
     names = (
         "tests.simulation.test_convergence",
-        "tests.simulation.test_mutations",
-        "tests.simulation.workloads.test_redis_races",
-        "tests.requests.routing.test_policy",
+        "tests.simulation.workloads.test_redis_races.HealthyTests"
+        ".test_all_histories_are_linearizable",
+        "tests.requests.routing.test_policy.RaceTests.test_one_of_several_wins",
     )
     run_tests(session, "env", "HYPOTHESIS_PROFILE=long", PYTHON, *TWO_AT_ONCE, *names)
 
@@ -268,15 +289,14 @@ def bench(session: nox.Session) -> None:
 @with_tools
 def gate_process(session: nox.Session) -> None:
     """Run the most telling tests with real processes; needs a C compiler."""
-    switch = ("env", "KVS_PROCESS_TESTS=1", "KVS_WORST_TESTS=1", "KVS_KILLS=20")
-    sizes = ("KVS_RACES=40", "KVS_RESTARTS=4")
-    run_tests(session, *switch, *sizes, PYTHON, *TWO_AT_ONCE, *GATE)
+    switch = ("env", "KVS_PROCESS_TESTS=1", "KVS_WORST_TESTS=1", *GATE_SIZES)
+    run_tests(session, *switch, PYTHON, *TWO_AT_ONCE, *SMALLER_IN_GATE, *GATE)
 
 
 @with_tools
 def process(session: nox.Session) -> None:
-    """Run the tests with real processes that assert no time."""
-    names = find_process_tests(timed=False)
+    """Run the tests with real processes that assert no time, except the gate's."""
+    names = leave_out(session, find_process_tests(timed=False), GATE + WITHOUT_NODES)
     run_tests(session, "env", "KVS_PROCESS_TESTS=1", PYTHON, *TWO_AT_ONCE, *names)
 
 
@@ -527,8 +547,15 @@ def hosts(session: nox.Session) -> None:
 def sites(session: nox.Session) -> None:
     """Run nodes and Django at distant sites; needs root, iproute2, a quiet machine."""
     python = install_applications(session)
-    switch = (*AS_ROOT, "env", "KVS_SITE_TESTS=1", TIMED)
-    run_tests(session, *switch, python, *TRIAL, *(session.posargs or ["tests.sites"]))
+    trial = (*AS_ROOT, "env", "KVS_SITE_TESTS=1", TIMED, python, *TRIAL)
+    if session.posargs:
+        run_tests(session, *trial, *session.posargs)
+        return
+    # These three tests wait for minutes, and measure no latency.
+    module = "tests.sites.test_sites"
+    waiting = f"{module}.ThinLinkTests", f"{module}.DjangoTests"
+    run_tests(session, *trial, "-j3", *waiting)
+    run_tests(session, *trial, *leave_out(session, [module], waiting))
 
 
 @nox.session(reuse_venv=True)
@@ -586,16 +613,9 @@ def wheel(session: nox.Session) -> None:
 
 @nox.session
 def lowest(session: nox.Session) -> None:
-    """
-    Run the tests on the oldest supported releases.
-
-    This looks for names and behaviour that libraries changed.  It draws few examples,
-    and leaves out whole histories, which use the libraries as the other tests do.
-    """
+    """Run the tests that use libraries most on their oldest supported releases."""
     session.install("-c", "tests/lowest.txt", "-e", ".[test]")
     session.run("python", "-m", "pip", "list")
-    switch = ("env", "HYPOTHESIS_PROFILE=quick")
-    found = {path.parent.name for path in Path("tests").glob("*/__init__.py")}
-    found |= {path.stem for path in Path("tests").glob("test_*.py")}
-    names = [f"tests.{name}" for name in sorted(found - HISTORIES)]
-    run_tests(session, *switch, "python", *TWO_AT_ONCE, *names, may_skip=True)
+    # A few examples show the names and the behaviour that a library has changed.
+    switch = ("env", "TEST_SET=libraries", "HYPOTHESIS_PROFILE=quick")
+    run_tests(session, *switch, "python", *TWO_AT_ONCE, "tests", may_skip=True)

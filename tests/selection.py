@@ -2,13 +2,15 @@
 Which tests ``trial tests`` runs: the quick ones, unless ``TEST_SET`` says otherwise.
 
 ``TEST_SET=slow`` runs those with the mark :func:`slow`, and ``TEST_SET=all`` both
-kinds.  Tests that are turned off, such as those with real processes, are only counted.
+kinds.  ``TEST_SET=libraries`` runs those that matter for other releases of libraries.
+Tests that are turned off, such as those with real processes, are only counted.
 Any other name, such as ``tests.core`` or that of one test, runs all that it names.
 """
 
 from __future__ import annotations
 
 import os
+import re
 from collections import Counter
 from collections.abc import Callable, Iterator
 from types import ModuleType
@@ -18,9 +20,23 @@ from unittest import TestCase, TestSuite
 from twisted.trial.runner import ErrorHolder, TestLoader
 
 Marked = TypeVar("Marked", bound=Callable[..., object])
-CHOICES = {"quick": {"quick"}, "slow": {"slow"}, "all": {"quick", "slow", "lint"}}
+CHOICES = {
+    "quick": {"quick"},
+    "slow": {"slow"},
+    "all": {"quick", "slow", "lint"},
+    "libraries": {"quick", "slow"},
+}
 LINT = "tests.test_house_rules."
 """The gate runs these with the linters."""
+SAME_USE_OF_LIBRARIES = {
+    "quick": r"tests\.(protocol|simulation|test_model)\.",
+    "slow": r"tests\.(protocol|simulation|test_model|eviction|requests|resp)\."
+    r"(?!test_connection|test_long_steps|test_scripts)",
+}
+"""
+These simulate clusters, which use the libraries as in the other tests.  The exceptions
+depend on details of Twisted's transports, of greenlet and of lupa.
+"""
 _load_whole_package = TestLoader.loadPackage
 
 
@@ -47,12 +63,18 @@ def _kind_of(test: TestCase | ErrorHolder) -> str:
     return "slow" if marked else "quick"
 
 
+def _is_chosen(test: TestCase, choice: str) -> bool:
+    kind = _kind_of(test)
+    if choice == "libraries" and kind in CHOICES[choice]:
+        return not re.match(SAME_USE_OF_LIBRARIES[kind], test.id())
+    return kind == "broken" or kind in CHOICES[choice]
+
+
 def select(suite: TestSuite, choice: str) -> list[TestCase]:
     """Return the chosen tests, and the errors of modules that cannot be imported."""
     if choice not in CHOICES:
-        raise ValueError(f"TEST_SET is {choice!r}; expected quick, slow or all")
-    kinds = {"broken", *CHOICES[choice]}
-    return [test for test in _flatten(suite) if _kind_of(test) in kinds]
+        raise ValueError(f"TEST_SET is {choice!r}; expected {', '.join(CHOICES)}")
+    return [test for test in _flatten(suite) if _is_chosen(test, choice)]
 
 
 def load_package(

@@ -47,6 +47,18 @@ class SelectionTests(SynchronousTestCase):
             names = [t.id().rpartition(".")[2] for t in select(load_samples(), choice)]
             self.assertEqual(names, wanted.split())
 
+    def test_libraries(self) -> None:
+        """Of simulated clusters, only some tests run with other releases."""
+        for name, wanted in (
+            ("tests.resp.test_scripts", "all"),
+            ("tests.resp.test_lists", "quick"),
+        ):
+            suite = TestLoader().loadByName(name)
+            self.assertNotEqual(select(suite, "slow"), [])
+            self.assertEqual(select(suite, "libraries"), select(suite, wanted))
+        suite = TestLoader().loadByName("tests.protocol.test_crdts")
+        self.assertEqual(select(suite, "libraries"), [])
+
     def test_unknown_set(self) -> None:
         """A misspelled set is an error, not an empty run."""
         self.assertRaises(ValueError, select, load_samples(), "fast")
