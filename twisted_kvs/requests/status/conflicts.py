@@ -175,8 +175,9 @@ class Conflicts:
     def _work(self) -> None:
         until = self._runtime.now() + SLICE_S
         for _ in range(STEPS_MAX):
-            if self._runtime.now() < until:
-                self._step()
+            self._step()
+            if not self._queue or self._runtime.now() >= until:
+                break
         if not self._queue:
             self._slices.stop()
 
