@@ -20,7 +20,6 @@ from twisted_kvs.core.keys import stored_key
 from twisted_kvs.core.replica import pending
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.metrics import WriteAges
-from twisted_kvs.requests.status import conflicts
 from twisted_kvs.requests.write import executor
 from twisted_kvs.resp.port import RedisPort
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
@@ -115,7 +114,6 @@ class MemoryTests(SynchronousTestCase):
         self.patch(pending, "CACHE_BYTES_MAX", SMALL_BYTES)
         self.patch(executor, "UNWRITTEN_BYTES_MAX", SMALL_BYTES)
         self.patch(WriteAges, "STEP_S", math.inf)
-        self.patch(conflicts, "SAMPLES_MAX", 4)
         load = SteadyLoad(Path(self.mktemp()))
         self.addCleanup(load.close)
         before, rounds = load.run(100), 200

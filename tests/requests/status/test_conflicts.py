@@ -35,7 +35,13 @@ LOST = [
     ("SET k 0", "DEL k", "SET k 2", "delete to write"),
     ("INCR k", "SET k 5", "SET k 6", "write to write"),
     ("SET k 0", "SET k 5", "SET k 6; INCR k", "write to write"),
-    ("INCR k", "INCR k", "SET k text", "write to type"),
+    ("SET k 0", "EXPIRE k 900", "SET k 1", "write to write"),
+    ("SET k 0", "EXPIRE k 900", "DEL k", "write to delete"),
+    ("HSET k f 0", "EXPIRE k 900", "SET k text", "write to type"),
+    ("INCR k", "INCR k", "SET k text", "write to write"),
+    ("SET k 0", "INCR k", "SET k text", "write to write"),
+    ("", "INCR k", "SET k text", "write to write"),
+    ("HSET k f 0", "HINCRBY k f 1", "HSET k f text", "field f to write"),
     ("", "SADD k a", "HSET k f 1", "write to type"),
     ("", "SET k text", "RPUSH k a", "write to type"),
     ("HSET k f 0", "HSET k f 1 g 1", "HSET k f 2 h 2", "field f to write"),
@@ -50,10 +56,8 @@ MERGED = [
     ("SET k 0", "SET k 1", "SET k 1"),
     ("SET k 0", "DEL k", "DEL k"),
     ("SET k 0", "EXPIRE k 900", "EXPIRE k 800"),
-    ("SET k 0", "EXPIRE k 900", "SET k 1"),
-    ("SET k 0", "SET k 1", "EXPIRE k 900"),
-    ("SET k 0", "EXPIRE k 900", "DEL k"),
-    ("HSET k f 0", "EXPIRE k 900", "SET k text"),
+    ("INCR k; SET k text", "EXPIRE k 900", "EXPIRE k 800"),
+    ("INCR k", "SET k 7", "INCR k"),
     ("", "SET k 1 PX 1", "SET k 2"),
     ("SET k 5", "INCR k", "INCRBY k 2"),
     ("SET k 5", "INCR k", "SET k 100"),
@@ -134,6 +138,14 @@ class KindTests(_Heals):
     def test_one_message(self) -> None:
         """Each replica lists exactly the writes that reads no longer show."""
         self.check()
+
+    def test_the_later_side_loses(self) -> None:
+        """An earlier text hides increments, and an earlier write beats a renewal."""
+        self.start(2, k=2)
+        self.diverge("MSET n 0 k 0", "MSET n text k 1", "INCR n; EXPIRE k 900")
+        self.cluster.advance(5)
+        found = [(one.key, one.winner, one.node) for one in self.listed().losses]
+        self.assertEqual(found, [("n", *self.names), ("k", *self.names)])
 
     def test_delta_in_parts(self) -> None:
         """So it does if the writes of the other side need several messages."""

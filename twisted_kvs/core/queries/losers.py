@@ -1,14 +1,14 @@
 """
 Finds the writes that lose where concurrent versions meet.
 
-Rules: R5, winner; R21, batches; R32, join.
+Rules: R5, winner; R21, batches; R31, renewals; R32, join.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from twisted_kvs.core.crdt.cells import STAMP_BYTES, TAG_BYTES
+from twisted_kvs.core.crdt.cells import STAMP_BYTES, TAG_BYTES, make_tag
 from twisted_kvs.core.crdt.contents import ONLY, ValueKind, kind_of
 from twisted_kvs.core.crdt.hyperloglog import is_hyperloglog
 from twisted_kvs.core.crdt.state import State
@@ -22,21 +22,18 @@ ITEMS: dict[ValueKind, What] = {ValueKind.HASH: "field", ValueKind.ZSET: "score"
 """The collections in which one write of an item hides another."""
 
 
-def lost_versions(
-    siblings: Antichain, won: Version, is_renewal: Callable[[Version, Version], bool]
-) -> Iterator[Loss]:
+def lost_versions(siblings: Antichain, won: Version) -> Iterator[Loss]:
     """
-    Yield the siblings that have lost as a whole.
-
-    :param is_renewal: whether a version only renews a write that another has replaced.
+    Yield the siblings that have lost as a whole.  A renewal is among them: no mark
+    tells it from the write whose value and timestamp it has (R31).
     """
     writes = [v for v in siblings if not (v.is_seal or v.evicted or v.is_freed)]
     last = winner(tuple([v for v in siblings if not merges(v.value)]))
     shown = kind_of(won.value or b"")
     for one in writes:
         kind = kind_of(one.value or b"")
-        # A counter adds its increments to a concurrent string.
-        fits = kind is shown or (kind.is_string and shown is ValueKind.COUNTER)
+        # A counter and a string are joined; see ``lost_items``.
+        fits = kind is shown or (kind.is_string and shown.is_string)
         to: LostTo
         if not (fits or one.is_over(0) or won.is_over(0)):
             rival, to = won, "type"
@@ -48,7 +45,7 @@ def lost_versions(
             continue
         has_expired = one.value and one.is_over(rival.ts)
         # A restore writes the hidden siblings of a backup under one actor (R21).
-        if not (has_expired or one.actor == rival.actor or is_renewal(one, rival)):
+        if not (has_expired or one.actor == rival.actor):
             what: What = "write" if one.value else "delete"
             yield Loss(one.ts, one.key, what, "", to, one.origin, rival.origin)
 
@@ -70,10 +67,18 @@ def lost_items(
     what = ITEMS.get(joined.kind, "write")
     length = FIELD_BYTES_MAX if what == "field" else 0
     for name in filter(joined.has_cell, joined.items):
-        won, *hidden = joined.cell(name).entries or [b""]
+        cell = joined.cell(name)
+        won, *others = cell.entries or [b""]
+        hidden = [one for one in others if _differ(one[TAG_BYTES:], won[TAG_BYTES:])]
+        if cell.base(joined.kind) is None:
+            # Increments cannot be added to a text.
+            shares = cell.shares.items()
+            hidden += [make_tag(s.last, by) for by, s in shares if s.last > s.spent_at]
         field = name[:length].decode(errors="backslashreplace")
         for one in hidden:
-            both = one[TAG_BYTES:], won[TAG_BYTES:]
-            if both[0] != both[1] and not all(map(is_hyperloglog, both)):
-                ts = int.from_bytes(one[:STAMP_BYTES])
-                yield Loss(ts, key, what, field, "write", origin(one), origin(won))
+            ts = int.from_bytes(one[:STAMP_BYTES])
+            yield Loss(ts, key, what, field, "write", origin(one), origin(won))
+
+
+def _differ(one: bytes, other: bytes) -> bool:
+    return one != other and not (is_hyperloglog(one) and is_hyperloglog(other))

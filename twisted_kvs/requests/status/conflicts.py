@@ -5,8 +5,8 @@ A key is *contested* when it gets a version from a peer and then has several.  S
 are examined in the background, in slices.  The list of the cluster is the merge of all
 members' lists, so it is the same at every node.
 
-Rules: R5, winner; R7, a pull is one atomic delta; R31, renewals;
-R35, databases and other keys; R47, pages.
+Rules: R5, winner; R7, a pull is one atomic delta; R35, databases and other keys;
+R47, pages.
 """
 
 from __future__ import annotations
@@ -27,14 +27,7 @@ from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import ANSWER_TRIPS
 from twisted_kvs.cluster.slices import SLICE_S, WAIT_S
-from twisted_kvs.core.causality import (
-    Name,
-    VersionVector,
-    actor_name,
-    covers,
-    join,
-    leq,
-)
+from twisted_kvs.core.causality import Name, VersionVector, actor_name, join
 from twisted_kvs.core.crdt.cells import STAMP_BYTES, TAG_BYTES
 from twisted_kvs.core.crdt.contents import content_of, is_paged, kind_of
 from twisted_kvs.core.crdt.state import State
@@ -55,7 +48,7 @@ from twisted_kvs.core.replica.crdt_editor import process_of, writer_of
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.rows import head_of, is_internal
 from twisted_kvs.core.values import DAMAGED, merges
-from twisted_kvs.core.versions import Antichain, Version, winner
+from twisted_kvs.core.versions import Antichain, winner
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.replica_set import ReplicaSet
 
@@ -69,8 +62,6 @@ ASK_S = 0.6
 """How long a member may take to answer; clients give up on a node after a second."""
 LOG_AFTER_S, LOG_EVERY_S = 5.0, 60.0
 """How long losses are collected for a log line, and the least time between two."""
-SAMPLES_MAX = 240
-"""Two minutes of samples, for the time between a heal and the end of its transfer."""
 
 _Steps = Iterator[Iterable[Loss]]
 
@@ -96,9 +87,6 @@ class Conflicts:
         self._kept, self._added, self._added_bytes = Losses([]), list[Loss](), 0
         self._logged, self._logged_at, self._log_at = set[Loss](), -math.inf, math.inf
         self._origins: dict[bytes, str] = {}
-        self._samples = deque([(0, self._replica.applied_vv)], SAMPLES_MAX)
-        """Times that all members' clocks had passed, each with what this node had then.
-        In a partition that time stands still, so the samples from before it stay."""
 
     def committed(self, commit: Commit) -> None:
         """Queue the keys that a durable commit has contested."""
@@ -117,10 +105,7 @@ class Conflicts:
             self._slices.start(WAIT_S, now=False)
 
     def beat(self) -> None:
-        """Take a sample, and log the new losses if that is due."""
-        told = [self._replica_set.of(peer).wall_us for peer in self._members.peers]
-        if (passed_us := min([*told, self._runtime.wall_us()])) > self._samples[-1][0]:
-            self._samples.append((passed_us, self._replica.applied_vv))
+        """Log the new losses if that is due."""
         if self._runtime.now() < self._log_at or self._queue:
             return
         kept, self._log_at = self._trim(), math.inf
@@ -222,7 +207,7 @@ class Conflicts:
             yield from self._walk(head_of(key), key[len(pages) + 2 * TAG_BYTES :])
         if is_internal(key) or not (won := winner(siblings)):
             return
-        yield lost_versions(siblings, won, self._is_renewal)
+        yield lost_versions(siblings, won)
         kind = kind_of(won.value or b"")
         if not (merges(won.value) and (kind.is_string or kind in ITEMS)):
             return
@@ -253,11 +238,3 @@ class Conflicts:
         ts = int.from_bytes(entry[:STAMP_BYTES])
         plain = [v.origin for v in siblings if v.ts == ts]
         return self._origins.setdefault(process, "") or min(plain, default="")
-
-    def _is_renewal(self, loser: Version, won: Version) -> bool:
-        """
-        Whether the winner comes after all that this node had soon after the loser's
-        timestamp.  A renewal keeps that of its write, and has no other mark (R31).
-        """
-        had = next((vv for at, vv in self._samples if at > loser.ts), None)
-        return had is not None and leq(had, won.past) and not covers(had, won.dot)
