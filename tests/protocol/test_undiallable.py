@@ -14,18 +14,20 @@ from tests.selection import slow
 from tests.web.test_metrics_api import MetricsCase
 from twisted_kvs.cli.admin.status_table import status_table
 from twisted_kvs.cluster.members import Members
+from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.node import Node
+from twisted_kvs.replication import polls
 from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world.network import NAT
 
 NOTICED_S = 9
 
 
-def hide(simulation: Simulation, at: int) -> None:
+def hide(simulation: Simulation, at: int, seconds: float = NOTICED_S) -> None:
     """Put a node behind NAT, and let the others notice."""
     for name in simulation.names:
         simulation.injector.block(name, simulation.names[at], NAT)
-    simulation.cluster.advance(NOTICED_S)
+    simulation.cluster.advance(seconds)
 
 
 def table(node: Node) -> str:
@@ -52,7 +54,8 @@ class UndiallableTests(PrimaryCase):
             self.assertEqual(line.ask("GET", "k"), b"v")
 
     def test_a_restart_beside_writes_that_cannot_come(self) -> None:
-        """They are too many for gossip, and the replica resumes without them."""
+        """The older protocol has no polls, and the replica resumes without them."""
+        self.patch(polls, "UNDIALLABLE_PROTOCOL", PROTOCOL_VERSION + 1)
         self.spread("ab", 20, delta_part_versions_max=1)
         self.simulation.injector.kill(0)
         hide(self.simulation, 1)
@@ -118,19 +121,6 @@ class UndiallableTests(PrimaryCase):
         Members.failed(members, peer, asked_at=now() - 1, refused=False)
         self.assertEqual(members.undiallable(), [])
 
-    def test_its_backlog(self) -> None:
-        """It sends what is too large for gossip between sites: no pull can fetch it."""
-        self.spread("ab", 20)
-        self.simulation.injector.partition(1)
-        self.cluster.advance(5)
-        self.lines[1].ask("SET", "k", "x" * 100_000)
-        self.cluster.advance(5)
-        self.simulation.injector.heal()
-        hide(self.simulation, 1)
-        self.cluster.advance(3)
-        self.assertEqual(self.lines[0].ask("STRLEN", "k"), 100_000)
-        self.assertEqual(self.primaries(), [0])
-
     def test_its_blocked_client(self) -> None:
         """It gets its job, although the primary cannot send it."""
         self.spread("ab", 20)
@@ -162,6 +152,98 @@ class UndiallableTests(PrimaryCase):
         self.cluster.wait(timeline.change_view(self.node(0), "remove", self.names[1]))
         self.cluster.advance(3)
         self.assertTrue(self.node(2).members.view.removed(self.names[1]))
+
+
+@slow
+class BacklogTests(PrimaryCase):
+    """After a partition, a node behind NAT has a batch that needs many parts."""
+
+    keys = tuple(f"k{n}" for n in range(100))
+
+    def diverge(self, letters: str = "ab", patterns: tuple[str, ...] = ()) -> None:
+        """Return as soon as the first node has stored a part."""
+        self.spread(letters, 20, delta_part_versions_max=5, majority_keys=patterns)
+        self.simulation.injector.partition(0b10)
+        self.cluster.advance(5)
+        self.lines[1].ask("MSET", *[word for key in self.keys for word in (key, key)])
+        self.cluster.advance(5)
+        self.simulation.injector.heal()
+        hide(self.simulation, 1, seconds=0)
+        self.cluster.advance(NOTICED_S, until=lambda: self.stored() > 0)
+        self.assertEqual(self.shown(), 0)
+
+    def stored(self) -> int:
+        return self.node(0).receiver.received
+
+    def shown(self) -> int:
+        """Count the keys of the batch that the first node has applied."""
+        return sum(bool(self.node(0).replica.antichains.applied(k)) for k in self.keys)
+
+    def assert_arrives(self, within_s: float = 10) -> None:
+        """The batch appears at once, and one primary remains."""
+        self.cluster.advance(within_s, until=lambda: self.shown() > 0)
+        self.assertEqual(self.shown(), len(self.keys))
+        self.cluster.advance(SOON_S)
+        self.assertEqual(self.primaries(), [0])
+        self.assertEqual(self.connect(0).ask("GET", "k99"), b"k99")
+
+    def test_it_arrives(self) -> None:
+        """It does so within a site, between sites, and at a node that is outvoted."""
+        for letters, patterns in ("aa", ()), ("ab", ()), ("ab", ("m",)):
+            self.diverge(letters, patterns)
+            self.assert_arrives(within_s=1)
+
+    def test_a_cut(self) -> None:
+        """The receiver soon gives up, and pulls again after the heal."""
+        self.diverge()
+        self.simulation.injector.partition(0b10)
+        self.cluster.advance(10)
+        self.assertEqual((self.shown(), self.node(0).receiver.receiving), (0, None))
+        self.simulation.injector.heal()
+        hide(self.simulation, 1, seconds=0)
+        self.assert_arrives()
+
+    def test_a_crash(self) -> None:
+        """Either node restarts in the middle."""
+        for at in 0, 1:
+            self.diverge()
+            self.simulation.injector.restart(at)
+            self.assert_arrives()
+
+    def test_a_closed_snapshot(self) -> None:
+        """The transfer resumes, and keeps the parts that are stored."""
+        self.diverge()
+        self.cluster.advance(1, until=lambda: self.stored() >= 50)
+        self.node(1).sender.stop()
+        self.assert_arrives()
+        self.assertLess(self.node(0).replica.staging.parts_stored, 25)
+
+    def test_bad_lines(self) -> None:
+        """Polls and calls are lost, repeated and overtaken."""
+        self.diverge()
+        faults = self.cluster.network.faults
+        faults.loss, faults.duplicate, faults.reorder = 0.05, 0.5, 0.5
+        self.cluster.advance(60, until=lambda: self.shown() > 0)
+        faults.loss = 0
+        self.assert_arrives(within_s=0)
+
+    def test_an_empty_replica(self) -> None:
+        """It catches up, and its answers are not marked as stale."""
+        self.diverge()
+        self.simulation.injector.kill(0, keep_disk=False)
+        self.simulation.injector.start(0)
+        self.assert_arrives()
+        self.assertTrue(self.node(0).standing.is_fresh)
+
+    def test_polling_ends(self) -> None:
+        """No poll is sent once the node can be dialled."""
+        self.diverge()
+        self.simulation.injector.heal()
+        self.assert_arrives()
+        sent = list[str]()
+        self.cluster.network.observe = sent.append
+        self.cluster.advance(5)
+        self.assertNotIn("Poll", "".join(sent))
 
 
 @slow

@@ -29,6 +29,7 @@ from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.deltas import DeltaReceiver, DeltaSender
 from twisted_kvs.replication.lost_writes import LostWrites
 from twisted_kvs.replication.messenger import Messenger
+from twisted_kvs.replication.polls import Polls
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.committer import Committer
@@ -132,7 +133,12 @@ class Process:
         lost_writes = LostWrites(runtime, members, replica_set, standing=standing)
         self.sender = DeltaSender(runtime, replica_set, standing)
         self.receiver = DeltaReceiver(
-            runtime, replica_set, standing, messenger=messenger, lost_writes=lost_writes
+            runtime,
+            replica_set,
+            standing,
+            messenger=messenger,
+            polls=Polls(runtime, members, messenger, protocol, lambda *_: Deferred()),
+            lost_writes=lost_writes,
         )
         self.members = set(world.names)
         """Whose reports it waits for before it forgets anything."""

@@ -506,7 +506,7 @@ class Members:
         peer.undiallable = lived_s >= self._runtime.settings.dead_after_s
         if peer.undiallable and not was:
             self._log.warn(
-                "{me} cannot connect to {peer}, which is alive; writes may not pass "
+                "{me} cannot connect to {peer}, which is alive; writes pass late "
                 "between them: check NAT, firewalls and the address of {peer}",
                 me=self.me,
                 peer=name,

@@ -51,6 +51,7 @@ from twisted_kvs.storage.sqlite.snapshot import SqliteSnapshot
 from .catch_up_state import OwnStanding
 from .lost_writes import LostWrites
 from .messenger import Messenger
+from .polls import Polls
 from .replica_set import ReplicaSet
 from .site_links import FetchTurn, crosses_sites, neighbours
 
@@ -300,6 +301,7 @@ class DeltaReceiver:
     standing: OwnStanding
     _: KW_ONLY
     messenger: Messenger
+    polls: Polls
     lost_writes: LostWrites
 
     def __post_init__(self) -> None:
@@ -475,7 +477,7 @@ class DeltaReceiver:
         while True:
             tries += 1
             try:
-                return await self.messenger.ask(
+                return await self.polls.ask(
                     peer,
                     part,
                     connect_s=settings.gossip_connect_s,
@@ -596,7 +598,7 @@ class Pulls:
             return True
         asked_at = self.runtime.moment()
         try:
-            answer = await messenger.ask(
+            answer = await self.receiver.polls.ask(
                 peer,
                 Pull(
                     header=messenger.header(),

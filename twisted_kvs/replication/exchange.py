@@ -73,12 +73,10 @@ from .deltas import DeltaReceiver, DeltaSender, Pulls
 from .large_values import LargeValues
 from .lost_writes import LostWrites
 from .messenger import Messenger
+from .polls import Polls
 from .replica_set import ReplicaSet
 from .site_links import PART_SCALE, IdleLinks, crosses_sites, detours, is_small
 from .speculation import Taken, may_take
-
-PUSHED_SCALE = 16
-"""A delta for a peer that cannot pull may have the bytes of so many parts."""
 
 
 @dataclass(eq=False, repr=False)
@@ -97,6 +95,7 @@ class Exchanges:
     sender: DeltaSender
     receiver: DeltaReceiver
     pulls: Pulls
+    polls: Polls
     lost_writes: LostWrites
     large_values: LargeValues
 
@@ -224,6 +223,8 @@ class Exchanges:
         hello = await self._ask(peer, Hello(mine))
         if not isinstance(hello, HelloAnswer):
             return Outcome.REFUSED
+        if hello.poll_me:
+            ensureDeferred(self.polls.poll(peer))
         if hello.vectors is None:
             self._equal(peer, mine, hello.header, vv, view, asked_s=asked_at.steady_s)
             whole = join(vv, hello.early or EMPTY) if hello.header.whole else None
@@ -236,8 +237,9 @@ class Exchanges:
             had = hello.vectors.vv
             whole = join(had, hello.vectors.dropped, hello.early or EMPTY)
             self.replica_set.told(peer, asked_at, had, whole)
-        # The digests of a proxy and a replica differ even if both are idle.
-        if self._idle.has_no_news(peer, hello.header.digest):
+        # The digests of a proxy and a replica differ even if both are idle.  A peer
+        # that cannot dial this node learns only from an exchange what it lacks.
+        if self._idle.has_no_news(peer, hello.header.digest) and not hello.poll_me:
             outcome = Outcome.EQUAL
         else:
             outcome = await self._swap_deltas(peer, hello.header, hello.vectors)
@@ -347,11 +349,6 @@ class Exchanges:
         if self.replica_set.bypassed_by():
             return None
         crosses = crosses_sites(self.members, peer)
-        # A peer that cannot dial this node gets only what fits into one message.
-        if self.members.me in self.replica_set.of(peer).undiallable:
-            return self.sender.make(
-                peer, base, one_part=one_part, staged=staged, scale=PUSHED_SCALE
-            )
         scale = PART_SCALE if crosses and not one_part else 1
         delta = self.sender.make(
             peer, base, one_part=one_part, staged=staged, scale=scale
@@ -367,7 +364,8 @@ class Exchanges:
         vectors = None if equal else self.messenger.vectors(peer)
         # A node with a full disk fetches in vain, and must not hold up its site.
         competes = request.fetches and not self.replica_set.committer.falls_behind
-        return HelloAnswer(header, vectors, competes and self.pulls.turn.objects(peer))
+        objects = competes and self.pulls.turn.objects(peer)
+        return HelloAnswer(header, vectors, objects, poll_me=self.polls.expects(peer))
 
     def heard_hello(self, peer: Name, request: Hello) -> None:
         """

@@ -54,7 +54,7 @@ _Message = TypeVar("_Message", bound=PeerRequest | PeerAnswer)
 _WITHOUT_MARKERS = PushAnswer
 """Its vector has only the actors of one push (R20)."""
 UNDIALLABLE_PROTOCOL = 10
-"""From this version on, headers name undiallable members."""
+"""From this version on, headers name undiallable members, and these poll."""
 AGREED_ONLY = Hello, Exchange, Pull, NextPart, Push, AnnounceView, Join
 """Requests that are always sent in the protocol version that all members have agreed
 on, never in a newer, assumed one.  They must reach members of an older release, or this
@@ -122,16 +122,20 @@ class Messenger:
             self.learn_header(peer, reply.boot_id, header)
         return self.read(reply.answer)
 
-    def try_once(self, peer: Name, ask: PeerRequest, limit_s: float) -> Deferred[Reply]:
+    def try_once(
+        self, peer: Name, ask: PeerRequest, limit_s: float, total_s: float = 0.0
+    ) -> Deferred[Reply]:
         """
-        Send a request without learning from the outcome: the limit is so short that a
-        busy peer may miss it.  The vectors of the answer may have markers.
+        Send a request without learning from the outcome: a busy peer may miss the short
+        limit, and a poll is answered late.  The vectors of the answer may have markers.
+
+        :param total_s: if given, ``limit_s`` applies only to connecting.
         """
         return self._transport.ask(
             peer,
             self.written_for(peer, ask),
             connect_s=limit_s,
-            total_s=limit_s,
+            total_s=total_s or limit_s,
             version=self._protocol.version,
         )
 

@@ -19,6 +19,7 @@ from twisted_kvs.core.messages.forwards import (
 from twisted_kvs.core.messages.peer import (
     AnnounceView,
     AskReceipts,
+    Call,
     CountSubscribers,
     Delta,
     Exchange,
@@ -33,6 +34,7 @@ from twisted_kvs.core.messages.peer import (
     PartAnswer,
     PeerAnswer,
     PeerRequest,
+    Poll,
     Preload,
     PreloadAnswer,
     PreloadedPush,
@@ -174,6 +176,7 @@ def requests() -> SearchStrategy[PeerRequest]:
         ),
         st.builds(Pull, header=headers(), base=VECTORS, one_part=st.booleans()),
         st.builds(NextPart, session=NATURALS, index=NATURALS),
+        st.builds(Poll, NATURALS, st.builds(PullAnswer, headers(), _deltas())),
         st.builds(Push, lamport=NATURALS, versions=VERSIONS, executed=_executed()),
         st.builds(
             Forward,
@@ -259,6 +262,7 @@ def answers() -> SearchStrategy[PeerAnswer]:
         ),
         st.builds(PullAnswer, headers(), _deltas()),
         st.builds(PartAnswer, versions=VERSIONS, more=st.booleans(), live=LIVE),
+        st.builds(Call, NATURALS, st.builds(Pull, header=headers(), base=VECTORS)),
         st.builds(PushAnswer, VECTORS),
         st.builds(DirectAnswer, VECTORS, NATURALS, st.lists(st.binary())),
         st.builds(Forwarded, NATURALS, st.lists(st.none() | _results(), max_size=3)),

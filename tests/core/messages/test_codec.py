@@ -224,6 +224,8 @@ class CodecTests(SynchronousTestCase):
             follower = (ACTOR, 1, "k", b"1", 1, {bad: 1})
             for versions in ([version], [follower]):
                 self.assertIn("actor", self.refused(self.plain("Push", 0, versions)))
+            poll = self.plain("Poll", 1, ("PartAnswer", [version], False))
+            self.assertIn("actor", self.refused(poll))
             answer = encoded(PushAnswer({bad: 1}))
             self.assertRaises(BadPeerMessage, Codec().decode_answer, answer)
 

@@ -48,15 +48,15 @@ class TagTests(SynchronousTestCase):
         self.assert_tags(
             PeerRequest,
             "AskEvicted AskLosses AskReceipts AskVote CountSubscribers DirectRead "
-            "Exchange Forward ForwardGets Hello Join NextPart Preload PreloadedPush "
-            "Publish Pull Push Served SpeculativePush Tell",
+            "Exchange Forward ForwardGets Hello Join NextPart Poll Preload "
+            "PreloadedPush Publish Pull Push Served SpeculativePush Tell",
         )
 
     def test_answers(self) -> None:
         """Answers keep their tags."""
         self.assert_tags(
             PeerAnswer,
-            "DirectAnswer Evicted "
+            "Call DirectAnswer Evicted "
             "ExchangeAnswer Forwarded HeldReceipts HelloAnswer JoinAnswer Losses "
             "PartAnswer PreloadAnswer PublishAnswer PullAnswer PushAnswer Refused "
             "ServedAnswer SubscriberCounts TellAnswer Vote",

@@ -114,7 +114,8 @@ class Codec:
             message = decoder.decode(packed)
         except _NOT_UNDERSTOOD as error:
             raise BadPeerMessage(f"message cannot be decoded: {error}") from None
-        for version in versions_of(message):
+        content = getattr(message, "carried", message)
+        for version in versions_of(content):
             if version.is_seal and version.value is not None:
                 try:
                     BulkSeal.of(version)
@@ -123,7 +124,7 @@ class Codec:
                     raise BadPeerMessage(what) from None
             if version.evicted and version.value is not None and not version.is_freed:
                 raise BadPeerMessage(f"eviction of {version.actor[:80]!r} has a value")
-        for actor in _actors(message):
+        for actor in _actors(content):
             # Reject it here: otherwise a client's request fails later, when a payload
             # with this actor is encoded.
             if not is_actor(actor) and not is_marker(actor):

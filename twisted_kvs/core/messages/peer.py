@@ -19,7 +19,7 @@ Requests and their answers; any request can also be answered by ``Refused``::
     Publish   -> PublishAnswer     CountSubscribers -> SubscriberCounts
     Join      -> JoinAnswer        AskEvicted -> Evicted
     AskVote   -> Vote              DirectRead -> DirectAnswer
-    AskLosses -> Losses
+    AskLosses -> Losses            Poll    -> Call
 
 Rules: R7, a pull is one atomic delta; R8, eager push; R10, floor and full join;
 R11, forget pasts; R12, stable; R13, proxy; R14, read; R15, roles; R17, self-check;
@@ -287,6 +287,8 @@ class HelloAnswer(PeerMessage, frozen=True, tag="HelloAnswer"):
     """The requests in ``Hello.awaits`` that the sender is still working on."""
     early: WireVector | None = None
     """Covers the writes that the sender has acknowledged before their commit (R55)."""
+    poll_me: bool = False
+    """Whether the sender cannot dial the asker, and wants its polls (R23)."""
 
 
 class Exchange(PeerMessage, frozen=True, kw_only=True, tag="Exchange"):
@@ -579,6 +581,21 @@ class Refused(PeerMessage, frozen=True, tag="Refused"):
     message: str
 
 
+class Poll(PeerMessage, frozen=True, tag="Poll"):
+    """Fetches a request from a node that cannot dial the sender (R23)."""
+
+    number: Natural = 0
+    carried: PullAnswer | PartAnswer | Refused | None = None
+    """The answer to the call with this number."""
+
+
+class Call(PeerMessage, frozen=True, tag="Call"):
+    """Answers ``Poll`` with a request, or after a while with none."""
+
+    number: Natural = 0
+    carried: Pull | NextPart | None = None
+
+
 PeerRequest: TypeAlias = (
     Hello
     | Exchange
@@ -600,6 +617,7 @@ PeerRequest: TypeAlias = (
     | AskEvicted
     | AskVote
     | AskLosses
+    | Poll
 )
 PeerAnswer: TypeAlias = (
     HelloAnswer
@@ -619,5 +637,6 @@ PeerAnswer: TypeAlias = (
     | Evicted
     | Vote
     | Losses
+    | Call
     | Refused
 )

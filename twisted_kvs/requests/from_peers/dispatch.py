@@ -35,6 +35,7 @@ from twisted_kvs.core.messages.peer import (
     NextPart,
     PeerAnswer,
     PeerRequest,
+    Poll,
     Preload,
     PreloadedPush,
     Publish,
@@ -193,6 +194,8 @@ class PeerAnswers:
                 return await self._answer_pull(sender, request)
             case NextPart():
                 return self.sender.next_part(sender, request)
+            case Poll():
+                return await self.exchanges.polls.answer(sender, request)
             case Forward():
                 return await self.in_flight.run(
                     self.forwarded.answer(sender, request, asker_left)

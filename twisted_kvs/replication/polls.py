@@ -1,0 +1,122 @@
+"""
+Lets a node pull from an undiallable member, by long polling.
+
+The undiallable member keeps one *poll* open at the node.  The answer to a poll is a
+*call*: the node's ``Pull`` or ``NextPart``.  The next poll carries the answer to that
+call.  So the delta is made, staged and resumed as any other.
+
+Rules: R7, a pull is one atomic delta; R23, the primary.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+
+from attrs import define
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.task import deferLater
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.protocol import CommonProtocol
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.errors import PeerError, PeerTimedOut
+from twisted_kvs.core.messages.peer import (
+    Call,
+    NextPart,
+    PartAnswer,
+    PeerAnswer,
+    Poll,
+    Pull,
+    PullAnswer,
+    Refused,
+)
+
+from .messenger import UNDIALLABLE_PROTOCOL, Messenger
+
+
+@define(eq=False, repr=False, slots=False)
+class Polls:
+    """Both ends of polling: makes calls, and polls the peers that ask for it."""
+
+    _runtime: Runtime
+    _members: Members
+    _messenger: Messenger
+    _protocol: CommonProtocol
+    _answer: Callable[[Name, int, Pull | NextPart], Deferred[PeerAnswer]]
+    """Answers a request of a peer with some boot id, as if the peer had dialled."""
+
+    def __attrs_post_init__(self) -> None:
+        self._calls: dict[Name, Call | Poll] = {}
+        """The call to each peer, or the poll that has just brought its answer."""
+        self._waits: dict[Name, Deferred[None]] = {}
+        """Either a peer's poll waits for a call, or the call for its answer."""
+        self._polled = set[Name]()
+
+    def expects(self, peer: Name) -> bool:
+        """Whether this node wants a peer to poll it."""
+        may_poll = self._protocol.version >= UNDIALLABLE_PROTOCOL
+        return may_poll and peer in self._members.undiallable()
+
+    async def ask(
+        self, peer: Name, asked: Pull | NextPart, *, connect_s: float, total_s: float
+    ) -> PeerAnswer:
+        """Do as ``Messenger.ask``, but by a call if the peer is expected to poll."""
+        messenger, calls, now = self._messenger, self._calls, self._runtime.now
+        if peer in calls or not self.expects(peer):
+            return await messenger.ask(
+                peer, asked, connect_s=connect_s, total_s=total_s
+            )
+        # Random, so that a late answer fits no call of this node after a restart.
+        calls[peer] = call = Call(self._runtime.rng.getrandbits(48), asked)
+        until = now() + total_s
+        self._wake(peer)
+        while calls[peer] is call and now() < until and self.expects(peer):
+            await self._wait(peer)
+        if isinstance(poll := calls.pop(peer), Poll) and poll.carried:
+            return messenger.read(poll.carried)
+        raise PeerTimedOut(f"no poll of {peer} has brought an answer")
+
+    async def answer(self, peer: Name, poll: Poll) -> Call | Refused:
+        """Take the answer that a poll carries; return the next call, or a lost one."""
+        if (call := self._calls.get(peer)) and call.number == poll.number:
+            self._calls[peer] = poll
+            self._wake(peer)
+        if peer not in self._calls:
+            await self._wait(peer)
+        if not self.expects(peer):
+            return Refused(400, "this node needs no more polls")
+        return call if isinstance(call := self._calls.get(peer), Call) else Call()
+
+    async def poll(self, peer: Name) -> None:
+        """Poll a peer until that fails or is refused; gossip may then start it anew."""
+        if peer in self._polled:
+            return
+        self._polled.add(peer)
+        settings, poll = self._runtime.settings, Poll()
+        limits_s = settings.gossip_progress_s, settings.gossip_total_s
+        try:
+            while True:
+                reply = await self._messenger.try_once(peer, poll, *limits_s)
+                if not isinstance(call := reply.answer, Call):
+                    return
+                asked = call.carried
+                answer = asked and await self._answer(peer, reply.boot_id, asked)
+                assert isinstance(answer, PullAnswer | PartAnswer | Refused | None)
+                poll = Poll(call.number, answer)
+        except PeerError:
+            return
+        finally:
+            self._polled.remove(peer)
+
+    async def _wait(self, peer: Name) -> None:
+        # The poller gives up after ``gossip_progress_s`` without an answer.
+        wait_s = self._runtime.settings.gossip_progress_s / 2
+        self._waits[peer] = deferLater(self._runtime.clock, wait_s)
+        with suppress(CancelledError):
+            await self._waits[peer]
+
+    def _wake(self, peer: Name) -> None:
+        if peer in self._waits:
+            self._waits[peer].cancel()
