@@ -295,10 +295,15 @@ class ConflictTests(_WithNodes):
         for node in (0, 1):
             self.kvs("incr", *db, "hits", node=node)
         self.kvs("incr", *db, r"mixed\xff", node=1)
+        self.kvs("put", *db, "early", "text")
+        self.kvs("incr", *db, "late")
+        self.kvs("incr", *db, "early", node=1)
+        self.kvs("put", *db, "late", "text", node=1)
         self.world.cluster.network.heal()
         self.settle()
         self.assertIn("merged from 2", self.kvs("why", *db, "hits").stdout)
-        self.assertEqual(self.kvs("ls", *db, "--conflicts").stdout, "mixed\\xff\n")
+        listed = self.kvs("ls", *db, "--conflicts").stdout.split()
+        self.assertCountEqual(listed, ["early", "late", r"mixed\xff"])
 
     def test_field_and_delete(self) -> None:
         """They stay listed when their siblings are gone, at each node."""

@@ -163,12 +163,13 @@ class BacklogTests(PrimaryCase):
     def diverge(self, letters: str = "ab", patterns: tuple[str, ...] = ()) -> None:
         """Return as soon as the first node has stored a part."""
         self.spread(letters, 20, delta_part_versions_max=5, majority_keys=patterns)
-        self.simulation.injector.partition(0b10)
+        self.simulation.injector.partition(1)
         self.cluster.advance(5)
         self.lines[1].ask("MSET", *[word for key in self.keys for word in (key, key)])
         self.cluster.advance(5)
         self.simulation.injector.heal()
-        hide(self.simulation, 1, seconds=0)
+        for at in range(1, len(letters)):
+            hide(self.simulation, at, seconds=0)
         self.cluster.advance(NOTICED_S, until=lambda: self.stored() > 0)
         self.assertEqual(self.shown(), 0)
 
@@ -188,15 +189,22 @@ class BacklogTests(PrimaryCase):
         self.assertEqual(self.connect(0).ask("GET", "k99"), b"k99")
 
     def test_it_arrives(self) -> None:
-        """It does so within a site, between sites, and at a node that is outvoted."""
-        for letters, patterns in ("aa", ()), ("ab", ()), ("ab", ("m",)):
-            self.diverge(letters, patterns)
+        """It does so within a site and between sites."""
+        for letters in "aa", "ab":
+            self.diverge(letters)
             self.assert_arrives(within_s=1)
+
+    def test_a_receiver_that_can_dial_no_majority(self) -> None:
+        """It names no member as undiallable, and is polled all the same."""
+        self.diverge("abb", ("m",))
+        self.assertTrue(self.node(0).members.is_outvoted)
+        self.cluster.advance(5)
+        self.assertEqual(self.shown(), len(self.keys))
 
     def test_a_cut(self) -> None:
         """The receiver soon gives up, and pulls again after the heal."""
         self.diverge()
-        self.simulation.injector.partition(0b10)
+        self.simulation.injector.partition(1)
         self.cluster.advance(10)
         self.assertEqual((self.shown(), self.node(0).receiver.receiving), (0, None))
         self.simulation.injector.heal()
