@@ -10,12 +10,13 @@ Rules: R7, a pull is one atomic delta; R10, floor and full join.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing
 from typing import Protocol
 
 import apsw
 import msgspec
 
-from twisted_kvs.core.causality import EMPTY, Dot, VersionVector
+from twisted_kvs.core.causality import EMPTY, VersionVector
 from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.gc.fence import LiveDots
 from twisted_kvs.core.replica.state import CommitResult, ReplicaState
@@ -32,7 +33,7 @@ from twisted_kvs.storage.api import (
 )
 from twisted_kvs.storage.tally import Tally
 
-from .columns import Columns
+from .columns import ActorNumbers
 from .damage import DatabaseReader, reads
 from .liveness import KEY_HASH
 from .pieces import LENGTH
@@ -48,19 +49,6 @@ _VALUE = select_stored("value", "dot = ?1")
 class Source(DatabaseReader, Protocol):
     """The methods of a store that its snapshots use."""
 
-    def unpack(
-        self, key: str, columns: Columns, snapshot: apsw.Connection | None
-    ) -> Version:
-        """Convert a row to a version; see ``ActorNumbers.unpack``."""
-
-    def named(self, dot: int) -> Dot:
-        """Return the dot that a row's primary key encodes."""
-
-    def spans(
-        self, wanted: VersionVector, known: VersionVector
-    ) -> list[tuple[int, int]]:
-        """Return the primary key ranges that ``wanted`` covers, but not ``known``."""
-
     def give_back(self, snapshot: SqliteSnapshot, connection: apsw.Connection) -> None:
         """Unregister a closed snapshot and take back its connection."""
 
@@ -71,6 +59,7 @@ class SqliteSnapshot:
     def __init__(
         self,
         storage: Source,
+        actors: ActorNumbers,
         connection: apsw.Connection,
         *,
         record: Record,
@@ -83,6 +72,7 @@ class SqliteSnapshot:
         :param tally: the store's checksum and counts after that commit.
         """
         self._storage = storage
+        self._actors = actors
         self._connection: apsw.Connection | None = connection
         self._record = record
         self._tally = tally
@@ -133,7 +123,7 @@ class SqliteSnapshot:
         :raises ValueDamaged: if a value does not match its hash.
         """
         assert versions_max > 0
-        unpack = self._storage.unpack
+        unpack = self._actors.unpack
         found: list[Version] = []
         last = START
         room, looks = bytes_max, versions_max * EXAMINED_PER_LISTED
@@ -185,7 +175,7 @@ class SqliteSnapshot:
                 self._select_dots, (above, upto, room + 1)
             )
             dots = msgspec.json.decode(encoded, type=list[int])
-            actor = self._storage.named(upto)[0]
+            actor = self._actors.named(upto)[0]
             counters = [
                 dot & STORED_COUNTER_MAX
                 for dot in dots[:room]
@@ -205,7 +195,7 @@ class SqliteSnapshot:
         self._storage.cannot_read(error)
 
     def _dooms(self, dot: int) -> bool:
-        return self._tally.dooms(self._storage.named(dot))
+        return self._tally.dooms(self._actors.named(dot))
 
     @property
     def _opened(self) -> apsw.Connection:
@@ -215,7 +205,7 @@ class SqliteSnapshot:
 
     def _spans(self, base: VersionVector, after: Cursor) -> list[tuple[int, int]]:
         _ = self._opened
-        spans = self._storage.spans(self._record.state.vv, base)
+        spans = self._actors.spans(self._record.state.vv, base)
         return [(max(first, after), last) for first, last in spans if last > after]
 
     def _rows(
@@ -226,12 +216,10 @@ class SqliteSnapshot:
             limit = -1
         for above, upto in self._spans(base, after):
             rows = self._opened.execute(self._select, (above, upto, limit))
-            try:
+            with closing(rows):
                 for row in rows:
                     limit -= 1
                     yield row
-            finally:
-                rows.close()
             if not limit:
                 return
 

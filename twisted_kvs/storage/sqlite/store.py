@@ -40,14 +40,14 @@ from twisted_kvs.core.gc.usage import Usage
 from twisted_kvs.core.replica.reader import Change, VersionReader
 from twisted_kvs.core.replica.state import Commit, CommitResult, Pasts, ReplicaState
 from twisted_kvs.core.values import EMPTIED
-from twisted_kvs.core.versions import Antichain, Version, maximal
+from twisted_kvs.core.versions import Antichain, maximal
 from twisted_kvs.storage.api import END, Cursor, Expiry, LiveTotals, VersionSummary
 from twisted_kvs.storage.faults import explain, is_damage
 from twisted_kvs.storage.journal import Journal
 from twisted_kvs.storage.progress import Progress
 from twisted_kvs.storage.tally import Tally
 
-from .columns import ActorNumbers, Columns
+from .columns import ActorNumbers
 from .compaction_queries import UncompactedRows
 from .damage import DamagedValues, reads
 from .directory import DATABASE_FILE, StoreDirectory
@@ -566,7 +566,9 @@ class SqliteStorage(VersionReader):
             raise
         record = self._known[1]
         tally = record.tally(self._fences)
-        snapshot = SqliteSnapshot(self, connection, record=record, tally=tally)
+        snapshot = SqliteSnapshot(
+            self, self._actors, connection, record=record, tally=tally
+        )
         self._snapshots[snapshot] = None
         return snapshot
 
@@ -811,19 +813,6 @@ class SqliteStorage(VersionReader):
             told(self._broken)
 
     # For snapshots; documented in snapshot.Source.
-
-    def unpack(
-        self, key: str, columns: Columns, snapshot: apsw.Connection | None
-    ) -> Version:
-        return self._actors.unpack(key, columns, snapshot)
-
-    def named(self, dot: int) -> Dot:
-        return self._actors.named(dot)
-
-    def spans(
-        self, wanted: VersionVector, known: VersionVector
-    ) -> list[tuple[int, int]]:
-        return self._actors.spans(wanted, known)
 
     def give_back(self, snapshot: SqliteSnapshot, connection: apsw.Connection) -> None:
         self._snapshots.pop(snapshot, None)
