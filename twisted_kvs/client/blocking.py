@@ -286,12 +286,9 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
         :raises NoNodeReached: if no node answers at the beginning.
         """
         feed = ChangeFeed(self._session, prefix, since=since, values=values)
-        stream = WatchStream(self._carry_out, self._open)
-        try:
+        with closing(WatchStream(self._carry_out, self._open)) as stream:
             while True:
                 yield stream.run(feed.next())
-        finally:
-            stream.close()
 
     def mirror(self, prefix: Text = "") -> Mirror:
         """

@@ -98,7 +98,7 @@ class FileSpace:
         :param removed: rows that may have been removed since the file was rewritten.
         """
         self._connection = connection
-        self._page_bytes = _page_bytes(connection)
+        self._page_bytes: int = connection.pragma("page_size")
         self._pages = 0
         """Pages written to the write-ahead log since the last checkpoint, estimated;
         decides when the next checkpoint is due."""
@@ -337,11 +337,6 @@ def file_bytes(path: Path) -> int:
         return path.stat().st_size
     except FileNotFoundError:
         return 0
-
-
-def _page_bytes(connection: apsw.Connection) -> int:
-    [(size,)] = connection.execute("PRAGMA page_size")
-    return int(size)
 
 
 def wal_limit(cap: int | None) -> int:
