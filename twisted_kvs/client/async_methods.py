@@ -30,11 +30,13 @@ from . import batch as writes
 from . import calls, listing, merging
 from .arguments import Duration, Text
 from .awaiting import AsyncWatchStream, StreamConnection, all_pages
-from .base import _BaseClient, _Connection, _Semaphore
+from .base import _BaseClient, _Semaphore
+from .http1 import Response
 from .merging import Word, Words
 from .nodes import NodeAddress
+from .pool import Idle, reason
 from .results import Changes, Found, Value, Versions, Written
-from .session import Outcome, Step, Steps
+from .session import NoResponse, Outcome, Send, Step, Steps
 from .updating import Merge, update
 from .watching import ChangeFeed
 
@@ -47,6 +49,13 @@ StepsMethod: TypeAlias = Callable[..., Steps[Any]]
 _Wrap: TypeAlias = Callable[[StepsMethod, Any], tuple[Callable[..., Any], Any]]
 """Turns a method that yields I/O steps into a public method.  Takes that method and its
 result type; returns the public method and its return type."""
+
+
+class _AsyncConnection(Idle, Protocol):
+    def exchange(self, step: Send) -> Awaitable[Response | NoResponse]: ...
+
+
+_Connection = TypeVar("_Connection", bound=_AsyncConnection)
 
 
 class _UsesCoroutines(Protocol):
@@ -289,10 +298,31 @@ class _AsyncMethods(_BaseClient[_Connection, _Semaphore]):
         """Send any other HTTP request to a node; see ``Client.ask``."""
         return calls.ask(self._session, method, path, fields)
 
+    async def _exchange(self, step: Send) -> Response | NoResponse:
+        connection = self._pool.take(step.node, self._now())
+        if connection is None:
+            try:
+                connection = await self._open(step.node, step.answer_s)
+            except OSError as error:
+                return NoResponse(reason(error), sent=False)
+        try:
+            outcome = await connection.exchange(step)
+        except BaseException:
+            connection.close()
+            raise
+        if isinstance(outcome, Response) and outcome.keeps:
+            self._pool.give(step.node, connection, self._now())
+        else:
+            connection.close()
+        return outcome
+
     def _run(self, steps: Steps[_T]) -> Awaitable[_T]:
         raise NotImplementedError
 
     async def _carry_out(self, step: Step) -> Outcome:
+        raise NotImplementedError
+
+    async def _open(self, node: NodeAddress, limit_s: float) -> _Connection:
         raise NotImplementedError
 
     async def _listen(self, node: NodeAddress, limit_s: float) -> StreamConnection:

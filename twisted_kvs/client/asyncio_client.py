@@ -14,7 +14,7 @@ from .awaiting import AsyncWatchStream, PendingResponse, run
 from .http1 import Response
 from .mirror import Mirror
 from .nodes import NodeAddress
-from .pool import addresses, reason
+from .pool import addresses
 from .results import Value
 from .session import (
     CALLS_MAX,
@@ -88,27 +88,10 @@ class AsyncClient(
         await asyncio.sleep(step.seconds)
         return None
 
-    async def _exchange(self, step: Send) -> Response | NoResponse:
+    async def _open(self, node: NodeAddress, limit_s: float) -> AsyncioConnection:
         loop = asyncio.get_running_loop()
-        connection = self._pool.take(step.node, self._now())
-        if connection is None:
-            try:
-                async with asyncio.timeout(step.answer_s):
-                    connection = await self._connect(
-                        step.node, lambda: AsyncioConnection(loop)
-                    )
-            except OSError as error:
-                return NoResponse(reason(error), sent=False)
-        try:
-            outcome = await connection.exchange(step)
-        except BaseException:
-            connection.close()
-            raise
-        if isinstance(outcome, Response) and outcome.keeps:
-            self._pool.give(step.node, connection, self._now())
-        else:
-            connection.close()
-        return outcome
+        async with asyncio.timeout(limit_s):
+            return await self._connect(node, lambda: AsyncioConnection(loop))
 
     async def _listen(self, node: NodeAddress, limit_s: float) -> AsyncioStream:
         async with asyncio.timeout(limit_s):

@@ -8,6 +8,7 @@ from collections.abc import (
     Iterable,
     Sequence,
 )
+from functools import partial
 from typing import Any, AnyStr, TypeVar, cast
 
 from twisted.internet.defer import (
@@ -142,25 +143,9 @@ class TwistedClient(
         await deferLater(self._reactor, step.seconds)
         return None
 
-    async def _exchange(self, step: Send) -> Response | NoResponse:
-        connection = self._pool.take(step.node, self._reactor.seconds())
-        if connection is None:
-            try:
-                connection = await self._connect(
-                    step.node, step.answer_s, TwistedConnection
-                )
-            except OSError as error:
-                return NoResponse(reason(error), sent=False)
-        try:
-            outcome = await connection.exchange(step, self._reactor)
-        except BaseException:
-            connection.close()
-            raise
-        if isinstance(outcome, Response) and outcome.keeps:
-            self._pool.give(step.node, connection, self._reactor.seconds())
-        else:
-            connection.close()
-        return outcome
+    async def _open(self, node: NodeAddress, limit_s: float) -> TwistedConnection:
+        connection = partial(TwistedConnection, self._reactor)
+        return await self._connect(node, limit_s, connection)
 
     async def _listen(self, node: NodeAddress, limit_s: float) -> TwistedStream:
         return await self._connect(node, limit_s, lambda: TwistedStream(self._reactor))
@@ -204,7 +189,8 @@ class TwistedConnection(Protocol):
 
     transport: ITCPTransport
 
-    def __init__(self) -> None:
+    def __init__(self, reactor: Any) -> None:
+        self._reactor = reactor
         self._pending: PendingResponse | None = None
         self._secured: Deferred[None] | None = None
 
@@ -221,7 +207,7 @@ class TwistedConnection(Protocol):
             secured, self._secured = self._secured, None
             secured.callback(None)
 
-    def exchange(self, step: Send, reactor: Any) -> Deferred[Response | NoResponse]:
+    def exchange(self, step: Send) -> Deferred[Response | NoResponse]:
         """Send a request; fires with the response, or why there is none."""
         answered: Deferred[Response | NoResponse] = Deferred(lambda _: self.close())
 
@@ -230,7 +216,7 @@ class TwistedConnection(Protocol):
             answered.callback(outcome)
 
         self._pending = PendingResponse(
-            step, now=reactor.seconds, later=reactor.callLater, done=done
+            step, now=self._reactor.seconds, later=self._reactor.callLater, done=done
         )
         self.transport.write(step.request)
         return answered
@@ -277,8 +263,7 @@ class TwistedStream(TwistedConnection):
     transport: Any
 
     def __init__(self, reactor: Any) -> None:
-        super().__init__()
-        self._reactor = reactor
+        super().__init__(reactor)
         self._received = b""
         self._awaited: Deferred[None] | None = None
 
