@@ -110,19 +110,13 @@ def changed(client: Client, since: str) -> ChangedKeys:
 
     :param since: a checkpoint, or ``now``.
     """
-    feed = ChangeFeed(
-        client._session,
-        "",
-        since=since,
-        values=False,
-        read=lambda fields, _: (int(fields.get("db", 0)), _name(fields)),
-        more={"all": "true", "hidden": "false"},
-    )
+    feed = _feed_of_names(client, "", since)
     keys: list[tuple[int, bytes]] = []
     with closing(WatchStream(client._carry_out, client._open)) as stream:
         while True:
             page = stream.run(feed.next())
-            keys += cast(dict[str, tuple[int, bytes]], page.keys).values()
+            lines = cast(dict[str, dict[str, Value]], page.keys).values()
+            keys += [(int(one.get("db", 0)), _name(one)) for one in lines]
             if page.live or page.reset or len(keys) >= _CHANGES_MAX:
                 flags = page.live, page.reset, page.stale
                 return ChangedKeys(keys, page.checkpoint, *flags)
@@ -130,14 +124,7 @@ def changed(client: Client, since: str) -> ChangedKeys:
 
 def expiries(client: Client, prefix: str) -> Iterator[tuple[int, bytes, float]]:
     """Yield database, name and expiry time, or infinity, of the keys with a prefix."""
-    feed = ChangeFeed(
-        client._session,
-        prefix,
-        since=None,
-        values=False,
-        read=lambda fields, _: fields,
-        more={"all": "true", "hidden": "false"},
-    )
+    feed = _feed_of_names(client, prefix, None)
     with closing(WatchStream(client._carry_out, client._open)) as stream:
         while True:
             page = stream.run(feed.next())
@@ -157,6 +144,18 @@ def status_of(client: Client, member: str = "") -> dict[str, Value]:
     url = f"{client.node.partition('//')[0]}//{member}"
     with Client(url, token=client._session._token or "", ca=client._ca or "") as other:
         return other.ask("GET", "/kvs/status")
+
+
+def _feed_of_names(client: Client, prefix: str, since: str | None) -> ChangeFeed:
+    """Return a feed of all databases; its pages have the fields of the key lines."""
+    return ChangeFeed(
+        client._session,
+        prefix,
+        since=since,
+        values=False,
+        read=lambda fields, _: fields,
+        more={"all": "true", "hidden": "false"},
+    )
 
 
 def _ask(client: Client, call: Call) -> NodeAnswer:
