@@ -315,13 +315,18 @@ def pieces_of(backups: Sequence[Backup]) -> Iterator[bytes]:
     Yield the lines to restore in chunks: of each backup, those after its last reset.
     """
     for one in backups:
-        piece = bytearray()
-        for line in islice(_lines(one.path), one.lines_before, None):
-            piece += line
-            if len(piece) >= PIECE_BYTES:
-                yield bytes(piece)
-                piece.clear()
-        yield bytes(piece)
+        yield from in_pieces(islice(_lines(one.path), one.lines_before, None))
+
+
+def in_pieces(parts: Iterable[bytes]) -> Iterator[bytes]:
+    """Join lines or commands to chunks of about ``PIECE_BYTES``."""
+    piece = bytearray()
+    for part in parts:
+        piece += part
+        if len(piece) >= PIECE_BYTES:
+            yield bytes(piece)
+            piece.clear()
+    yield bytes(piece)
 
 
 def place_of(backups: Sequence[Backup], at: int) -> tuple[str, int]:

@@ -21,7 +21,7 @@ from twisted_kvs.web.commands import COMMANDS_MAX
 
 from .key_reader import size_of
 from .migration import LeftOut
-from .redis_connection import Refusal, Words
+from .redis_connection import Refusal, Words, as_dict
 from .redis_store import ASK_BYTES_MAX
 from .stores import Key, News, SourceLost
 from .target_status import TargetStatus
@@ -97,8 +97,7 @@ class ClusterStore:
         cursor = b":".join([id_text(last), *[x.hex().encode() for x in (group, place)]])
         command = [b"KVS.ELEMENTS", key[1], b"groups", cursor]
         [reply] = self.ask(key[0], [command], writes=False)
-        part = reply[1] if isinstance(reply, list) else []
-        facts = dict(zip(part[::2], part[1::2], strict=True))
+        facts = as_dict(reply[1]) if isinstance(reply, list) else {}
         if facts.get(b"name") != group:
             return last
         return min(last, parse_id(facts[b"last_delivered_id"]))

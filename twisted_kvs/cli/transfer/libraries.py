@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import Any
 
 from twisted_kvs.core.functions import Library
 
 from .migration import LeftOut
-from .redis_connection import RedisLink, Refusal
+from .redis_connection import RedisLink, Refusal, as_dict
 from .stores import Store
 
 _HAS_FUNCTIONS = re.compile(
@@ -32,14 +31,10 @@ def read_libraries(redis: RedisLink, info: str) -> Iterator[Library | LeftOut]:
                 "the functions", f"the server refuses FUNCTION LIST: {why}", 0
             )
         return
-    for one in map(_fields, reply):
-        functions = map(_fields, one[b"functions"])
+    for one in map(as_dict, reply):
+        functions = map(as_dict, one[b"functions"])
         found = [(x[b"name"], x[b"description"], x[b"flags"]) for x in functions]
         yield Library.of(one[b"library_name"], one[b"library_code"], found)
-
-
-def _fields(flat: Any) -> dict[bytes, Any]:
-    return dict(zip(flat[::2], flat[1::2], strict=True))
 
 
 def library_changes(

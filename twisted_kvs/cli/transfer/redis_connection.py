@@ -152,6 +152,11 @@ def encode_command(words: Words) -> bytes:
     return b"*%d\r\n%b" % (len(words), b"".join(parts))
 
 
+def as_dict(words: Any) -> dict[bytes, Any]:
+    """Return the fields of a reply in which names and values alternate."""
+    return dict(zip(words[::2], words[1::2], strict=True))
+
+
 def _connect(url: RedisUrl) -> socket.socket:
     if url.port:
         return socket.create_connection((url.host, url.port), SILENT_S)

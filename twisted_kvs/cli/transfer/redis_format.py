@@ -20,7 +20,7 @@ from twisted_kvs.core.messages.requests import Write
 from twisted_kvs.core.values import VALUE_BYTES_MAX, from_stored
 from twisted_kvs.web.bulk.lines import parse_line
 
-from .backup_files import PIECE_BYTES
+from .backup_files import in_pieces
 from .list_repairs import MEMORY_BYTES
 from .redis_connection import Words, encode_command
 from .stream_repairs import PLACEHOLDER, creation
@@ -32,13 +32,7 @@ def as_commands(pieces: Iterable[bytes]) -> Iterator[bytes]:
 
     :raises Unanswered: if the backup begins anew: deleted keys would stay in Redis.
     """
-    piece = bytearray()
-    for command in _commands(pieces):
-        piece += encode_command(command)
-        if len(piece) >= PIECE_BYTES:
-            yield bytes(piece)
-            piece.clear()
-    yield bytes(piece)
+    return in_pieces(map(encode_command, _commands(pieces)))
 
 
 def _lines(

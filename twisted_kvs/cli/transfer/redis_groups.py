@@ -21,7 +21,7 @@ from twisted_kvs.commands.sequences.consumer_group import (
 from twisted_kvs.commands.sequences.copies import PART_MAX, GroupCopy
 from twisted_kvs.commands.sequences.stream_ids import ID_BYTES, id_text, parse_id
 
-from .redis_connection import Ask, Refusal
+from .redis_connection import Ask, Refusal, as_dict
 
 STAND_IN = b"imported"
 """Gets the pending entries of the consumers that exceed a limit of this store."""
@@ -41,7 +41,7 @@ class SourceGroups:
     def _inspect(self) -> tuple[bool, int]:
         """Return whether the stream may have groups, and its last id or 0."""
         [reply] = self._ask([[b"XINFO", b"STREAM", self._name]])
-        facts = _facts(reply) if isinstance(reply, list) else {}
+        facts = as_dict(reply) if isinstance(reply, list) else {}
         return facts.get(b"groups") != 0, parse_id(
             facts.get(b"last-generated-id", b"0")
         )
@@ -57,7 +57,7 @@ class SourceGroups:
     def parts(self, end: int) -> Iterator[tuple[bytes, GroupCopy]]:
         """Yield the parts of all groups, after the entries up to ``end`` were read."""
         listed = self._list(b"XINFO", b"GROUPS", self._name) if self._has_groups else []
-        groups = [g for g in map(_facts, listed) if len(g[b"name"]) <= NAME_BYTES_MAX]
+        groups = [g for g in map(as_dict, listed) if len(g[b"name"]) <= NAME_BYTES_MAX]
         if len(groups[:GROUPS_MAX]) < len(listed):
             self._flaws["it has too many consumer groups, or too long names"] = None
         newest = self._inspect()[1] if groups else 0
@@ -97,7 +97,7 @@ class SourceGroups:
 
     def _consumers(self, group: bytes) -> tuple[list[Consumer], set[bytes]]:
         """Return the consumers that fit, and the names of the others."""
-        listed = [*map(_facts, self._list(b"XINFO", b"CONSUMERS", self._name, group))]
+        listed = [*map(as_dict, self._list(b"XINFO", b"CONSUMERS", self._name, group))]
         listed.sort(key=lambda one: (not one[b"pending"], one[b"idle"]))
         kept: list[Consumer] = []
         for one in listed:
@@ -113,10 +113,6 @@ class SourceGroups:
                 f"{STAND_IN.decode()!r} gets their pending entries"
             ] = None
         return kept, surplus
-
-
-def _facts(words: list[Any]) -> dict[bytes, Any]:
-    return dict(zip(words[::2], words[1::2], strict=True))
 
 
 def _ago(ms: int) -> int:

@@ -30,7 +30,7 @@ from .key_reader import (
     checked,
     size_of,
 )
-from .redis_connection import Words
+from .redis_connection import Words, as_dict
 
 PLACEHOLDER = b"", b""
 """The field and value of the entry that stands for an orphan."""
@@ -86,7 +86,7 @@ def stream_repairs(source: KeyReader, target: KeyReader) -> Repairs:
 
 def _edits(source: KeyReader, target: KeyReader) -> _Attempt:
     """Yield the repairs of a stream that both stores have."""
-    new = _facts(source.ask(b"XINFO", b"STREAM", source.name))
+    new = as_dict(source.ask(b"XINFO", b"STREAM", source.name))
     end, last = parse_id(new[b"last-generated-id"]), last_id(target)
     if not (yield from _entries(_with_placeholders(source, end, last), target, new)):
         return False
@@ -138,7 +138,7 @@ def _entries(
 ) -> _Attempt:
     """Yield the repairs of the entries after an id, and of the last id."""
     name, end = target.name, parse_id(new[b"last-generated-id"])
-    old = _facts(target.ask(b"XINFO", b"STREAM", name))
+    old = as_dict(target.ask(b"XINFO", b"STREAM", name))
     if (last := parse_id(old[b"last-generated-id"])) > end:
         return False
     if old[b"first-entry"] and not new[b"first-entry"]:
@@ -281,20 +281,16 @@ def _pending(reader: KeyReader, group: bytes, first: bytes = b"-") -> _Rows:
 
 
 def _groups(reader: KeyReader) -> dict[bytes, int]:
-    listed = map(_facts, reader.ask(b"XINFO", b"GROUPS", reader.name))
+    listed = map(as_dict, reader.ask(b"XINFO", b"GROUPS", reader.name))
     return {one[b"name"]: parse_id(one[b"last-delivered-id"]) for one in listed}
 
 
 def _consumers(reader: KeyReader, group: bytes) -> set[bytes]:
     listed = reader.ask(b"XINFO", b"CONSUMERS", reader.name, group)
-    return {_facts(one)[b"name"] for one in listed}
+    return {as_dict(one)[b"name"] for one in listed}
 
 
 def last_id(reader: KeyReader) -> int:
     """Return the greatest id that a stream has had."""
-    facts = _facts(reader.ask(b"XINFO", b"STREAM", reader.name))
+    facts = as_dict(reader.ask(b"XINFO", b"STREAM", reader.name))
     return parse_id(facts[b"last-generated-id"])
-
-
-def _facts(words: list[Any]) -> dict[bytes, Any]:
-    return dict(zip(words[::2], words[1::2], strict=True))
