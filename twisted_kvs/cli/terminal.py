@@ -35,6 +35,11 @@ def echo(output: str | bytes, *, nl: bool = True, err: bool = False) -> None:
     click.echo(output, nl=nl, err=err)
 
 
+def warn(message: str) -> None:
+    """Print a warning or a note on standard error, after the name of the program."""
+    echo(f"kvs: {message}", err=True)
+
+
 def standard_input() -> BinaryIO:
     """Return standard input; raise a usage error if it is closed."""
     if sys.stdin is None:

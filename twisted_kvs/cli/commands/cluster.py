@@ -13,7 +13,7 @@ from twisted_kvs import clock
 from twisted_kvs.cli.admin.balancer import Balanced, Balancer, update_view
 from twisted_kvs.cli.admin.status_table import site_warnings, status_table
 from twisted_kvs.cli.client_options import asks
-from twisted_kvs.cli.terminal import echo
+from twisted_kvs.cli.terminal import echo, warn
 from twisted_kvs.client import Client, KVSError, Value
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.names import parse_name
@@ -49,7 +49,7 @@ def add(client: Client, node: str, as_json: bool) -> None:
     with _unbalanced(f"{node} was added"):
         found = _balancer(client).hear(name)
         for warning in site_warnings(found):
-            _say(warning)
+            warn(warning)
         if machine:
             balanced = _balancer(client).balance()
     number, alive = answer["node_id"], answer["number_of_nodes"]
@@ -115,11 +115,7 @@ def _machine(client: Client) -> str | None:
 
 
 def _balancer(client: Client) -> Balancer:
-    return Balancer(client, now=clock.seconds, sleep=time.sleep, say=_say)
-
-
-def _say(progress: str) -> None:
-    echo(f"kvs: {progress}", err=True)
+    return Balancer(client, now=clock.seconds, sleep=time.sleep, say=warn)
 
 
 @contextmanager

@@ -12,7 +12,7 @@ import click
 from twisted_kvs.cli.client_options import BadInput, NoValue, asks, db_option
 from twisted_kvs.cli.exact_json import to_json
 from twisted_kvs.cli.names import name_fields, sent, shown
-from twisted_kvs.cli.terminal import echo
+from twisted_kvs.cli.terminal import echo, warn
 from twisted_kvs.cli.values import ValueCommand, json_option, parse_value, raw_option
 from twisted_kvs.client import Client, Value
 from twisted_kvs.client.calls import versions_path
@@ -54,7 +54,7 @@ def why(client: Client, key: str, dot: str | None, as_json: bool) -> None:
     if others and "merged" not in answer and "kind" not in first:
         option = "" if client.db is None else f"--db {client.db} "
         command = f"kvs resolve {option}{shlex.quote(shown(client, key))} VALUE"
-        echo(f"kvs: replace them all with: {command}", err=True)
+        warn(f"replace them all with: {command}")
 
 
 @click.command(cls=ValueCommand)
@@ -94,9 +94,9 @@ def lost_writes(client: Client, parameter: str, name: str) -> dict[str, Value]:
         return {"lost": []}  # A node of 0.7.0 keeps no list.
     if found["lost"] or parameter == "prefix":
         if until := found["dropped_until"]:
-            echo(f"kvs: the list has dropped writes up to {_when(until)}", err=True)
+            warn(f"the list has dropped writes up to {_when(until)}")
         if silent := ", ".join(found["unanswered"]):
-            echo(f"kvs: the list lacks what these nodes know: {silent}", err=True)
+            warn(f"the list lacks what these nodes know: {silent}")
     return found
 
 
@@ -127,7 +127,7 @@ class ConflictFilter:
             ]
             page |= self._list
             if more := self._resolved + len(self._left) - len(gone):
-                echo(f"kvs: --json names {more} more that were written again", err=True)
+                warn(f"--json names {more} more that were written again")
 
     def _is_open(self, state: dict[str, Value]) -> bool:
         lost = self._left.pop(key := decode_key(state), set())

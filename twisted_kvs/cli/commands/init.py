@@ -17,7 +17,7 @@ import click
 from twisted_kvs.cli.admin.placement import holders
 from twisted_kvs.cli.admin.status_table import describe_similar
 from twisted_kvs.cli.client_options import GivenPath, one_line_errors
-from twisted_kvs.cli.terminal import echo, own_command
+from twisted_kvs.cli.terminal import echo, own_command, warn
 from twisted_kvs.commands.key_patterns import PatternSettings, doubts, parse_patterns
 from twisted_kvs.commands.libraries import BY_NAME, patterns_for
 from twisted_kvs.core.causality import Name
@@ -197,7 +197,7 @@ def init(
         for_redis = [] if earlier else list(_about_url(files, plan))
         located = {str(node): site for node, site in files.read_sites().items() if site}
         for warning in (*_about_sites(located.values()), *files.warnings()):
-            echo(f"kvs: {warning}", err=True)
+            warn(warning)
     complete = "" if outdated else f": {directory} has all files for these nodes"
     echo("\n".join(_list_files(written)) or f"nothing written{complete}")
     edited = () if start_over else (*files.seeded, *files.restarting)

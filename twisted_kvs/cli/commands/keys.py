@@ -10,7 +10,7 @@ import click
 from twisted_kvs.cli.client_options import BadInput, NoValue, asks, db_option
 from twisted_kvs.cli.exact_json import to_json
 from twisted_kvs.cli.names import name_fields, sent, shown
-from twisted_kvs.cli.terminal import echo
+from twisted_kvs.cli.terminal import echo, warn
 from twisted_kvs.cli.values import ValueCommand, json_option, parse_value, raw_option
 from twisted_kvs.client import Client, Found, KVSError, Value, Written, backup
 from twisted_kvs.client.results import decode_key, decode_names, encode_value
@@ -54,7 +54,7 @@ def get(client: Client, key: str, raw: bool, as_json: bool) -> None:
         fields = state(client, key, found)
         value = to_json(fields["value"])
         if not raw:
-            echo(f"kvs: this is a {fields['kind']}", err=True)
+            warn(f"this is a {fields['kind']}")
     elif not isinstance(value, str | bytes):
         value = to_json(value)
     echo(value, nl=as_json or not (raw or is_bytes))
@@ -116,7 +116,7 @@ def put(
         acks=acks,
     )
     if written.acks < acks:
-        echo(f"kvs: on disk at {written.acks} of {acks} replicas", err=True)
+        warn(f"on disk at {written.acks} of {acks} replicas")
     said = "created" if written.created else "replaced"
     echo(json.dumps(written._asdict()) if as_json else said)
 

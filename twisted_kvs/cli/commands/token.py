@@ -14,7 +14,7 @@ from pathlib import Path
 import click
 
 from twisted_kvs.cli.client_options import Failed, GivenPath, one_line_errors
-from twisted_kvs.cli.terminal import echo, is_terminal
+from twisted_kvs.cli.terminal import echo, is_terminal, warn
 from twisted_kvs.core.auth.access_tokens import (
     RIGHTS,
     AccessToken,
@@ -182,7 +182,7 @@ def revoke(which: str, auth_file: str) -> None:
         echo("\n".join([f"revoked {what}, in:", *done]))
         echo("A node on another machine accepts it until you copy the file there.")
     if entry == which:
-        echo("kvs: check the spelling: there is no list of issued names", err=True)
+        warn("check the spelling: there is no list of issued names")
     if faults:
         raise Failed(f"not revoked in {'; '.join(faults)}")
 
@@ -190,7 +190,7 @@ def revoke(which: str, auth_file: str) -> None:
 def _parse(content: str, path: str) -> AuthSecrets:
     auth = parse_auth_file(content)
     for warning in auth.warnings(path):
-        echo(f"kvs: {warning}", err=True)
+        warn(warning)
     return auth
 
 

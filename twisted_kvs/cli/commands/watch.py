@@ -14,7 +14,7 @@ import msgspec
 from twisted_kvs.cli.client_options import asks, db_option
 from twisted_kvs.cli.exact_json import to_json
 from twisted_kvs.cli.names import name_fields, shown
-from twisted_kvs.cli.terminal import echo
+from twisted_kvs.cli.terminal import echo, warn
 from twisted_kvs.client import Changes, Client, backup
 from twisted_kvs.client.results import decode_key
 
@@ -107,10 +107,6 @@ def _as_json(
     client: Client, prefix: str, since: str | None, *, everything: bool
 ) -> Iterator[tuple[bool, list[str]]]:
     """Yield batches of lines, each with whether it begins with a reset."""
-
-    def warn(message: str) -> None:
-        echo(f"kvs: {message}", err=True)
-
     for piece in backup.follow(
         client, prefix, since=since, everything=everything, warn=warn
     ):
