@@ -108,8 +108,7 @@ def _merge(keyspace: Keyspace, records: Iterable[Record]) -> None:
 
 def records(keyspace: Keyspace, args: Args) -> Reply:
     """KVS.CATALOG: return all records, as JSON."""
-    catalog = _decoded(*keyspace.rows.stored(CATALOG))
-    return msgspec.json.encode(list(catalog.records.values()))
+    return msgspec.json.encode(list(read_catalog(keyspace).records.values()))
 
 
 def merge(keyspace: Keyspace, args: Args) -> Reply:

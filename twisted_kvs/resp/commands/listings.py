@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 
 from twisted.internet.task import deferLater
 
-from twisted_kvs.commands.args import SYNTAX, Args, cursor_of, integer
+from twisted_kvs.commands.args import SYNTAX, Args, cursor_of, scan_count
 from twisted_kvs.commands.globs import Matcher, fixed_bytes, matcher
 from twisted_kvs.commands.replies import OK, Encoded, RedisError, Reply
 from twisted_kvs.core.crdt.contents import kind_of
@@ -108,9 +108,7 @@ async def scan_page(client: RedisClient, args: Args) -> tuple[bytes, list[Entry]
     options = args.options({b"MATCH": 1}, {b"COUNT": 1}, {b"TYPE": 1})
     (pattern,) = options.get(b"MATCH", [b"*"])
     (count,) = options.get(b"COUNT", [b"10"])
-    limit = min(integer(count), LISTED_MAX)
-    if limit < 1:
-        raise RedisError(SYNTAX)
+    limit = min(scan_count(count), LISTED_MAX)
     after = shared.cursors.get(cursor) if cursor else ""
     if after is None or (after and database_and_name(after)[0] != args.database):
         raise RedisError(
