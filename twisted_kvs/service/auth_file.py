@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
 from functools import lru_cache
 
+from attrs import define
 from twisted.application.service import Service
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import LoopingCall
@@ -63,6 +64,7 @@ _Content = AuthSecrets | str
 """The result of reading the auth file: its secrets, or why it cannot be used."""
 
 
+@define(eq=False, repr=False, slots=False)
 class AuthFile(Service):
     """
     Verifies clients' access tokens against the auth file, which it keeps rereading.
@@ -70,42 +72,38 @@ class AuthFile(Service):
 
     _log = Logger()
 
-    def __init__(
-        self,
-        path: str,
-        *,
-        clock: IReactorTime,
-        is_open: bool = False,
-        remember: Callable[[bool], None] = lambda is_open: None,
-        is_quiet: bool = False,
-        mark: Callable[[Iterable[bytes]], tuple[bytes, ...]] = lambda _: NO_AUTH_FILE,
-        wall_us: Callable[[], int] = lambda: 0,
-    ) -> None:
+    _path: str
+    """Absolute, because a daemon changes its directory."""
+    _clock: IReactorTime
+    _is_open: bool = False
+    """The file is missing; clients need no token until it is there."""
+    _remember: Callable[[bool], None] = lambda is_open: None
+    """Records for the next start whether this node is open."""
+    _is_quiet: bool = False
+    """Another process warns at the start about the same file."""
+    _mark: Callable[[Iterable[bytes]], tuple[bytes, ...]] = lambda _: NO_AUTH_FILE
+    """Returns the keyed hashes by which nodes compare their auth files
+    (``Secrets.marks``)."""
+    _wall_us: Callable[[], int] = lambda: 0
+    """Wall clock in microseconds since the epoch."""
+
+    def __attrs_post_init__(self) -> None:
         """
         Read the auth file for the first time.
 
-        :param path: absolute, because a daemon changes its directory.
-        :param is_open: the file is missing; clients need no token until it is there.
-        :param remember: records for the next start whether this node is open.
-        :param is_quiet: another process warns at the start about the same file.
-        :param mark: returns the keyed hashes by which nodes compare their auth files
-            (``Secrets.marks``).
-        :param wall_us: wall clock in microseconds since the epoch.
         :raises BadConfiguration: if it cannot be read, or is invalid.
         """
-        self._path = path
-        self._mark, self._wall_us = mark, wall_us
         self._warned: set[str] = set()
         """Names of tokens that expire soon, and that the log has named today."""
-        self._day_ends = clock.seconds() + DAY_S
-        self._is_quiet = is_quiet
-        self._remember = remember
-        content = self._read() if is_open else parse_auth_file(read_text(path))
+        self._day_ends = self._clock.seconds() + DAY_S
+        content = (
+            self._read() if self._is_open else parse_auth_file(read_text(self._path))
+        )
         self._seen = self._taken = content
         self._is_open = isinstance(content, str)
         self._use(AuthSecrets({}, ()) if isinstance(content, str) else content)
         self._loop = LoopingCall(self._look)
-        self._loop.clock = clock
+        self._loop.clock = self._clock
 
     def startService(self) -> None:
         super().startService()
@@ -170,7 +168,7 @@ class AuthFile(Service):
             return str(error)
 
     def _look(self) -> None:
-        if (now := self._loop.clock.seconds()) >= self._day_ends:
+        if (now := self._clock.seconds()) >= self._day_ends:
             self._day_ends = now + DAY_S
             self._warned.clear()
             self._decode.cache_clear()

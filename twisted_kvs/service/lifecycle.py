@@ -250,38 +250,31 @@ class Parts:
     """Closes the connections that this node made to peers."""
 
 
+@define(eq=False, repr=False, slots=False)
 class KVSService(MultiService):
-    """A whole node as one service: starts its parts in order, stops them in order."""
+    """
+    A whole node as one service: starts its parts in order, stops them in order.
+
+    Nothing is opened before the service starts.
+    """
 
     _log = Logger()
 
-    def __init__(
-        self,
-        storage: StorageLife,
-        assemble: Callable[[ReplicaState | None], Parts],
-        *,
-        directory_given: str,
-        read_again: Sequence[Callable[[], None]] = (),
-        drain_s: float,
-        clock: IReactorTime,
-    ) -> None:
-        """
-        Prepare a node; nothing is opened before the service starts.
+    _storage: StorageLife
+    _assemble: Callable[[ReplicaState | None], Parts]
+    """Makes the parts, given the state that the store holds."""
+    _directory_given: str
+    """The setting that chose the data directory, and its value; begins the error
+    message if it cannot be used."""
+    _drain_s: float
+    """How long the node still answers after it was told to stop."""
+    _clock: IReactorTime
+    """Times the stop."""
+    _read_again: Sequence[Callable[[], None]] = ()
+    """Functions that reload the auth file and the certificates."""
 
-        :param assemble: makes the parts, given the state that the store holds.
-        :param directory_given: the setting that chose the data directory, and its
-            value; begins the error message if it cannot be used.
-        :param read_again: functions that reload the auth file and the certificates.
-        :param drain_s: how long the node still answers after it was told to stop.
-        :param clock: times the stop.
-        """
+    def __attrs_post_init__(self) -> None:
         super().__init__()
-        self._storage = storage
-        self._assemble = assemble
-        self._directory_given = directory_given
-        self._read_again = read_again
-        self._drain_s = drain_s
-        self._clock = clock
         self._is_open = False
         self._parts: Parts | None = None
         self._waiting: Deferred[None] = succeed(None)

@@ -18,6 +18,7 @@ from itertools import chain, islice
 from typing import Any, cast
 
 import click
+from attrs import define
 
 from twisted_kvs.cli.client_options import Incomplete, asks
 from twisted_kvs.cli.terminal import echo, is_terminal, standard_input
@@ -295,21 +296,18 @@ def import_(
         one.report(_restore_files(one, files, progress))
 
 
+@define(eq=False, repr=False, slots=False)
 class _Import:
     """The bulk loads of one import, and its result."""
 
-    def __init__(
-        self,
-        client: Client,
-        progress: Progress,
-        *,
-        keeps: bool,
-        verbose: bool,
-        as_json: bool,
-    ) -> None:
-        self._client, self._progress = client, progress
-        self._keeps, self._as_json = keeps, as_json
-        self._move = Move(progress.warn, names_all=verbose)
+    _client: Client
+    _progress: Progress
+    _keeps: bool
+    _verbose: bool
+    _as_json: bool
+
+    def __attrs_post_init__(self) -> None:
+        self._move = Move(self._progress.warn, names_all=self._verbose)
         self._status: TargetStatus | None = None
         self._capped: CappedRestore | None = None
         self._lines = 0
