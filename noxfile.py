@@ -244,7 +244,7 @@ def readme_tests(session: nox.Session) -> None:
 @with_tools
 def simulation(session: nox.Session) -> None:
     """Simulate the same histories at every run."""
-    session.run(*SIMULATE, "--runs=120", "--seed=1")
+    session.run(*SIMULATE, "--large", "--runs=120", "--seed=1")
 
 
 @with_tools
@@ -264,7 +264,7 @@ def reach(session: nox.Session) -> None:
 @with_tools
 def histories(session: nox.Session) -> None:
     """Simulate more histories; run the tests that repeat most five times as long."""
-    session.run(*SIMULATE, "--runs=180", "--seed=121")
+    session.run(*SIMULATE, "--large", "--runs=180", "--seed=121")
     names = (
         "tests.simulation.test_convergence",
         "tests.simulation.workloads.test_redis_races.HealthyTests"

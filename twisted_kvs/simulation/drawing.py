@@ -1,5 +1,5 @@
 """
-Draws the plan of a history from a seed.
+Draws the plan of a *large* history from a seed; ``small_histories.py`` has the others.
 
 A history has a random subset of the modes and of the faults: if all were mixed evenly,
 the rare sequences that matter would become even rarer (Groce et al., "Swarm testing",
@@ -51,8 +51,8 @@ _SHORT_SETTINGS = (
     *["brisk and local"] * 2,
     *("ordinary", "spread"),
 )
-_POLICIES = (*["allkeys-lru"] * 3, "allkeys-random", "volatile-lru", "volatile-ttl")
-_PAGE_ITEMS = (0, 0, 0, 1, 1, 2)
+POLICIES = (*["allkeys-lru"] * 3, "allkeys-random", "volatile-lru", "volatile-ttl")
+PAGE_ITEMS = (0, 0, 0, 1, 1, 2)
 _LAYOUTS = (*["aabb"] * 3, "abc", "abc", "aaabb", "abab", "aab", "abb", "abb", "ab")
 _ROUND_TRIPS_MS = (0, 20, 80, 80, 140, 250, 300)
 _ORDERED_KEYS = (*[()] * 6, ("r?", "m.s?"), ("r?", "x?"), ("0/x?", "m.r?"))
@@ -69,7 +69,13 @@ def draw(
     :param allowed: the kinds of faults that it may have.
     """
     others = [name for name in modes if name != EARLY.name]
-    plan, rng = _draw_with_knobs(seed, others, allowed), Random(f"majority {seed}")
+    rng = Random(f"rare paths {seed}")
+    plan = with_knobs(rng, draw_usual(seed, others, allowed))
+    # Sites have their own layouts, and groups need their splits.
+    may_shift = all(MODES[name].commands for name in others) and "partition" in allowed
+    if may_shift and rng.random() < SHIFTING_SHARE:
+        plan = _shifting(rng, plan, others, restarts="restart" in allowed)
+    rng = Random(f"majority {seed}")
     if not others and rng.random() < MAJORITY_SHARE:
         plan = _with_mode(rng, plan, MAJORITY, allowed)
     rng = Random(f"early {seed}")
@@ -89,18 +95,12 @@ def _with_mode(rng: Random, plan: Plan, mode: Mode, allowed: Collection[str]) ->
     return replace(plan, modes=(*plan.modes, mode.name), history=tuple(history))
 
 
-def _draw_with_knobs(
-    seed: int, modes: Collection[str], allowed: Collection[str]
-) -> Plan:
-    rng = Random(f"rare paths {seed}")
-    plan = replace(draw_usual(seed, modes, allowed), knobs=draw_knobs(rng))
+def with_knobs(rng: Random, plan: Plan) -> Plan:
+    """Return a plan with random knobs, but none that would overload its cluster."""
+    plan = replace(plan, knobs=draw_knobs(rng))
     if plan.page_items and SHORT in dict(plan.knobs):
         # Each page would end a slice, and small commands would queue for seconds.
         plan = replace(plan, knobs=tuple((dict(plan.knobs) | {LOOK: 1500}).items()))
-    # Sites have their own layouts, and groups need their splits.
-    may_shift = all(MODES[name].commands for name in modes) and "partition" in allowed
-    if may_shift and rng.random() < SHIFTING_SHARE:
-        return _shifting(rng, plan, modes, restarts="restart" in allowed)
     if plan.sites and plan.sites.round_trip_ms / 1000 > FAR_S:
         # As with small limits, so little for each round trip would overload the link.
         kept = [one for one in plan.knobs if not one[0].startswith(("delta", "push"))]
@@ -137,7 +137,7 @@ def _shifting(
         k=3,
         settings=rng.choice(("brisk", "brisk", "brisk and local")),
         knobs=usual.knobs,
-        policy=rng.choice(_POLICIES) if EVICTIONS in modes else "",
+        policy=rng.choice(POLICIES) if EVICTIONS in modes else "",
         page_items=usual.page_items,
         history=tuple(history),
     )
@@ -177,8 +177,8 @@ def draw_usual(
         k=k,
         keys=rng.choice((1, 1, 2, 3)),
         settings=settings,
-        policy=rng.choice(_POLICIES) if EVICTIONS in chosen else "",
-        page_items=rng.choice(_PAGE_ITEMS),
+        policy=rng.choice(POLICIES) if EVICTIONS in chosen else "",
+        page_items=rng.choice(PAGE_ITEMS),
         sites=sites,
         ordered_keys=rng.choice(_ORDERED_KEYS) if has_orders else (),
         commit_ms=rng.choice(COMMITS_MS) if EARLY in chosen else 0,

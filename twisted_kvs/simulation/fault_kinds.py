@@ -40,8 +40,6 @@ MESSAGES = (
     *["Forwarded"] * 2,  # Forwarded answers both Forward and ForwardGets.
 )
 """Kinds of messages during which a process can be killed."""
-MOMENTS = ("commit", "long step", "vote", "handover", "transfer", "push")
-"""The events in a node at which ``faults/aimed.py`` strikes."""
 _WELL: tuple[Op, ...] = (("repair_nodes",), ("heal",), ("end_noise",))
 _MEMBERS: tuple[Op, ...] = (*_WELL, ("advance", 1100), ("readd_removed",))
 _WRITES: tuple[Op, ...] = (("advance", 1600), ("write_at_all_nodes", 0))
@@ -342,6 +340,8 @@ _ROWS = (
 )
 FAULTS: Mapping[str, Fault] = MappingProxyType({row.name: row for row in _ROWS})
 MODE_FAULTS = (
+    Fault("ambush", "a fault strikes at a commit or message", "ambush"),
+    Fault("late", "a jammed link delivers a request much later", "delivered late"),
     Fault("split", "machines are started with more groups", "split"),
     Fault("move", "a member is moved to the end of the view", "moved"),
     Fault("power-cut", "a journal is shortened or torn", "journal damaged"),
@@ -349,4 +349,4 @@ MODE_FAULTS = (
     Fault("site-nat", "a site dials out, but cannot be dialled", "lost by: NAT"),
     Fault("site-restart", "the nodes of a site restart in order", "site restarted"),
 )
-"""The faults that only one mode has; they are counted, and never provoked."""
+"""The faults that only some histories have; they are counted, and never provoked."""

@@ -45,6 +45,8 @@ _ALWAYS_AGAIN: tuple[Op, ...] = (
     ("write_at_same_time", 0, 0, 0),
 )
 """These stand in for the requests of scenarios, which are not repeated."""
+SMALL_HISTORY = "small"
+"""Among the modes of a plan from ``small_histories.py``; also its flag."""
 SUMMARIZED = 2
 """With small pages, a step reads this many for a summary; so most need their node."""
 ORDINARY = Settings(lost_after_s=3.0)
@@ -129,6 +131,8 @@ class Plan:
         What the clients do after the faults, so that each checker gets about as many
         cases without an excuse as with one.
         """
+        if SMALL_HISTORY in self.modes:
+            return []
         if not self.sites and all(op[0] in _CLIENTS for op in self.history):
             return []
         again = [op for op in self.history if op[0] in _AGAIN]

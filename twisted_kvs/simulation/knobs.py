@@ -115,6 +115,15 @@ KNOBS: Mapping[str, tuple[float, ...]] = {
     "storage.sqlite.writing.ROWS_AT_ONCE": _FEW,
 }
 """The unusual values of each knob."""
+LARGE_VALUES: Knobs = tuple(
+    (name, KNOBS[name][0])
+    for name in (
+        _LARGE,
+        "replication.large_values.PIECE_BYTES",
+        "storage.sqlite.pieces.PIECE_BYTES",
+    )
+)
+"""With these, a value of a few thousand bytes is sent and stored in pieces."""
 _SHARES = (0, 0.2, 0.5, 0.5, 0.8)
 """How many of the knobs a history turns.  One tiny limit can hide the next one."""
 

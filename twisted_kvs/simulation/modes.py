@@ -16,9 +16,7 @@ from typing import TypeAlias
 from .fault_kinds import (
     CLIENT,
     DRAW,
-    FAULTS,
     KEY,
-    MOMENTS,
     NODE,
     YES_NO,
     Form,
@@ -71,30 +69,6 @@ def drawn(rng: Random, forms: Iterable[Form], count: int) -> list[Op]:
 def _absences(name: str, weight: int = 1) -> tuple[Form, ...]:
     away = partial(form, name, NODE, DRAW, weight=weight)
     return away((False,), needs="partition"), away((True,), needs="partition restart")
-
-
-def _aim(
-    how: str, needs: str = "", weight: int = 1, moments: Sequence[str] = MOMENTS
-) -> Form:
-    # The moment of a handover needs a stop.
-    needs, lasts_ms = f"{needs or how} stop", (0, 50, 700, 700)
-    return form("aim", moments, (how,), lasts_ms, DRAW, needs=needs, weight=weight)
-
-
-_AIMED = (
-    _aim("not", "stop", weight=2),
-    _aim("stop", weight=3),
-    _aim("stop", weight=2, moments=("transfer",)),
-    _aim("power-cut", "crash"),
-    *[_aim(how, moments=("push",)) for how in ("crash", "full-disk")],
-    *map(_aim, ("crash", "partition", "slow-disk", "full-disk", "pause")),
-)
-
-
-def _aimed_faults(rng: Random, forms: Forms) -> Iterable[Run]:
-    able = [f for f in _AIMED if all(FAULTS[n].forms[0].name in forms for n in f.needs)]
-    if able and rng.random() < 0.4:
-        yield drawn(rng, able, 1)
 
 
 _RACE = form("race", DRAW, KEY, (False, True))
@@ -186,9 +160,7 @@ PLAIN = Mode(
         form("return_deleted_write", NODE, NODE, needs="exile"),
         form("update_all_but_one", NODE, NODE, needs="updates"),
         *_absences("stay_away"),
-        *_AIMED,
     ),
-    own_faults=_aimed_faults,
     checkers=("sessions", "conditions", "order", "renewals", "feed", "messages"),
 )
 
@@ -234,7 +206,6 @@ MERGING = Mode(
         _IDS_APART((False,), needs="partition"),
         _IDS_APART((True,), needs="lost-disk partition"),
     ),
-    own_faults=_aimed_faults,
     checkers=("merging", "ids"),
 )
 
@@ -286,7 +257,6 @@ QUEUES = Mode(
         form("hold_primary", (20, 200), needs="busy"),
     ),
     aftermath=(form("advance", (0, 0, 700, 4000)), _WORK, _PAUSE),
-    own_faults=_aimed_faults,
     checkers=("queues",),
 )
 
@@ -401,7 +371,6 @@ MAJORITY = Mode(
     percent=0,  # ``drawing.draw`` adds it to some histories of other modes.
     opening=(_USE_MAJORITY,),
     workloads=(
-        *[_aim(how, moments=("vote",)) for how in ("crash", "partition", "stop")],
         form("advance", (700, 2500, 5000)),
         form("move_majority", DRAW, needs="partition restart", weight=2),
         form("leave_with_other_writes", KEY, (False,), needs="partition"),
@@ -412,20 +381,12 @@ MAJORITY = Mode(
 )
 
 
-def _fail_owing(how: str, needs: str = "", weight: int = 1) -> Form:
-    lasts_ms = (0, 0, 50, 700, 700, 4000)
-    return form("fail_owing", (how,), lasts_ms, DRAW, needs=needs or how, weight=weight)
-
-
 EARLY = Mode(
     name="early",
     percent=0,  # As for ``MAJORITY``.
     workloads=(
-        _fail_owing("power-cut", "crash", weight=3),
-        *map(
-            _fail_owing, ("crash", "full-disk", "partition", "pause", "stop", "views")
-        ),
-        form("fail_owing", ("not",), (0,), DRAW),
+        form("witness", DRAW, weight=4),
+        form("cut_power", _AFTER_PRIMARY, DRAW, needs="crash", weight=3),
         form("overlap_steps", DRAW, weight=4),
     ),
     counts=range(3),

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import replace
 from operator import itemgetter
 
 from .checks.monitor import CHECKERS
 from .control.plans import CONTROL, ComparisonPlan
 from .excuses.events import Event
 from .fault_kinds import FAULTS, MODE_FAULTS
+from .histories import SMALL_HISTORY
 from .modes import MODES
 from .runner import Broken, Order, Result, Totals
 
@@ -69,16 +71,18 @@ def mode_lines(totals: Totals) -> list[str]:
             for other, head in zip(names[:place], heads, strict=False)
         ]
         lines.append(f"{name:<10}{totals.modes[name]:>12,}{''.join(cells)}")
-    return [*lines, f"{CONTROL:<10}{totals.modes[CONTROL]:>12,}"]
+    return lines + [f"{n:<10}{totals.modes[n]:>12,}" for n in (CONTROL, SMALL_HISTORY)]
 
 
 def too_lenient(totals: Totals, percent: float) -> list[str]:
     """
     Return a complaint for each checker that has judged less than ``percent`` of its
-    cases, or has got no case from its mode.
+    cases, or has got no case from its mode.  The share leaves out the small histories,
+    which send nearly all their commands into a fault.
     """
-    cases = _cases(totals)
-    met = {checker.partition(":")[0] for checker in cases}
+    met = {checker.partition(":")[0] for checker in _cases(totals)}
+    large = replace(totals, verdicts=totals.verdicts - totals.of_small)
+    cases = _cases(large)
     idle = [
         f"{checker} has had no case in {totals.modes[name]:,} histories with --{name}"
         for name, mode in MODES.items()
@@ -88,7 +92,7 @@ def too_lenient(totals: Totals, percent: float) -> list[str]:
     return idle + [
         f"{checker} has judged only {int(share)} % of its {cases[checker]:,} cases, "
         f"expected {percent:g} %"
-        for checker, share in _shares(totals).items()
+        for checker, share in _shares(large).items()
         if share < percent and cases[checker] >= CASES_MIN
     ]
 

@@ -16,10 +16,10 @@ import time
 import traceback
 import zlib
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
 from contextlib import contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from itertools import count, islice, permutations
 from random import Random
 from types import FrameType
@@ -29,19 +29,24 @@ from twisted.logger import globalLogBeginner
 
 from .control.comparison import Comparison, compare
 from .control.plans import CONTROL, ComparisonPlan, draw_comparison
-from .drawing import draw, draw_usual
+from .drawing import draw
 from .excuses.events import Event
-from .fault_kinds import FAULTS, MODE_FAULTS, Op
-from .histories import Plan, checker_of, run
+from .fault_kinds import FAULTS, MODE_FAULTS
+from .histories import SMALL_HISTORY, Plan, run
 from .shrinking import shrink, shrink_comparison
 from .simulation import Simulation
+from .small_histories import draw_small
 from .violation import Violation
 from .world.disk import remove_disks
 
 BATCH = 5
 """The number of histories that a worker process runs before it reports."""
+LARGE_HISTORY = "large"
+"""The flag that leaves out the small histories."""
+LARGE_EVERY = 8
+"""One in so many seeds has a large history: both kinds then take about as long."""
 COMPARISON_SHARE = 0.1
-"""Of the histories, if no mode is given; they take about a fifth of the time."""
+"""Of the large histories, if no mode is given; they take about a fifth of the time."""
 TELL_S = 5.0
 """The time between two progress lines."""
 TRACE_LINES_MAX = 100_000
@@ -73,6 +78,8 @@ class Totals:
     events: Counter[str] = field(default_factory=Counter)
     verdicts: Counter[tuple[str, Event | None]] = field(default_factory=Counter)
     """The sum of ``Verdicts.counts``."""
+    of_small: Counter[tuple[str, Event | None]] = field(default_factory=Counter)
+    """The part of that which small histories have added."""
     trace: int = 0
     """A hash of all messages; the same seeds must give the same one."""
 
@@ -92,7 +99,8 @@ class Totals:
         self.modes.update(plan.modes)
         self.pairs.update(permutations(plan.modes, 2))
         self.events.update(simulation.events)
-        self.verdicts.update(simulation.monitor.verdicts.counts)
+        self.verdicts.update(counts := simulation.monitor.verdicts.counts)
+        self.of_small.update(counts if SMALL_HISTORY in plan.modes else ())
         self.trace ^= zlib.crc32(f"{plan.seed} {traffic.trace}".encode())
 
     def take_comparison(self, plan: ComparisonPlan, comparison: Comparison) -> None:
@@ -119,6 +127,7 @@ class Totals:
         self.pairs.update(other.pairs)
         self.events.update(other.events)
         self.verdicts.update(other.verdicts)
+        self.of_small.update(other.of_small)
         self.trace ^= other.trace
 
 
@@ -142,7 +151,7 @@ class Order:
     jobs: int = 1
     faults: tuple[str, ...] = tuple(FAULTS)
     modes: tuple[str, ...] = ()
-    """Those that every history has; or only ``CONTROL``."""
+    """The flags: modes that every history has, its size, or only ``CONTROL``."""
     keeps_going: bool = False
     """Whether to go on after a history has broken a promise."""
 
@@ -284,12 +293,15 @@ def _settle() -> None:
 
 
 def plan_of(seed: int, order: Order) -> Plan | ComparisonPlan:
-    """Return the history of a seed, which may be a comparison with a control."""
-    may_compare = not order.modes and "partition" in order.faults
+    """Return the history of a seed: small, large, or a comparison with a control."""
+    modes = [name for name in order.modes if name not in (SMALL_HISTORY, LARGE_HISTORY)]
+    if SMALL_HISTORY in order.modes or (seed % LARGE_EVERY and not order.modes):
+        return draw_small(seed, modes, order.faults)
+    may_compare = not modes and "partition" in order.faults
     is_drawn = may_compare and Random(f"{CONTROL} {seed}").random() < COMPARISON_SHARE
     if is_drawn or CONTROL in order.modes:
         return draw_comparison(seed, order.faults)
-    return draw(seed, order.modes, order.faults)
+    return draw(seed, modes, order.faults)
 
 
 def run_seeds(seeds: Iterable[int], order: Order) -> tuple[Totals, list[Broken]]:
@@ -341,34 +353,3 @@ def explain(broken: Broken) -> tuple[Broken, list[str]]:
     except Exception as error:
         what = _words(error)
     return Broken(plan, broken.checker, what), trace
-
-
-def first_caught(
-    seeds: Iterable[int],
-    history: Sequence[Op] = (),
-    modes: Collection[str] = (),
-) -> tuple[int, str] | tuple[int]:
-    """
-    Run the history of each seed until one fails, for mutation tests.
-
-    :param history: the operations for every seed, instead of drawn ones.
-    :param modes: as in ``Order``.
-    :returns: the number of histories, and the checker if one has failed.
-    """
-    _settle()
-    if CONTROL in modes:
-        totals, broken = run_seeds(seeds, Order(seed=0, runs=None, modes=(CONTROL,)))
-        return (
-            (totals.histories + 1, broken[0].checker) if broken else (totals.histories,)
-        )
-    number = 0
-    for number, seed in enumerate(seeds, 1):
-        plan = (draw_usual if history else draw)(seed, modes)
-        if history:
-            plan = replace(plan, nodes=4, k=2, faults=(), history=tuple(history))
-        checker = checker_of(plan)
-        if checker is not None:
-            return number, checker
-        if number % BATCH == 0:
-            gc.collect()
-    return (number,)

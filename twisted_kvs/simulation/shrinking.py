@@ -12,6 +12,7 @@ from .control.plans import Command, ComparisonPlan
 from .drawing import DESTRUCTIVE, every_form
 from .fault_kinds import FAULTS, Op
 from .histories import Plan, checker_of
+from .small_histories import SMALL_FORMS
 
 _T = TypeVar("_T")
 FAILED_RUNS_MAX = 400
@@ -95,7 +96,7 @@ def _simpler(plan: Plan) -> Iterator[Callable[[Plan], Plan]]:
     yield lambda now: replace(now, page_items=0)
     for nodes in range(2, plan.nodes):
         yield partial(_smaller, nodes=nodes)
-    forms = every_form((*FAULTS, DESTRUCTIVE))
+    forms = {one.name: one for one in SMALL_FORMS} | every_form((*FAULTS, DESTRUCTIVE))
     for place, (name, *arguments) in enumerate(plan.history):
         known = forms.get(str(name))
         simplest = [values[0] for values in known.arguments] if known else []

@@ -29,8 +29,7 @@ from twisted_kvs.web.answers import Answers
 from .checks.sessions import stamp_of
 from .excuses.promises import CONVERGE_S
 from .fault_kinds import FAULTS, Fault, Op
-from .faults.aimed import AimedFaults
-from .faults.early_failures import EarlyFailures
+from .faults.aimed import Ambushes
 from .faults.group_splits import GroupSplits
 from .faults.injector import FaultInjector
 from .faults.joins import Joins
@@ -52,20 +51,22 @@ from .scenarios.releases import ReleaseScenarios
 from .scenarios.replication import Scenarios
 from .scenarios.returned_writes import ReturnScenarios
 from .scenarios.ttl_renewal import RenewalScenarios
-from .testbed import LOOK_S, OPERATIONS, Testbed, spell
+from .testbed import LOOK_S, OPERATIONS, Testbed, operation, spell
 from .violation import checking
 from .workloads.caching_clients import CachingClients
 from .workloads.clients import PATIENCE_S, Clients
 from .workloads.crdt_clients import CrdtClients
 from .workloads.feed_streams import FeedStreams
+from .workloads.function_clients import FunctionClients
 from .workloads.overlapping_steps import OverlappingSteps
 from .workloads.overload import Overload
 from .workloads.pubsub import PubSubClients
-from .workloads.queue_clients import QueueClients
+from .workloads.queue_clients import QueueClients, ScriptedClients
 from .workloads.queue_drain import QueueDrain
 from .workloads.reconnecting import ReconnectingClients
 from .workloads.redis_races import RedisRaces
 from .workloads.stream_clients import StreamClients
+from .workloads.witnesses import Witnesses
 from .world.cluster import Died, Process
 from .world.inspection import is_idle, still_kept
 from .world.sites import Sites
@@ -157,14 +158,13 @@ class Simulation:
             redis_races=self.redis_races,
             quiet_periods=self.quiet_periods,
         )
-        self._make_aimed_parts()
-        self._make_queue_parts()
-        self.majority = MajorityClients(testbed, self.clients, self.injector)
+        self.ambushes = Ambushes(testbed, self.injector, self._together)
+        self._scripted = self._make_scripted_clients()
         others = self.crdt_clients, self.workers, self.evictions
         self.absences = AbsenceScenarios(
             testbed, self.clients, self.injector, others=others
         )
-        self._parts = {type(part).__name__: part for part in vars(self).values()}
+        self._parts = {type(one).__name__: one for one in (self, *vars(self).values())}
         """The objects whose methods are operations."""
         self.operations = 0
         self.converged_s = 0.0
@@ -175,7 +175,7 @@ class Simulation:
         self.cluster.start(self.names)
         self.cluster.advance(SITES_START_S if sites else START_S)
 
-    def _make_queue_parts(self) -> None:
+    def _make_scripted_clients(self) -> list[ScriptedClients]:
         testbed = self.testbed
         self.workers = QueueClients(testbed, self.clients)
         self.streams = StreamClients(testbed, self.clients)
@@ -183,23 +183,19 @@ class Simulation:
             testbed, self.injector, self.workers, self.streams
         )
         self.ids_and_trims = IdsAndTrims(testbed, self.clients, self.injector)
-
-    def _make_aimed_parts(self) -> None:
-        testbed = self.testbed
+        self.majority = MajorityClients(testbed, self.clients, self.injector)
+        self.witnesses = Witnesses(testbed, self.clients)
         self.overlaps = OverlappingSteps(testbed, self.clients)
-        self.aimed = AimedFaults(
-            testbed, self.injector, self.overlaps, self.quiet_periods
-        )
-        self.early_failures = EarlyFailures(testbed, self.clients, self.aimed)
+        self.functions = FunctionClients(testbed, self.clients)
+        return [
+            *(self.workers, self.ids_and_trims, self.streams, self.majority),
+            *(self.witnesses, self.overlaps, self.functions),
+        ]
 
     def _ends(self, process: Process, keep_disk: bool) -> None:
         self.monitor.ends(process, keep_disk)
-        self.workers.lost_with(process)
-        self.ids_and_trims.lost_with(process)
-        self.streams.lost_with(process)
-        self.majority.lost_with(process)
-        self.early_failures.lost_with(process)
-        self.overlaps.lost_with(process)
+        for clients in self._scripted:
+            clients.lost_with(process)
 
     def run(
         self,
@@ -238,6 +234,12 @@ class Simulation:
         self.majority.conclude()
         if self.workers.calls or self.streams.calls:
             QueueDrain(self.testbed, self.workers, self.streams).conclude()
+        if self.cluster.network.late:
+            # By now compaction has forgotten what these requests were about.
+            self.ambushes.deliver_late()
+            self.end_faults()
+            self.clients.readers.read_all()
+        self.functions.conclude()
         self.pubsub.check()
         self.monitor.sites.await_first_site()
         self.monitor.promises.conclude()
@@ -305,12 +307,8 @@ class Simulation:
         self.caching_clients.look()
         self.redis_races.look()
         self.crdt_clients.look()
-        self.workers.look()
-        self.ids_and_trims.look()
-        self.streams.look()
-        self.majority.look()
-        self.early_failures.look()
-        self.overlaps.look()
+        for clients in self._scripted:
+            clients.look()
         now = self.cluster.clock.seconds()
         for session in self.clients.sessions:
             asking = session.asking
@@ -322,15 +320,17 @@ class Simulation:
             elif now - asking.since > PATIENCE_S:
                 self.clients.try_again(asking)
         self.group_splits.look()
+        self.ambushes.look()
 
     # After the faults.
 
     def _repair(self) -> float:
         """End all faults, and return the time from which the cluster can converge."""
+        self.ambushes.call_off()
         self.majority.stop()
         self.ids_and_trims.hold()
         self.streams.hold()
-        self.early_failures.hold()
+        self.witnesses.hold()
         self.caching_clients.finish()
         self.redis_races.finish()
         self.crdt_clients.finish()
@@ -361,6 +361,16 @@ class Simulation:
         with checking("convergence"):
             self.demand_converged()
         self.clients.converged_at = self.cluster.clock.seconds()
+
+    @operation
+    def delete_all(self) -> None:
+        """The faults end, and a client deletes the plain keys that have converged."""
+        if keys := [key for key in self.clients.keys if key in self.oracle.by_key]:
+            self.end_faults()
+            self.clients.readers.read_all()
+        for key in keys:
+            self.clients.delete(0, 0, self.clients.keys.index(key))
+            self.clients.finish()
 
     def _let_commits_end(self) -> None:
         """

@@ -90,6 +90,7 @@ def demo(
         sys.exit(run_demo(plan, echo=click.echo))
 
 
+_KINDS = "control", "small", "large"
 _fault_choice = click.Choice(tuple(FAULTS))
 
 
@@ -168,6 +169,13 @@ _fault_choice = click.Choice(tuple(FAULTS))
     help="Every history compares a cluster with one that collects no garbage.",
 )
 @click.option(
+    "--small",
+    is_flag=True,
+    help="Every history has few nodes, one feature, and faults at its commits and "
+    "messages.",
+)
+@click.option("--large", is_flag=True, help="No history is small.")
+@click.option(
     "--keep-going",
     is_flag=True,
     help="Go on after a history has broken a promise, and name its seed.",
@@ -223,11 +231,15 @@ def simulate(
         seconds=None if minutes is None else 60 * minutes,
         jobs=jobs,
         faults=_allowed(chosen),
-        modes=tuple(name for name in (*MODES, "control") if chosen[name]),
+        modes=tuple(name for name in (*MODES, *_KINDS) if chosen[name]),
         keeps_going=bool(chosen["keep_going"]),
     )
     if chosen["control"] and len(order.modes) > 1:
-        raise click.UsageError(f"--control cannot be combined with --{order.modes[0]}")
+        other = next(name for name in order.modes if name != "control")
+        raise click.UsageError(f"--control cannot be combined with --{other}")
+    for other in "large", "groups":
+        if chosen["small"] and chosen[other]:
+            raise click.UsageError(f"--small cannot be combined with --{other}")
     if trace_file is not None:
         # Find out now whether the file is writable, not after hours of simulation.
         _write(trace_file, "")

@@ -94,6 +94,7 @@ CHECKERS = (
     "staleness",
     "queues",
     "ids",
+    "functions",
     "buffers",
     "versions",
     "membership",

@@ -24,7 +24,7 @@ from twisted_kvs.core.values import content_view, is_binary
 from twisted_kvs.core.versions import visible
 from twisted_kvs.node import Node
 from twisted_kvs.simulation.excuses.events import Cause, Event
-from twisted_kvs.simulation.model.oracle import Write, covered, joined
+from twisted_kvs.simulation.model.oracle import Write, after, covered, joined
 from twisted_kvs.simulation.violation import Violation, checking
 from twisted_kvs.simulation.world.cluster import Process
 from twisted_kvs.web.api import Answer
@@ -172,7 +172,13 @@ class ReadChecks:
 
     def _check_nothing_left(self, asking: Asking) -> None:
         """Check that the payload of a delete's 404 leaves the key no value (R9)."""
-        if left := self._oracle.winner(asking.key, asking.session.payload.vector):
+        oracle = self._oracle
+        left = oracle.winner(asking.key, asking.session.payload.vector)
+        # Payloads name no seal of a bulk seal, which may replace an expired value, too.
+        seals = [
+            w for w in oracle.by_key.get(asking.key, ()) if w.dot in oracle.unstored
+        ]
+        if left and not (oracle.may_hide(left) and any(after(w, left) for w in seals)):
             raise Violation(
                 "sessions", f"a delete has found nothing, and leaves {left}"
             )

@@ -1,168 +1,182 @@
 """
-Faults and commands that come at a *moment*: an event in a node, not a time.
+Faults that strike while a request is in flight.
 
-A moment lasts for milliseconds, so a fault at a drawn time seldom meets it.  A race of
-long and short steps provokes the moments.
+A fault at a drawn time seldom meets a window of milliseconds.  An *ambush* counts the
+commits or messages of the next operations, strikes at one of them, and ends by itself.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from random import Random
 
+from twisted_kvs.core.causality import Name
+from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.testbed import Testbed, operation
-from twisted_kvs.simulation.workloads.overlapping_steps import OverlappingSteps
 from twisted_kvs.simulation.world.cluster import Process
 
 from .injector import FaultInjector
-from .quiet_periods import QuietPeriods
 
-_AWAITED_S = 0.8
-"""The longest wait for a moment: the length of a race."""
-_BYTES_PER_S = 2000
-"""With this bandwidth, each value of a large step takes over half a second."""
-_HARMLESS = "not", "stop"
-"""The faults that excuse no wrong order."""
+_AWAITED_S = 0.3
+"""How long ``recover`` waits for an ambush that has not struck yet."""
 
 
-class AimedFaults:
-    """Waits for a moment at some node, and strikes there."""
+@dataclass(eq=False, slots=True)
+class _Ambush:
+    event: str
+    left: int
+    how: str
+    milliseconds: int
+    offset: int
+
+
+class Ambushes:
+    """Strikes at the n-th commit or message; call ``look`` after every step."""
 
     def __init__(
-        self,
-        testbed: Testbed,
-        injector: FaultInjector,
-        steps: OverlappingSteps,
-        quiet_periods: QuietPeriods,
+        self, testbed: Testbed, injector: FaultInjector, is_well: Callable[[], bool]
     ) -> None:
-        self._testbed, self._injector, self._steps = testbed, injector, steps
-        self._cluster, self._monitor = testbed.cluster, testbed.monitor
-        self._quiet_periods = quiet_periods
+        """:param is_well: returns whether all nodes agree, and have all writes."""
+        self._testbed, self._injector, self._is_well = testbed, injector, is_well
+        self._cluster, self._network = testbed.cluster, testbed.cluster.network
+        self._waiting: list[_Ambush] = []
+        self._commits: dict[Process, object] = {}
+        self._messages = 0
+        self._over_at = 0.0
 
     @operation
-    def aim(self, moment: str, how: str, milliseconds: int, draw: int) -> None:
+    def ambush(
+        self, event: str, nth: int, how: str, milliseconds: int, offset: int
+    ) -> None:
         """
-        At a moment, another client sends a command, and a fault begins.
+        A fault will strike when the n-th commit begins, or the n-th message leaves.
 
-        :param moment: one of ``fault_kinds.MOMENTS``.
-        :param how: see ``strike``.
+        :param event: ``"commit"`` or ``"message"``.
+        :param how: a key of ``small_histories.STRIKES``.
+        :param offset: 0: it strikes the node that commits or sends; 1: the next node.
         """
-        rng, cluster, steps = Random(draw), self._cluster, self._steps
-        if moment == "vote" and not cluster.settings.majority_keys:
-            moment = "commit"
-        if how in _HARMLESS:
-            self._quiet_periods.suspend_faults()
-        steps.begin(draw, majority={"vote": True, "push": False}.get(moment))
-        cluster.advance(rng.choice((0, rng.uniform(0, 0.3))))
-        node = primary = self._testbed.primary()
-        if moment == "transfer":
-            cluster.network.faults.bytes_per_s = _BYTES_PER_S
-            steps.send_large(primary)
-        if moment == "push":
-            steps.write_at_commits(primary)
+        self._news()
+        self._waiting.append(_Ambush(event, nth, how, milliseconds, offset))
 
-        def hit() -> None:
-            steps.send_short(near=node)
-            steps.send_long(rng.choice((0, 0.005, 0.1)), 0)
-            # Nodes are stopped one at a time.
-            if moment != "handover" or (how != "stop" and node != primary):
-                self.strike(how, node, milliseconds, draw)
+    @operation
+    def recover(self, milliseconds: int) -> None:
+        """The ambushes end, and the cluster gets at most so long to become well."""
+        cluster = self._cluster
+        if self._waiting:
+            cluster.advance(_AWAITED_S, until=lambda: not self._waiting)
+        self.call_off()
+        cluster.advance(self._over_at - cluster.clock.seconds())
+        cluster.advance(milliseconds / 1000, until=self._is_well)
 
-        if moment == "handover":
-            node = self._successor(primary)
-            steps.write_at_commits(primary)
-            self._injector.stop_during(primary, hit, drains=rng.random() < 0.3)
-            self._testbed.events["aimed at: handover"] += 1
-        else:
-            node = rng.choice(self._await(moment, primary) or [primary])
-            hit()
-        steps.send_decision()
-        steps.send_long(0, 0)
-        cluster.advance(milliseconds / 1000)
-        self.recover(how, node)
-        self._injector.start(primary)
-        if how in _HARMLESS and moment != "transfer":
-            steps.conclude()
-        else:
-            steps.wait()
-        cluster.network.faults.bytes_per_s = 0
+    def call_off(self) -> None:
+        """Forget the ambushes that have not struck."""
+        self._waiting.clear()
 
-    def _await(self, moment: str, primary: int) -> list[int]:
-        """Let time pass until a moment; return the nodes that have reached it."""
-        network, names = self._cluster.network, self._testbed.names
-        network.last_sent.clear()
-        tests: dict[str, Callable[[Process], object]] = {
-            "commit": lambda p: p.disk.waiting,
-            "long step": lambda p: p.node.long_steps.running,
-            # At the voter, and at the primary that is about to count the vote.
-            "vote": lambda p: any(
-                kind == "Vote" and p.name in link
-                for link, kind in network.last_sent.items()
-            ),
-            # Its writes have left, and it may still lose them.
-            "push": lambda p: (
-                p.disk.waiting and (made := p.node.pushes._speculation) and made.sent
-            ),
-            "transfer": lambda p: network.transfers and p.name == names[primary],
+    def look(self) -> None:
+        """Let the ambushes strike whose commit or message has come in this step."""
+        if not self._waiting:
+            return
+        news = self._news()
+        due = [
+            (one, news[one.event][one.left - 1])
+            for one in self._waiting
+            if one.left <= len(news[one.event])
+        ]
+        for one in self._waiting:
+            one.left -= len(news[one.event])
+        self._waiting = [one for one in self._waiting if one.left > 0]
+        # A stop takes time, in which the other ambushes go on.
+        for one, name in sorted(due, key=lambda pair: pair[0].how == "stop"):
+            self._strike(one, self._testbed.names.index(name) + one.offset)
+
+    def _news(self) -> dict[str, list[Name]]:
+        """Return the node of each commit and message since the last call."""
+        before, sent = self._commits, self._network.traffic.messages - self._messages
+        self._commits = {one: one.disk.waiting for one in self._cluster.processes}
+        self._messages += sent
+        return {
+            "commit": [
+                process.name
+                for process, commit in self._commits.items()
+                if commit is not None and commit is not before.get(process)
+            ],
+            "message": [self._network.last_sender] * sent,
         }
 
-        def reached() -> list[int]:
-            found = filter(tests[moment], self._cluster.processes)
-            return [names.index(process.name) for process in found]
-
-        has_come = self._cluster.advance(_AWAITED_S, until=lambda: bool(reached()))
-        self._testbed.events[f"aimed at: {moment}"] += has_come
-        return reached()
-
-    def _successor(self, primary: int) -> int:
-        """Return the other replica that is first in the failover order, if any."""
-        names = self._testbed.names
-        places = [
-            (node.primary_order.place, names.index(name))
-            for name, node in self._cluster.nodes.items()
-            if node.primary_order.place and name != self._testbed.at(primary)
-        ]
-        return min(places)[1] if places else primary
-
-    def strike(self, how: str, node: int, milliseconds: int, draw: int) -> None:
-        """:param how: the kind of fault that begins at the node, or ``"not"``."""
-        injector = self._injector
+    def _strike(self, ambush: _Ambush, node: int) -> None:
+        testbed, injector, how = self._testbed, self._injector, ambush.how
+        timeline, faults = testbed.timeline, self._network.faults
+        # A node that stops is left to finish.
+        node += bool(
+            timeline.find([Cause.STOP], since=timeline.now, node=testbed.at(node))
+        )
+        name = testbed.at(node)
+        others = [other for other in testbed.names if other != name]
+        testbed.events["ambush"] += 1
+        if self._network.observe is not None:
+            self._network.observe(f"{how} strikes {name}")
         match how:
             case "crash":
                 injector.kill(node)
+            case "restart":
+                injector.restart(node)
+            case "stop":
+                injector.stop(node)
             case "power-cut":
-                self.cut_power(node, draw)
+                self.cut_power(node, self._messages)
+            case "lost-disk":
+                injector.wipe(node)
+            case "pause":
+                injector.pause(node, ambush.milliseconds)
             case "full-disk":
                 injector.full(node, True)
             case "slow-disk":
-                injector.slow(node, 400)
+                injector.slow(node, 900)
+            case "removal":
+                injector.view(node + 1, node)
             case "partition":
-                injector.partition(1 << node)
-            case "pause":
-                injector.pause(node, milliseconds)
-            case "stop":
-                injector.stop(node)
-            case "views":
-                injector.view(draw, node)
+                injector.partition(1 << testbed.names.index(name))
+            case "deaf":
+                faults.jams.update((other, name) for other in others)
+            case "mute":
+                faults.jams.update((name, other) for other in others)
+        lasts_s = ambush.milliseconds / 1000
+        self._over_at = max(self._over_at, timeline.now + lasts_s)
+        self._cluster.clock.callLater(lasts_s, self._end, how, node)
 
-    def recover(self, how: str, node: int) -> None:
-        """End the fault of ``strike``; a removed node stays removed."""
-        if how == "partition":
-            self._injector.heal()
-        if how == "slow-disk":
-            self._injector.slow(node, 2)
-        self._injector.full(node, False)
-        self._injector.start(node)
+    def _end(self, how: str, node: int) -> None:
+        injector = self._injector
+        match how:
+            case "crash" | "stop" | "power-cut" | "lost-disk":
+                injector.start(node)
+            case "full-disk":
+                injector.full(node, False)
+            case "slow-disk":
+                injector.slow(node, 2)
+            case "removal":
+                injector.join(node + 1, node)
+            case "partition" | "deaf" | "mute":
+                injector.heal()
+
+    @operation
+    def deliver_late(self) -> None:
+        """The requests that jammed links have held back arrive."""
+        late, self._network.late = self._network.late, []
+        for arrive in late:
+            self._testbed.timeline.note(Cause.STALL)
+            self._testbed.events["delivered late"] += 1
+            arrive()
 
     @operation
     def cut_power(self, node: int, draw: int) -> None:
         """A process is killed, and its journal is shortened or torn."""
-        name, rng = self._testbed.at(node), Random(draw)
-        self._monitor.note()
-        self._monitor.promises.look()  # While the journal is whole.
+        name, rng, monitor = self._testbed.at(node), Random(draw), self._testbed.monitor
+        monitor.note()
+        monitor.promises.look()  # While the journal is whole.
         self._injector.end(node)
         if (disk := self._cluster.disks.get(name)) and disk.journal.size:
             kept_bytes = rng.randrange(disk.journal.size)
             disk.damage_journal(kept_bytes, tears=rng.random() < 0.5)
-            self._monitor.journal.lose(name, kept_bytes)
+            monitor.journal.lose(name, kept_bytes)
             self._testbed.events["journal damaged"] += 1

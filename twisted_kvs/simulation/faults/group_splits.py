@@ -40,7 +40,6 @@ MOMENTS: Mapping[str, Callable[[Process], object]] = {
 UNDISTURBED = frozenset(
     {
         "reconnect_and_read",
-        "aim",
         "race",
         "script",
         "stop",

@@ -134,6 +134,11 @@ class _Keys:
                 total = int(value or 0) + (-1 if name == "DECR" else int(*by or ["1"]))
                 self._put(key, b"%d" % total, max(life, FOREVER))
                 return total
+            case "SETBIT" | "APPEND", *_:
+                assert not isinstance(value, frozenset)
+                reply, changed = _edited(value or b"", words)
+                self._put(key, changed, max(life, FOREVER))
+                return reply
             case "DEL", *_:
                 return sum(self.run(("GETDEL", one)) is not None for one in words[1:])
             case "EVAL", _, *arguments:
@@ -226,6 +231,17 @@ class _Keys:
     def _put(self, key: str, value: Value, life: int) -> None:
         self.held[key] = value, life
         self.changed.add(key)
+
+
+def _edited(value: bytes, words: Words) -> tuple[int, bytes]:
+    """Return the reply to APPEND or SETBIT, and the new value."""
+    if words[0] == "APPEND":
+        return len(value + words[2].encode()), value + words[2].encode()
+    at, bit = divmod(int(words[2]), 8)
+    edited, mask = bytearray(value.ljust(at + 1, b"\0")), 0x80 >> bit
+    old = edited[at] & mask
+    edited[at] += mask * int(words[3]) - old
+    return int(old > 0), bytes(edited)
 
 
 def execute(

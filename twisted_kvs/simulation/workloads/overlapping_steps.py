@@ -46,6 +46,8 @@ _WRITES = 5
 """The writes beside a race: one to cause a commit, and then one in each."""
 _LARGE_KEYS, _LARGE_BYTES = 5, 6000
 """What a large step writes besides: enough for a stage, if a knob is turned."""
+_BYTES_PER_S = 2000
+"""With this bandwidth, each value of a large step takes over half a second."""
 _READS = "GET key", "MGET keys"
 _SWAP = "SET key value GET"
 """Its reply names the write before it, so each lost update shows."""
@@ -70,21 +72,29 @@ class OverlappingSteps(ScriptedClients):
     @operation
     def overlap_steps(self, draw: int) -> None:
         """Long and short steps race for two or three keys."""
-        self.begin(draw)
-        self.conclude()
+        self._begin(draw)
+        self._conclude()
 
-    def begin(self, draw: int, *, majority: bool | None = None) -> None:
-        """
-        Start a race at the primary's site; it goes on until ``conclude``.
+    @operation
+    def overlap_large_step(self, draw: int) -> None:
+        """The same, beside a step whose writes take long to copy over slow links."""
+        self._begin(draw)
+        self._cluster.network.faults.bytes_per_s = _BYTES_PER_S
+        commands = [("EVAL", LUA["slow"], "0", "0"), *self._draw([_SWAP], 1)]
+        for number in range(_LARGE_KEYS):
+            value = self._rng.randbytes(_LARGE_BYTES // 2).hex()
+            commands.append(("SET", f"large{number}", value))
+        self._send(commands, 0, self._primary)
+        self._send(self._draw([_SWAP], 1), self._rng.uniform(0, 1), None)
+        self._conclude()
+        self._cluster.network.faults.bytes_per_s = 0
 
-        :param majority: whether to use the cluster's majority keys; None: draw that.
-        """
+    def _begin(self, draw: int) -> None:
+        """Start a race at the primary's site; it goes on until ``_conclude``."""
         testbed, now = self._testbed, self._testbed.timeline.now
         rng = self._rng = Random(f"{draw} {self._serial()}")
         patterns = self._cluster.settings.majority_keys
-        if patterns and majority is None:
-            majority = rng.random() < 0.5
-        self._is_majority = bool(patterns and majority)
+        self._is_majority = bool(patterns) and rng.random() < 0.5
         pattern = patterns[0] if self._is_majority else "*"
         names = [f"step{next(self._jobs)}" for _ in range(rng.randint(2, 3))]
         self._keys = [pattern.replace("*", name) for name in names]
@@ -98,19 +108,16 @@ class OverlappingSteps(ScriptedClients):
         ]
         # Only the first long step and one short step race for this new key.
         self._lock = f"{self._keys[0]}.lock"
-        self.send_long(0, rng.choice((0.25, 0.5)), is_first=True)
+        self._send_long(0, rng.choice((0.25, 0.5)), is_first=True)
         self._send([("SET", self._lock, "short", "NX")], 0.1, None)
         for _ in range(rng.randint(1, 3)):
-            self.send_long(rng.uniform(0.02, 0.25), rng.choice((0, 0, 0.25)))
+            self._send_long(rng.uniform(0.02, 0.25), rng.choice((0, 0, 0.25)))
         for _ in range(rng.randint(0, 3)):
-            self.send_short(rng.uniform(0, 0.6))
+            after_s = rng.uniform(0, 0.6)
+            self._send(self._draw(_COMMANDS, 1), after_s, None)
         if primary in self._nodes:
             self.connect(primary, self._write_bait(primary, rng.uniform(0.01, 0.04)))
-            self.write_at_commits(primary)
-
-    def write_at_commits(self, primary: int) -> None:
-        """Keep a write under way at a node during its next commits."""
-        self._primary, self._writes = primary, _WRITES
+            self._primary, self._writes = primary, _WRITES
 
     def look(self) -> None:
         """Also write if the primary has begun a commit, and let the next one linger."""
@@ -136,11 +143,7 @@ class OverlappingSteps(ScriptedClients):
                         is_old = one.is_seal or covers(view.frontier.vv, one.dot)
                         assert is_old, f"a long step sees the later write {one}"
 
-    def send_short(self, after_s: float = 0.0, *, near: int | None = None) -> None:
-        """:param near: the node to use, if it takes part in the race."""
-        self._send(self._draw(_COMMANDS, 1), after_s, near)
-
-    def send_long(
+    def _send_long(
         self, after_s: float, computes_s: float, *, is_first: bool = False
     ) -> None:
         """Let a client send a long step; some only read."""
@@ -154,18 +157,6 @@ class OverlappingSteps(ScriptedClients):
         commands.append((name, LUA["slow"], "0", str(computes_s)))
         commands += self._draw(["MGET keys"], is_first and rng.random() < 0.7)
         self._send(commands + self._draw(forms, rng.randint(1, 2)), after_s, None)
-
-    def send_decision(self) -> None:
-        """Let a client send a write that only a primary may run."""
-        self._send(self._draw([_SWAP], 1), 0, None)
-
-    def send_large(self, node: int) -> None:
-        """Let a client send a long step whose writes take time to copy."""
-        commands = [("EVAL", LUA["slow"], "0", "0"), *self._draw([_SWAP], 1)]
-        for number in range(_LARGE_KEYS):
-            value = self._rng.randbytes(_LARGE_BYTES // 2).hex()
-            commands.append(("SET", f"large{number}", value))
-        self._send(commands, 0, node)
 
     def _serial(self) -> int:
         self._http.serial += 1
@@ -221,7 +212,7 @@ class OverlappingSteps(ScriptedClients):
         timeline, since = self._testbed.timeline, self._began - SETTLED_S
         return timeline.destroyed_by or timeline.find(NO_ORDER, since=since)
 
-    def wait(self) -> None:
+    def _wait(self) -> None:
         """Let the race end; after a fault, its clients soon hang up."""
         self._cluster.advance(_EXCUSED_S, until=lambda: not self._clients)
         self._writes = 0
@@ -232,11 +223,11 @@ class OverlappingSteps(ScriptedClients):
                 assert self._excuse(), f"no reply to {client.call}"
             self._close(client)
 
-    def conclude(self) -> None:
+    def _conclude(self) -> None:
         """Let the race end, read its keys, and check its order."""
-        self.wait()
+        self._wait()
         self._send(self._draw(["MGET keys"], 1), 0, None)
-        self.wait()
+        self._wait()
         testbed = self._testbed
         is_evicted = testbed.monitor.evictions.any_since(
             self._began, [*self._keys, self._lock]

@@ -88,6 +88,7 @@ class ScriptedClients:
 
     def __init__(self, testbed: Testbed, clients: Clients) -> None:
         self._testbed, self._cluster, self._http = testbed, testbed.cluster, clients
+        self._monitor = testbed.monitor
         self.calls: list[QueueCall] = []
         self._clients: list[_Worker] = []
         self._jobs, self._numbers = count(1), count(1)

@@ -55,8 +55,9 @@ from .clients import Clients
 
 PIPELINES, POLLS = 4, 20
 """The pipelines of each client in a race, and the reads of the one that only polls."""
-FAR_PIPELINES, FAR_POLLS = 2, 3
+FAR = 2, 3
 """The same for ordered keys, where each request may take a round trip between sites."""
+BRIEF = 1, 3
 RACE_S = 600.0
 """The time in which a race must end; each reply has its own limit."""
 OWN_KEYS = ("r0", "r1")
@@ -141,6 +142,31 @@ class RedisRaces:
         scripts = CallGenerator(rng, keys, self._serial, scripts=True, sets=sets)
         self._begin(rng, scripts, apart=apart, quiet=True)
 
+    @operation
+    def race_briefly(self, kind: str, draw: int) -> None:
+        """
+        A client at each node sends one pipeline, beside the next operations.
+
+        :param kind: ``strings``, ``counters``, ``sets``, ``bits`` or ``scripts``.
+        """
+        self.finish()
+        rng = Random(f"{draw} {self._clients.serial}")
+        own = {
+            "strings": self._clients.keys,
+            "counters": RACED_KEYS,
+            "sets": RACED_SETS,
+        }
+        scripts = CallGenerator(
+            rng,
+            own.get(kind, SCRIPTED_KEYS),
+            self._serial,
+            counts=kind == "counters",
+            scripts=kind == "scripts",
+            sets=kind == "sets",
+            bits=kind == "bits",
+        )
+        self._begin(rng, scripts, apart=True, quiet=True, size=BRIEF)
+
     def race_beside(self, node: Name, draw: int) -> None:
         """Start a race at the site of a node; it runs beside the next operations."""
         self.finish()
@@ -157,6 +183,7 @@ class RedisRaces:
         apart: bool,
         quiet: bool,
         beside: Name | None = None,
+        size: tuple[int, int] = (PIPELINES, POLLS),
     ) -> None:
         """
         :param quiet: whether no HTTP client writes the keys meanwhile.
@@ -174,9 +201,9 @@ class RedisRaces:
         if checked and (excuse := self._excuse() if quiet else Cause.PAUSE):
             checked = self._testbed.verdicts.judges(self._checker(), excuse)
         names = members if checked else names
-        size, polls = (FAR_PIPELINES, FAR_POLLS) if is_ordered else (PIPELINES, POLLS)
-        stages = [[self._racer(name, scripts.draw(size)) for name in names]]
-        pipelines = scripts.draw(size, watches=False)
+        each, polls = min(size, FAR) if is_ordered else size
+        stages = [[self._racer(name, scripts.draw(each)) for name in names]]
+        pipelines = scripts.draw(each, watches=False)
         if is_ordered:
             # Its site may lack the opening of the race until it has written.
             pipelines.insert(0, scripts.opening()[-1])
@@ -188,7 +215,7 @@ class RedisRaces:
             stages.append([self._racer(name, scripts.closing()) for name in names])
             self._calls = [racer.calls for stage in stages for _, racer in stage]
         if is_ordered and self._cluster.sites:
-            local = CallGenerator(rng, [LOCAL_KEY], self._serial).draw(size)
+            local = CallGenerator(rng, [LOCAL_KEY], self._serial).draw(each)
             stages[checked].append(self._racer(rng.choice(names), local))
         self._stages += stages
         self.look()

@@ -24,6 +24,8 @@ from twisted_kvs.simulation.model.linearizability import LUA
 _SOURCES = frozenset(source.encode() for source in LUA.values())
 _ADD, _SLOW = LUA["add"].encode(), LUA["slow"].encode()
 _REST_S = 0.25
+FUNCTION = "redis.register_function('%s', function() return %d end) -- simulated"
+"""The code of a simulated client's library, for a name and a number."""
 
 
 @lru_cache(1)
@@ -38,7 +40,7 @@ class _Ended(Exception):
 
 class SimulatedLua(LuaProcess):
     """
-    Runs the simulator's own Lua scripts (``LUA``) without a second process.
+    Runs the simulator's own Lua code (``LUA``, ``FUNCTION``) without a second process.
 
     Any other script goes to a real Lua process, which can be killed if it never ends.
     """
@@ -69,7 +71,8 @@ class SimulatedLua(LuaProcess):
         ``slow`` as many seconds of a long step.
         """
         source, _, _, arguments, *_ = script
-        if source not in _SOURCES:
+        assert isinstance(source, bytes)
+        if source not in _SOURCES and not source.endswith(b"-- simulated"):
             return super().run(script, call, since_s=since_s)
         self.check_enabled()
         if source == _ADD and isinstance(arguments, list) and arguments:

@@ -74,6 +74,8 @@ class Faults:
     """The probability that a message arrives with an invalid signature."""
     cuts: set[Link] = field(default_factory=set)
     """Directed links that carry nothing."""
+    jams: set[Link] = field(default_factory=set)
+    """Directed links on which nothing arrives, not even the messages in flight."""
     causes: dict[Link, str] = field(default_factory=dict)
     """The fault that has cut each link, under which its lost messages count."""
 
@@ -148,6 +150,9 @@ class Network:
         self.last_sent: dict[Link, str] = {}
         """Kind of the last message sent over each link, so that a fault can strike
         while such a message is in flight."""
+        self.last_sender = Name("")
+        self.late: list[Callable[[], None]] = []
+        """Each call lets a request arrive that a jammed link has held back."""
         self.forwards: Counter[Name] = Counter()
         """Number of requests that each node has forwarded; checkers tell by it whether
         a node has answered by itself."""
@@ -245,13 +250,14 @@ class Network:
 
     def heal(self) -> None:
         self.faults.cuts.clear()
+        self.faults.jams.clear()
         self.faults.causes.clear()
 
     def count(self, link: Link, packed: bytes, kind: str) -> None:
         """Record a sent message in the statistics and the trace."""
         traffic = self.traffic
         traffic.messages += 1
-        self.last_sent[link] = kind
+        self.last_sent[link], self.last_sender = kind, link[0]
         if kind in _FORWARDING:
             self.forwards[link[0]] += 1
         traffic.bytes_carried += len(packed)
@@ -298,8 +304,14 @@ class Network:
         self.transfers += 1
         self.clock.callLater(min(size / rate, TRANSFER_S), sent)
 
-    def deliver(self, link: Link, arrive: Callable[[], None]) -> None:
-        """Let a message arrive after a while.  Unequal delays reorder messages."""
+    def deliver(
+        self, link: Link, arrive: Callable[[], None], *, may_be_late: bool = False
+    ) -> None:
+        """
+        Let a message arrive after a while.  Unequal delays reorder messages.
+
+        :param may_be_late: whether a jam holds it back; otherwise a jam loses it.
+        """
         delay = self.rng.uniform(*self.faults.delay_s)
         self.traffic.delayed += delay >= LATE_S
         delay += self.distance_s(*link) / 2
@@ -315,6 +327,10 @@ class Network:
         number = order.sent
 
         def arrived() -> None:
+            if link in self.faults.jams:
+                self.traffic.lost += 1
+                self.late += [arrive] * may_be_late
+                return
             self.traffic.reordered += bool(held_up) and number < order.arrived
             order.arrived = max(order.arrived, number)
             arrive()
@@ -417,7 +433,9 @@ class _Asking:
         network, link = self._network, (self._me, self._peer)
         if self._transport.closed:
             return
-        network.deliver(link, lambda: self._arrive(packed))
+        # No node runs a client's request for a sender that has hung up.
+        is_own = type(self._request).__name__ not in _FORWARDING
+        network.deliver(link, lambda: self._arrive(packed), may_be_late=is_own)
         twice = network.faults.duplicate
         if twice and network.rng.random() < twice:
             network.traffic.duplicated += 1

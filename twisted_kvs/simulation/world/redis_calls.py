@@ -55,6 +55,16 @@ SETS = (
     "RENAME both",
     "DEL keys",
 )
+BITS = (
+    *["SETBIT key offset 1"] * 3,
+    "SETBIT key offset 0",
+    "APPEND key value",
+    "GET key",
+    "EXPIRE key life",
+    "COPY both REPLACE",
+    "DEL key",
+)
+"""Commands that change a part of a string, which is then mostly no text."""
 CONDITIONS = ("SET key value NX", "SET key value NX", "SET key value XX", "DEL key")
 """What an HTTP client can imitate with ``If-None-Match: *`` and ``If-Match: *``."""
 _COMMANDS = (*READS, *WRITES, *RENEWALS, *DECISIONS)
@@ -72,16 +82,19 @@ class CallGenerator:
         counts: bool = False,
         scripts: bool = False,
         sets: bool = False,
+        bits: bool = False,
     ) -> None:
         """
         :param serial: returns a new positive number each time, for values and TTLs.
         :param counts: whether to generate increments, too.
         :param scripts: whether to also generate Lua, locks, and commands across keys.
         :param sets: whether the keys hold sets, and nothing else.
+        :param bits: whether the keys hold bitmaps.
         """
         self._rng, self.keys, self._serial = rng, keys, serial
         self._scripts, self._sets = scripts and not sets, sets
         forms = SETS if sets else _COMMANDS + (SCRIPTS * 2 + ACROSS) * scripts
+        forms = BITS if bits else forms
         self._forms = [one for one in forms if len(keys) > 1 or "both" not in one]
         # An even mixture would overwrite most renewals at once.
         self._weights = [rng.choice((0.1, 1, 1, 4)) for _ in self._forms]
@@ -166,6 +179,8 @@ class CallGenerator:
                     words += self._rng.sample(self.keys, 2)
                 case "member":
                     words.append(self._rng.choice("abcd"))
+                case "offset":
+                    words.append(str(self._rng.randrange(64)))
                 case "value":
                     words.append(self._value())
                 case "life":

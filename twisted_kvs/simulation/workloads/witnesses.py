@@ -1,7 +1,7 @@
 """
-Failures of a primary that has answered writes before their commit (R55).
+Redis clients that depend on writes which were answered before their commit (R55).
 
-Meanwhile a *witness* at each node writes a new key, and reads those of all witnesses.
+A *witness* at each node writes a new key, and reads those of all witnesses.
 While its connection is open, it must find each key that it has seen before any disk had
 it.  That ends when its node has settled the write, which is then like any other.
 
@@ -15,45 +15,28 @@ from random import Random
 from twisted_kvs.core.causality import covers
 from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.model.jobs import Act
-from twisted_kvs.simulation.testbed import Testbed, operation
+from twisted_kvs.simulation.testbed import operation
 from twisted_kvs.simulation.violation import Violation
-from twisted_kvs.simulation.workloads.clients import Clients
-from twisted_kvs.simulation.workloads.queue_clients import (
-    Script,
-    ScriptedClients,
-    call_of,
-)
 from twisted_kvs.simulation.world.cluster import Process
 
-from .aimed import AimedFaults
+from .queue_clients import Script, ScriptedClients, call_of
 
 _PAUSES_S = (0, 0, 0.003, 0.02, 0.1, 0.5)
 """Before each read of a witness."""
 
 
-class EarlyFailures(ScriptedClients):
-    """The witnesses, and the faults that strike while they are active."""
-
-    def __init__(self, testbed: Testbed, clients: Clients, aimed: AimedFaults) -> None:
-        super().__init__(testbed, clients)
-        self._aimed, self._monitor = aimed, testbed.monitor
+class Witnesses(ScriptedClients):
+    """The witnesses, and the checks of what they read."""
 
     @operation
-    def fail_owing(self, how: str, milliseconds: int, draw: int) -> None:
-        """A primary that owes a commit fails or leaves for some time."""
+    def witness(self, draw: int) -> None:
+        """A witness begins at each node, and stays for the next operations."""
         rng, names = Random(draw), self._testbed.names
         keys = [f"w{next(self._jobs)}" for _ in names]
         for node, key in enumerate(keys):
             if process := self._testbed.main(names[node]):
                 self.connect(node, self._witness(rng, process, key, keys))
         self._cluster.advance(rng.choice((0, 0.003, 0.006, 0.012)))
-        promised = self._monitor.journal.promised
-        self._cluster.advance(0.5, until=lambda: any(map(promised, names)))
-        node = rng.choice([n for n, name in enumerate(names) if promised(name)] or [0])
-        self._testbed.events["failed owing"] += bool(promised(names[node]))
-        self._aimed.strike(how, node, milliseconds, draw)
-        self._cluster.advance(milliseconds / 1000)
-        self._aimed.recover(how, node)
 
     def _witness(
         self, rng: Random, process: Process, own: str, keys: list[str]
