@@ -218,6 +218,12 @@ class BacklogTests(PrimaryCase):
             self.simulation.injector.restart(at)
             self.assert_arrives()
 
+    def test_a_stop(self) -> None:
+        """The sender finishes the transfer before it stops."""
+        self.diverge()
+        self.simulation.injector.stop(1)
+        self.assertEqual(self.shown(), len(self.keys))
+
     def test_a_closed_snapshot(self) -> None:
         """The transfer resumes, and keeps the parts that are stored."""
         self.diverge()
