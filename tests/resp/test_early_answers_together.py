@@ -304,6 +304,7 @@ class DiskTests(TogetherCase):
         for command in "READONLY", "GET a", "GET a", "READWRITE", "SET a 1":
             self.reply(0, command)
 
+    @slow
     def test_push_in_the_journal(self) -> None:
         """A write that has waited for the commit is not run again elsewhere."""
         self.begin()

@@ -369,6 +369,7 @@ class HiddenTests(BackupCase):
             (found["expires"], found.get("hidden")), ("1900000000.000000", None)
         )
 
+    @slow
     def test_too_large_together(self) -> None:
         """A line counts the versions that it cannot hold."""
         self.simulation.injector.partition(0b0001)
