@@ -459,4 +459,11 @@ MUTATIONS = (
         "is_due",
         "tests.protocol.test_seals.ManySealsTests.test_tombstones_are_not_rewritten",
     ),
+    Mutation(
+        "R24",
+        "DBSIZE uses a count that has stopped between equal expiry times",
+        "is_full(due) or until.dot != END or",
+        "is_full(due) or",
+        "tests.storage.test_counting.ClusterTests.test_equal_expiry_times",
+    ),
 )

@@ -13,6 +13,7 @@ from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.core.versions import Version
 from twisted_kvs.requests.local.summarizer import Summarizer
 from twisted_kvs.simulation.checks import monitor
+from twisted_kvs.storage.api import END
 from twisted_kvs.storage.sqlite import key_counts as readable
 
 from .commits import A, B
@@ -89,6 +90,19 @@ class ClusterTests(RedisCase):
         self.assertEqual(line.ask("DBSIZE"), kept)
         faults = [one["fault"] for one in events if "fault" in one]
         self.assertEqual(faults, ["ValueError: a bug"] * 3)
+
+    def test_equal_expiry_times(self) -> None:
+        """DBSIZE is true while the count has stopped between them."""
+        self.patch(readable, "PASSED_ROWS", 1)
+        self.patch(monitor, "BUFFERS_EVERY", 1)
+        self.start(1, k=1, data_bytes_max=20_000)
+        line, disk = self.connect(), self.cluster.disks[self.names[0]]
+        at_ms = self.cluster.wall_us(self.names[0]) // 1000 + 100
+        for key in "abcde":
+            line.ask("SET", key, 1, "PXAT", at_ms)
+        self.cluster.advance(3, until=lambda: disk.readable.until.dot != END)
+        self.assertEqual(disk.readable.keys[0].keys, 3)
+        self.assertEqual(line.ask("DBSIZE"), 0)
 
     def test_summaries(self) -> None:
         """Writes go on if the figures of collections and streams cannot follow them."""

@@ -11,15 +11,17 @@ from collections import Counter
 from twisted_kvs.core.databases import BEFORE_MARKED, database_and_name
 from twisted_kvs.core.versions import visible
 from twisted_kvs.node import Node
+from twisted_kvs.storage.api import END
 
 
 def check_key_counts(node: Node) -> None:
     """Raise ``AssertionError`` unless a node's store has counted its keys right."""
     storage = node.replica_set.storage
     assert not storage.count_fault, f"{node.me} cannot count: {storage.count_fault}"
-    if storage.result.unfolded:
+    _, (wall_us, dot), counts = storage.readable
+    # Nodes do not use a count that has stopped between equal expiry times.
+    if storage.result.unfolded or dot != END:
         return
-    _, (wall_us, _), counts = storage.readable
     listed = Counter[tuple[int, str]]()
     for key, siblings in node.replica.antichains.lister()(BEFORE_MARKED):
         if won := visible(siblings, wall_us=wall_us):
