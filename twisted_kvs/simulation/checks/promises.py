@@ -306,6 +306,8 @@ def _claims(message: object) -> Iterator[VersionVector]:
         yield vectors.vv
     if delta := getattr(message, "delta", None):
         yield delta.claim
+    if carried := getattr(message, "carried", None):
+        yield from _claims(carried)
 
 
 def _values(call: QueueCall) -> Iterator[tuple[str, bytes, bool]]:
