@@ -13,10 +13,12 @@ import os
 from hypothesis import HealthCheck, settings
 from twisted.trial.runner import TestLoader
 
+from .abandoned import ignore_abandoned_coroutines
 from .selection import load_package
 
 # Trial has no hook by which a package chooses its tests.
 TestLoader.loadPackage = load_package  # type: ignore[method-assign] # see above
+ignore_abandoned_coroutines()
 
 # No deadlines and no check for slowness: both time examples by the wall clock, and a
 # busy machine is not a bug.

@@ -15,7 +15,6 @@ Rules: R3, write; R14, read; R20, retired actors; R39, sites.
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import filterfalse
@@ -102,10 +101,7 @@ class CausalFetch:
         try:
             await fetch.run()
         finally:
-            # The garbage collector closes this coroutine for a simulated node that was
-            # killed, and ``stop`` would resume it.
-            if not isinstance(sys.exception(), GeneratorExit):
-                fetch.stop()
+            fetch.stop()
 
     def _expanded(self, vector: VersionVector) -> VersionVector:
         return self.replica_set.replica.durable.retired.unpack(vector)

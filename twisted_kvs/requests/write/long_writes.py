@@ -6,7 +6,6 @@ Rules: R43, pops; R44, blocked clients; R48, ordered keys and ids; R52, long ste
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Awaitable
 from dataclasses import KW_ONLY, dataclass
 from functools import partial
@@ -137,10 +136,8 @@ class LongWrites:
 
             answer = executor.execute_as(request, add)
         finally:
-            # The garbage collector closes this coroutine when a simulation has ended.
-            if not isinstance(sys.exception(), GeneratorExit):
-                versions.drop()
-                self.replica_set.committer.kick()
+            versions.drop()
+            self.replica_set.committer.kick()
         step.view.unlock()
         # The report stays held back until the writes are on disk.
         await self.replica_set.committer.drained()
