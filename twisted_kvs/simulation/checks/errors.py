@@ -1,45 +1,54 @@
-"""The checker ``errors``: no node logs a critical error."""
+"""
+The checker ``errors``: a history logs no critical error, and leaves none unhandled.
+
+Invariant: the garbage collector does not run during a history.  It would report the
+errors of earlier histories, at a moment that no seed decides.  So all objects that the
+history has made are in the youngest generation.
+"""
 
 from __future__ import annotations
 
 import gc
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from twisted.logger import ILogObserver, LogEvent, LogLevel, globalLogPublisher
-from zope.interface import implementer
+from twisted.internet.defer import DebugInfo
+from twisted.logger import LogEvent, LogLevel, formatEvent, globalLogPublisher
 
 from twisted_kvs.simulation.violation import Violation
-
-
-@implementer(ILogObserver)
-class _Failures:
-    """Collects critical errors that nodes log."""
-
-    def __init__(self) -> None:
-        self.seen: list[LogEvent] = []
-
-    def __call__(self, event: LogEvent) -> None:
-        ours = str(event.get("log_namespace", "")).startswith("twisted_kvs.")
-        if ours and event.get("log_level") is LogLevel.critical:
-            self.seen.append(event)
+from twisted_kvs.simulation.world.disk import free_old_disks
 
 
 @contextmanager
 def no_failures() -> Iterator[None]:
-    """Raise a violation if a node logs a critical error in this block."""
-    observer = _Failures()
-    # No garbage collection meanwhile: it would log errors that nodes of earlier
-    # histories have left behind.
-    collecting = gc.isenabled()
+    """
+    Raise a violation if this block logs a critical error, leaves a failure in a
+    Deferred, or has an exception that Python cannot raise, as in a finalizer.
+    """
+    seen: list[str] = []
+
+    def observe(event: LogEvent) -> None:
+        if event.get("log_level") is LogLevel.critical:
+            seen.append(f"{formatEvent(event)} {event.get('log_failure', '')}")
+
+    free_old_disks()
+    gc.collect(0)
+    collecting, hook = gc.isenabled(), sys.unraisablehook
     gc.disable()
-    globalLogPublisher.addObserver(observer)
+    sys.unraisablehook = lambda one: seen.append(f"{one.exc_value!r} in {one.object}")
+    globalLogPublisher.addObserver(observe)
     try:
         yield
     finally:
-        globalLogPublisher.removeObserver(observer)
+        # Twisted logs a failure only when its Deferred is freed, which may be never.
+        for one in gc.get_objects(0):
+            if type(one) is DebugInfo and one.failResult is not None:
+                seen.append(f"unhandled: {one.failResult.getTraceback()}")
+                one.failResult = None
+        globalLogPublisher.removeObserver(observe)
+        sys.unraisablehook = hook
         if collecting:
             gc.enable()
-    if observer.seen:
-        event = observer.seen[0]
-        raise Violation("errors", str(event.get("log_failure", event)))
+    if seen:
+        raise Violation("errors", "\n".join(seen[:2]))

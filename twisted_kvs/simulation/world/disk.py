@@ -55,7 +55,7 @@ LINGER_S = 0.006
 EARLY_EVERY = 3
 """One in this many commits is written when it begins."""
 OPEN_FILES_MAX = 1500
-"""About ten for each disk; see ``_free_old_disks``."""
+"""About ten for each disk; see ``free_old_disks``."""
 _ROWS = select_stored("key, dot, value, ts, past, expires, hash", "1")
 _OWNER, _FINGERPRINTS = Name("disk:1"), ("",)
 
@@ -99,7 +99,7 @@ class SimulatedDisk(SqliteStorage):
             its writes.
         :param files: the content of the data directory; by default that of a new store.
         """
-        _free_old_disks()
+        free_old_disks()
         path = Path(tempfile.mkdtemp(prefix=_prefix()))
         for name, content in (files or _new_files()).items():
             (path / name).write_bytes(content)
@@ -327,10 +327,10 @@ class SimulatedDisk(SqliteStorage):
         self.slot_range = slot_range
 
 
-def _free_old_disks() -> None:
+def free_old_disks() -> None:
     """Keep files from running out: nodes form cycles, so Python frees them late."""
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if len([*Path("/dev/fd").iterdir()]) > min(OPEN_FILES_MAX, limit // 2):
+    if gc.isenabled() and len(os.listdir("/dev/fd")) > min(OPEN_FILES_MAX, limit // 2):
         gc.collect()
 
 
