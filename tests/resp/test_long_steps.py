@@ -205,6 +205,15 @@ class SnapshotTests(LongStepCase):
         self.assertEqual(outcome(self.long), [b"old", None, b"old", None, "OK"])
         self.assert_everywhere("MGET k copy", [b"http", b"1"])
 
+    def test_key_changes_twice(self) -> None:
+        """The step sees neither of the two writes."""
+        self.start_long("GET k", "SLEEP 2", "GET k", "SET copy 1")
+        client = self.client()
+        for value in "first", "second":
+            client.put(self.names[0], "k", value)
+        self.cluster.advance(3)
+        self.assertEqual(outcome(self.long), [b"old", None, b"old", "OK"])
+
     def test_behind_and_overtaken(self) -> None:
         """It begins again rather than miss the write of another step."""
         self.start_long("GET k", "SLEEP 2", "INCR n")
@@ -285,6 +294,14 @@ class LaneTests(LongStepCase):
         self.assertIsNone(outcome(self.lines[1]))
         self.cluster.advance(2)
         self.assertEqual(outcome(self.lines[1]), [None, "OK"])
+
+    def test_overtaken_by_a_long_step(self) -> None:
+        """A step that is behind begins again rather than miss the other's write."""
+        self.start_long("GET k", "SLEEP 4", "INCR n")
+        self.client().put(self.names[0], "k", "http")
+        send_together(self.lines[1], "SLEEP 0.25", "SET n 5")
+        self.cluster.advance(10)
+        self.assertEqual(outcome(self.long), [b"http", None, 6])
 
     def test_no_deadlock(self) -> None:
         """Two steps that need each other's keys run one after the other."""

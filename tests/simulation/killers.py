@@ -20,6 +20,7 @@ from unittest import TestSuite
 
 from hypothesis import Phase, settings
 from twisted.logger import globalLogBeginner
+from twisted.python.failure import Failure
 from twisted.trial.reporter import TestResult
 from twisted.trial.runner import TestLoader
 
@@ -77,7 +78,12 @@ def _test(name: str) -> Outcome:
     result = TestResult()
     for test in select(TestSuite([TestLoader().loadByName(name)]), "all"):
         test.run(result)
-        errors = "".join(failure.getTraceback() for _, failure in result.errors)
-        if result.failures or ".Violation: " in errors or ".Difference: " in errors:
+        if result.failures or any(_is_verdict(error) for _, error in result.errors):
             return Outcome(True, test.id())
-    return Outcome(False, "".join(repr(one.value) for _, one in result.errors[:1]))
+    return Outcome(False, "".join(repr(error.value) for _, error in result.errors[:1]))
+
+
+def _is_verdict(error: Failure) -> bool:
+    """Return whether a checker has failed, or a simulated client got no reply."""
+    text = error.getTraceback()
+    return any(x in text for x in (".Violation: ", ".Difference: ", ": replies in "))

@@ -271,6 +271,20 @@ class LargeValueTests(SynchronousTestCase):
         self.assertEqual([v.upto for v in found], [v.upto for v in stored])
 
 
+class ListingTests(SynchronousTestCase):
+    """Listings without values."""
+
+    def test_siblings_keep_their_values(self) -> None:
+        """Whether a read shows a key with siblings depends on their values (R32)."""
+        actors = Actor("10.0.0.1:80#01"), Actor("10.0.0.2:80#01")
+        stored = [Version(one, 1, "k", b"1", ts, {}) for ts, one in enumerate(actors)]
+        disk = Disk()
+        disk.state = {"k": tuple(stored)}
+        listed = PendingSiblings(disk).lister(applied=False, values=False)
+        ((_, siblings),) = listed("k")
+        self.assertEqual([version.value for version in siblings], [b"1", b"1"])
+
+
 class RangeTests(SynchronousTestCase):
     """Seals that a commit drops while their keys are read and written."""
 

@@ -41,6 +41,15 @@ class WriteTests(ReplicaCase):
             [(both_actors(b.actor)[1], counter) for counter in (1, 2)],
         )
 
+    def test_an_edit_replaces_no_missing_write(self) -> None:
+        """Not even one that its client knows: that may be an increment (R33)."""
+        a, b = self.stations(2)
+        missing = a.put("k")
+        (edit,) = b.replica.put_together(
+            [("k", b"1", 0)], missing.payload, wall_us=9, edited=["k"]
+        )
+        self.assertFalse(leq(missing.version.upto, edit.version.past))
+
     def test_a_write_of_two_keys_replaces_the_versions_of_both(self) -> None:
         """Also while the node lacks writes that it has heard of."""
         a, b, c = self.stations(3)
