@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.simulation.mutation import Mutation, Search
+from tests.simulation.mutation import Mutation
 
 MUTATIONS = (
     Mutation(
@@ -17,7 +17,7 @@ MUTATIONS = (
         "a bulk seal in a delta removes nothing",
         "self._apply_bulk(BulkSeal.of(version))",
         "pass",
-        Search("plain", "merging", operations="miss_seals 1 0"),
+        "tests.core.gc.test_bulk_seals.BulkSealTests.test_delta",
     ),
     Mutation(
         "R9",

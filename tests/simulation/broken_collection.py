@@ -1,44 +1,39 @@
-"""Faults of garbage collection and pages that drawn comparisons with a control show."""
+"""Faults of garbage collection and pages that comparisons with a control showed."""
 
 from __future__ import annotations
 
-from tests.simulation.mutation import Mutation, Search
+from tests.simulation.mutation import Mutation
 
 MUTATIONS = (
-    Mutation(
-        "R45",
-        "a join takes the lowest generation",
-        "generation=max([history.generation",
-        "generation=min([history.generation",
-        Search("control"),
-    ),
     Mutation(
         "R47",
         "the split of a page drops its removed increments",
         "parts[path(name)[depth]].history.removed[name] = record",
         "pass",
-        Search("control"),
+        "tests.protocol.test_pages.RootTests.test_a_removed_increment_stays_removed",
     ),
     Mutation(
         "R46",
         "a new filter of evicted keys replaces the stored one",
         "bytearray(self._replica_set.replica.forgotten or size)",
         "bytearray(size)",
-        Search("control"),
+        "tests.protocol.test_absent_versions.EvictedTests."
+        "test_filter_survives_a_restart",
     ),
     Mutation(
         "R45",
         "orphaned rows go as soon as they are stable themselves",
         "leq(found_at, stable) and all",
         "all",
-        Search("control"),
+        "tests.simulation.control.test_comparison.ComparisonTests."
+        "test_evicted_list_returns_in_two_steps",
     ),
     Mutation(
         "R47",
         "an increment in a page counts as no addition",
         "page.add(name, amount))",
         "page.add(name, amount), adds=False)",
-        Search("control"),
+        "tests.resp.test_crdts.ConflictTests.test_each_row_in_pages",
     ),
     Mutation(
         "R45",

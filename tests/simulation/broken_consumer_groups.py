@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.simulation.mutation import Mutation, Search
+from tests.simulation.mutation import History, Mutation
 
 MUTATIONS = (
     Mutation(
@@ -10,10 +10,8 @@ MUTATIONS = (
         "a delivery does not move the cursor",
         "group.advance(new)",
         "pass",
-        Search(
-            "queues",
-            operations="work_stream 0 1; advance 2500; work_stream 1 2; "
-            "work_stream_apart 0 3",
+        History(
+            "work_stream 0 1; advance 2500; work_stream 1 2; work_stream_apart 0 3"
         ),
     ),
     Mutation(
@@ -21,12 +19,11 @@ MUTATIONS = (
         "a group goes by the last delivered id",
         "rest.walk(after(id_at(floor)) if floor else None)",
         "rest.walk(after(id_at(self.cursor.last)))",
-        Search(
-            "queues",
-            operations="work_stream_apart 0 0; advance 2500; work_stream_apart 1 1; "
+        History(
+            "work_stream_apart 0 0; advance 2500; work_stream_apart 1 1; "
             "advance 2500; work_stream_apart 2 2; advance 2500; "
             "work_stream_apart 3 3; advance 2500; work_stream_apart 4 4; "
-            "advance 2500; work_stream_apart 5 5",
+            "advance 2500; work_stream_apart 5 5"
         ),
     ),
     Mutation(
@@ -34,10 +31,8 @@ MUTATIONS = (
         "a claim forgets the pending entry",
         "group.put_pending(entry_id, Pending(self.consumer, self.delivered_ms, count))",
         "group.drop_pending(entry_id)",
-        Search(
-            "queues",
-            operations="work_stream 0 1; advance 2500; work_stream 1 2; "
-            "work_stream_apart 0 3",
+        History(
+            "work_stream 0 1; advance 2500; work_stream 1 2; work_stream_apart 0 3"
         ),
     ),
     Mutation(
@@ -45,10 +40,8 @@ MUTATIONS = (
         "XACK leaves the item",
         "self._changing.draft.remove([item])",
         "pass",
-        Search(
-            "queues",
-            operations="work_stream 0 1; advance 2500; work_stream 1 2; "
-            "work_stream_apart 0 3",
+        History(
+            "work_stream 0 1; advance 2500; work_stream 1 2; work_stream_apart 0 3"
         ),
     ),
     Mutation(

@@ -10,7 +10,7 @@ MUTATIONS = (
         "the rows of a deleted list count for the cap until its commit",
         "self._evictor.before_early_answer(accepted.values)",
         "pass",
-        "tests.resp.test_early_answers_together.CapTests",
+        "tests.resp.test_early_answers_together.CapTests.test_no_eviction",
     ),
     Mutation(
         "R55",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.simulation.mutation import Mutation, Search
+from tests.simulation.mutation import History, Mutation
 
 MUTATIONS = (
     Mutation(
@@ -222,38 +222,29 @@ MUTATIONS = (
         "an eviction is dated after all writes",
         "(key, None, 0), below, _names(siblings)",
         "(key, None, 0), 2**62, ()",
-        Search("plain", "merging", "evictions"),
+        "tests.eviction.test_replicas.SlowClockTests.test_past_is_gone_at_one_replica",
     ),
     Mutation(
         "R45",
         "an eviction does not name its value",
         "below, _names(siblings)",
         "below, ()",
-        Search(
-            "plain",
-            "merging",
-            "evictions",
-            operations="advance 2000; evict_beside_slow_clock 0 0",
-        ),
+        History("advance 2000; evict_beside_slow_clock 0 0", policy="allkeys-lru"),
     ),
     Mutation(
         "R45",
         "compaction forgets the pasts beside an eviction",
         "awaited or has_eviction(siblings)",
         "awaited",
-        Search(
-            "plain",
-            "merging",
-            "evictions",
-            operations="advance 2000; evict_beside_slow_clock 0 0",
-        ),
+        History("advance 2000; evict_beside_slow_clock 0 0", policy="allkeys-lru"),
     ),
     Mutation(
         "R45",
         "a lone seal is dropped without raising the floor",
         "checked, self._floor = upto, join(self._floor, upto)",
         "checked = upto",
-        "tests.core.replica.test_replica.SealTests",
+        "tests.core.replica.test_replica.SealTests."
+        "test_the_seals_of_a_slice_are_one_batch",
     ),
     Mutation(
         "R45",
@@ -274,7 +265,7 @@ MUTATIONS = (
         "an eviction seals a value that some member lacks",
         " and leq(shown.upto, stable)",
         "",
-        Search("plain", "merging", "evictions"),
+        "tests.eviction.test_replicas.PartitionTests.test_member_that_does_not_evict",
     ),
     Mutation(
         "R45",
@@ -288,7 +279,7 @@ MUTATIONS = (
         "an eviction removes the items that it has seen",
         "replica.editor.forgetting(shown)",
         "replica.editor.replacing(siblings, None, 0, below)[0]",
-        Search("merging", "evictions"),
+        "tests.eviction.test_whole_keys.WholeKeyTests.test_concurrent_change",
     ),
     Mutation(
         "R45",
@@ -444,6 +435,6 @@ MUTATIONS = (
         "an eviction ranks below its oldest sibling",
         "return max(stamps, default=SEAL_TS)",
         "return min(stamps, default=SEAL_TS)",
-        "tests.core.test_versions.EvictionTests",
+        "tests.core.test_versions.EvictionTests.test_it_ranks_like_its_newest_version",
     ),
 )

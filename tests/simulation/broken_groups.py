@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.simulation.mutation import Mutation, Search
+from tests.simulation.mutation import History, Mutation
 
 _KEPT = "copies[place_of(key)].add_row(dot, stage, hash_)"
 _GRAVES = "copies[place_of(key)].add_grave(dot, key)"
@@ -18,7 +18,7 @@ MUTATIONS = (
         "all groups have the same keys for messages",
         '_derive(secret, b"peer") for secret in known',
         '_derive(secret, b"peer") for secret in self._given',
-        Search("plain", "merging", "groups"),
+        "tests.groups.test_layout.LayoutTests.test_stores",
     ),
     Mutation(
         "G5",
@@ -34,90 +34,81 @@ MUTATIONS = (
         "a payload from before a split is ignored",
         "(label + 1) * halves - groups)",
         "(label + 1) * halves - groups)[: halves == 1]",
-        Search("plain", "merging", "groups"),
+        "tests.groups.test_parts.PayloadTests.test_nothing_is_lost",
     ),
     Mutation(
         "G8",
         "a split keeps the checksum of the whole store",
         "live_hash=self._hash,",
         "live_hash=whole.live_hash,",
-        Search("plain", "merging", "groups"),
+        "tests.storage.sqlite.test_split_copy.HalvesTests."
+        "test_halves_have_exactly_what_the_whole_has",
     ),
     Mutation(
         "G8",
         "a split keeps foreign keys",
         _KEPT,
         "copies[1].add_row(dot, stage, hash_)",
-        Search("plain", "merging", "groups"),
+        "tests.storage.sqlite.test_split_copy.HalvesTests."
+        "test_halves_have_exactly_what_the_whole_has",
     ),
     Mutation(
         "G8",
         "a split leaves out the versions of stages",
         _KEPT,
         f"stage or {_KEPT}",
-        Search("plain", "merging", "groups"),
+        "tests.storage.sqlite.test_split_copy.HalvesTests."
+        "test_halves_have_exactly_what_the_whole_has",
     ),
     Mutation(
         "G8",
         "a split does not copy fences",
         _COPY,
         _COPY.replace("whole", "Tally(serial=whole.serial, valid=whole.valid)"),
-        Search(
-            "plain",
-            "merging",
-            "groups",
-            operations="split_at_state 'fence' 2 0; restore_deleted_key 0 0",
-        ),
+        "tests.storage.sqlite.test_split_copy.HalvesTests."
+        "test_halves_have_exactly_what_the_whole_has",
     ),
     Mutation(
         "G8",
         "a split does not copy graves",
         _GRAVES,
         "pass",
-        Search(
-            "plain",
-            "merging",
-            "groups",
-            operations="put 0 0 0; advance 200; watch 2 0 True; watch 2 0 True; "
-            "watch 2 2 True; delete_and_compact 0 0; advance 5000; "
-            "advance 5000; split_all 0 2 0; advance 700",
-        ),
+        "tests.storage.sqlite.test_split_copy.HalvesTests."
+        "test_halves_have_exactly_what_the_whole_has",
     ),
     Mutation(
         "G8",
         "a split keeps foreign graves",
         _GRAVES,
         "copies[1].add_grave(dot, key)",
-        Search(
-            "plain",
-            "merging",
-            "groups",
-            operations="use_any_group 0 0 0; use_any_group 0 0 1; advance 200; "
-            "batch 0 0 0; advance 200; delete_and_compact 0 0; "
-            "delete_and_compact 0 1; delete_and_compact 0 2; advance 5000; "
-            "advance 5000; split_all 0 4 0; advance 700",
-        ),
+        "tests.storage.sqlite.test_split_copy.HalvesTests."
+        "test_halves_have_exactly_what_the_whole_has",
     ),
     Mutation(
         "G8",
         "a split does not copy VV",
         _COPY,
         _COPY_WITH.format(f"vv=dict({_LAST})"),
-        Search("plain", "merging", "groups"),
+        "tests.storage.sqlite.test_split_copy.HalvesTests."
+        "test_halves_have_exactly_what_the_whole_has",
     ),
     Mutation(
         "G8",
         "a split does not copy the clock",
         _COPY,
         _COPY_WITH.format("clock={}"),
-        Search("plain", "merging", "groups"),
+        "tests.storage.sqlite.test_split_copy.HalvesTests."
+        "test_halves_have_exactly_what_the_whole_has",
     ),
     Mutation(
         "G8",
         "a split does not copy the floor",
         _COPY,
         _COPY_WITH.format("floor={}"),
-        Search("plain", "merging", "groups"),
+        History(
+            "put 0 0 0; delete_and_compact 0 0; advance 5000; split_all 0 2 0; "
+            "advance 700"
+        ),
     ),
     Mutation(
         "G8",

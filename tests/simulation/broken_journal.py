@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.simulation.mutation import Mutation, Search
+from tests.simulation.mutation import History, Mutation
 
 MUTATIONS = (
     Mutation(
@@ -10,59 +10,36 @@ MUTATIONS = (
         "a start ignores the journal",
         "self._replay(_expanded(self._journal.left, self._replica))",
         "pass",
-        Search(
-            "plain",
-            "merging",
-            "early",
-            operations="advance 2000; fail_owing 'crash' 0 1",
-        ),
+        History("advance 2000; fail_owing 'crash' 0 1", commit_ms=500),
     ),
     Mutation(
         "R55",
         "the payload of an early answer names its write",
         "payload=accepted.request.payload,",
         "payload=Payload(early, accepted.request.payload.lamport),",
-        Search(
-            "plain", "merging", "early", operations="advance 2000; fail_owing 'not' 0 1"
-        ),
+        History("advance 2000; fail_owing 'not' 0 1", commit_ms=500),
     ),
     Mutation(
         "R55",
         "only gossip commits promised writes",
         "callLater(self._delay_s, self._commit_now)",
         "callLater(60, self._commit_now)",
-        Search(
-            "plain",
-            "merging",
-            "early",
-            operations="change_crdt 0 0; advance 700; change_crdt 0 1; advance 700; "
-            "change_crdt 0 2; advance 700; change_crdt 0 3; advance 700; "
-            "change_crdt 0 4; advance 700; change_crdt 0 5; advance 700",
-        ),
+        "tests.resp.test_early_answers.HealthyTests."
+        "test_committed_and_pushed_within_the_window",
     ),
     Mutation(
         "R55",
         "a read ignores that its replica lacks early writes",
         "not seen or leq(seen, self._showable(site))",
         "True",
-        Search(
-            "plain",
-            "merging",
-            "early",
-            operations="advance 2000; fail_owing 'crash' 4000 1",
-        ),
+        History("advance 2000; fail_owing 'crash' 4000 1", commit_ms=500),
     ),
     Mutation(
         "R55",
         "connections stay open after a loss",
         "open_session(self._abort_all)",
         "open_session(lambda: None)",
-        Search(
-            "plain",
-            "merging",
-            "early",
-            operations="advance 2000; fail_owing 'power-cut' 4000 1",
-        ),
+        History("advance 2000; fail_owing 'power-cut' 4000 1", commit_ms=500),
     ),
     Mutation(
         "R55",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.simulation.mutation import Mutation, Search
+from tests.simulation.mutation import History, Mutation
 
 MUTATIONS = (
     Mutation(
@@ -24,9 +24,7 @@ MUTATIONS = (
         "a node reports what its long step has not seen",
         "return reduce(meet, views, self.durable.vv) if views else None",
         "return None",
-        Search(
-            "plain", "merging", operations="advance 2000; delete_during_long_step 0 0"
-        ),
+        History("advance 2000; delete_during_long_step 0 0"),
     ),
     Mutation(
         "R52",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.simulation.mutation import Mutation, Search
+from tests.simulation.mutation import Mutation
 
 MUTATIONS = (
     Mutation(
@@ -10,7 +10,7 @@ MUTATIONS = (
         "a lookup in open values takes the deepest of several pages",
         "on_path[0] if len(on_path) == 1 else None",
         "on_path[-1] if on_path else None",
-        Search("merging"),
+        "tests.resp.test_open_values.LoneReadTests.test_after_a_partition",
     ),
     Mutation(
         "R47",
@@ -31,35 +31,35 @@ MUTATIONS = (
         "a change does not push down the pages that overlap",
         "while not self.is_leaf(path):",
         "while not (self.at(path) or self.is_leaf(path)):",
-        Search("merging"),
+        "tests.protocol.test_pages.TwoTreesTests.test_one_tree_is_left",
     ),
     Mutation(
         "R47",
         "the parts of a split page have seen nothing",
         "History(seen=dict(old.seen), horizon=old.horizon)",
         "History(horizon=old.horizon)",
-        Search("merging"),
+        "tests.resp.test_crdts.ConflictTests.test_each_row_in_pages",
     ),
     Mutation(
         "R47",
         "a join of heads drops the root",
         'root=root.pack() if roots else b"",',
         "",
-        Search("merging"),
+        "tests.protocol.test_pages.RootTests.test_a_removed_increment_stays_removed",
     ),
     Mutation(
         "R47",
         "a summary is not told of a peer's page",
         "self.summaries.touch(key)",
         "pass",
-        Search("merging"),
+        "tests.resp.test_pages.SummaryTests.test_next_primary_is_prepared",
     ),
     Mutation(
         "R47",
         "the sweeper leaves empty pages",
         "self._sweep_page(key, head.pages, unused)",
         "pass",
-        Search("merging"),
+        "tests.protocol.test_pages.SweepTests.test_both_sides_remove_the_last_members",
     ),
     Mutation(
         "R47",

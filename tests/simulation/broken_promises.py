@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.simulation.mutation import Mutation, Search
+from tests.simulation.mutation import History, Mutation
 
 MUTATIONS = (
     Mutation(
@@ -12,28 +12,28 @@ MUTATIONS = (
         "                self._journal.clear()\n        return True",
         "        if self._journal is not None:\n"
         "            self._journal.clear()\n        return True",
-        Search("plain", "merging", "early"),
+        History("advance 2000; race 0 0 False; slow 0 50; race 1 0 False", commit_ms=5),
     ),
     Mutation(
         "R52",
         "a long step misses what another long step has written",
         "other.view.ordering(keys)",
         "pass",
-        Search("plain", "merging"),
+        "tests.resp.test_long_steps.LaneTests.test_overtaken_by_a_long_step",
     ),
     Mutation(
         "R53",
         "a vote leaves before its watermark is durable",
         "if committer.stored.watermark != replica.watermark:",
         "committer.kick()\n        if False:",
-        Search("plain", "merging", "majority"),
+        "tests.resp.test_majority_keys.PrimaryTests.test_vote_is_kept",
     ),
     Mutation(
         "R8",
         "a push is acknowledged before its commit",
         "on_applied()\n        try:\n            await stored",
         "on_applied()\n        try:\n            stored.addErrback(repr)",
-        Search("plain", "merging"),
+        History("slow 1 900; put 0 0 0; advance 200"),
         also=(
             (
                 "restrict(replica.durable.vv, sorted(",
@@ -46,14 +46,14 @@ MUTATIONS = (
         "a node reports writes before their commit",
         "    vv=durable.vv,",
         "    vv=dict(replica.applied.vv),",
-        Search("plain", "merging"),
+        History("slow 1 900; put 0 0 0; advance 700; put 0 0 0; advance 700"),
     ),
     Mutation(
         "R53",
         "a witness votes without raising its watermark",
         "if not leq(asked.upto, mark.vv):",
         "if not (asked.witness or leq(asked.upto, mark.vv)):",
-        Search("plain", "merging", "majority"),
+        "tests.resp.test_majority_keys.PartitionTests.test_witness_without_data",
     ),
     Mutation(
         "R53",
@@ -67,21 +67,22 @@ MUTATIONS = (
         "a node forgets the early answers that came while it settled others",
         "if leq(self.vector, seen):",
         "if leq(seen, self.vector):",
-        Search("plain", "merging", "early"),
+        "tests.resp.test_early_answers.HealthyTests."
+        "test_early_answer_while_others_settle",
     ),
     Mutation(
         "R52",
         "a long step does not lock a missing key",
         "if self.locks and key[0] != ROWS:",
         "if self.locks and found and key[0] != ROWS:",
-        Search("plain", "merging"),
+        "tests.resp.test_long_steps.LockTests.test_writers_wait",
     ),
     Mutation(
         "R52",
         "a second change of a key shows the first one to a long step",
         "if not self.is_void and key not in self._former:",
         "if not self.is_void:",
-        Search("plain", "merging"),
+        "tests.resp.test_long_steps.SnapshotTests.test_key_changes_twice",
     ),
     Mutation(
         "R38",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.simulation.mutation import Mutation, Search
+from tests.simulation.mutation import History, Mutation
 
 MUTATIONS = (
     Mutation(
@@ -31,35 +31,35 @@ MUTATIONS = (
         "a join forgets that a sibling has emptied a lane",
         "one.history.unseen(name)]",
         "one.history.unseen(name) * (name in lanes)]",
-        Search("queues", "sites"),
+        "tests.core.crdt.test_lanes.LaneTests.test_join",
     ),
     Mutation(
         "R42",
         "lanes follow each other, whatever the positions of their elements",
         "heapq.merge(*parts, reverse=reverse)",
         "(one for part in parts for one in part)",
-        Search("queues"),
+        "tests.resp.test_lists.MergeTests.test_pushes_and_pops",
     ),
     Mutation(
         "R42",
         "a pop seals a row that has further elements",
         "overlaps(before, numbers) and not overlaps(lane.runs, numbers)",
         "overlaps(before, numbers)",
-        Search("queues"),
+        "tests.resp.test_lists.OneNodeTests.test_random_commands",
     ),
     Mutation(
         "R42",
         "the sweeper seals rows that are in use",
         "is_named = overlaps(runs, numbers)",
         "is_named = overlaps([], numbers)",
-        Search("queues"),
+        "tests.resp.test_lists.MergeTests.test_a_delete_spares_new_elements",
     ),
     Mutation(
         "R42",
         "the sweeper does not visit a deleted list",
         "is_sequence:\n                    self._note(rows_of(version.key), vv)",
         "is_sequence:",
-        Search("queues"),
+        "tests.resp.test_lists.OneNodeTests.test_an_expired_list_frees_its_rows",
     ),
     Mutation(
         "R42",
@@ -87,21 +87,21 @@ MUTATIONS = (
         "the primary of each site pops",
         "if not self._store_view.pops.may_pop:",
         "if False:",
-        Search("queues", "sites"),
+        "tests.resp.test_queues.SitesTests.test_no_element_twice",
     ),
     Mutation(
         "R43",
         "a pop writes no receipt",
         "keyspace.pops.keep_receipt(key, sequence.draft, Receipt(contents, left))",
         "pass",
-        Search("queues"),
+        "tests.resp.test_queues.ReceiptTests.test_the_node_of_a_worker_dies",
     ),
     Mutation(
         "R43",
         "a pop is confirmed although its connection is gone",
         "misses_reply or self.has_left()",
         "self.has_left()",
-        Search("queues"),
+        "tests.resp.test_queues.ReceiptTests.test_a_connection_breaks_during_a_pop",
     ),
     Mutation(
         "R43",
@@ -151,21 +151,21 @@ MUTATIONS = (
         "an undone move leaves its element in both lists",
         "sequence.remove(found)\n    return bool(found)",
         "return bool(found)",
-        Search("queues"),
+        "tests.resp.test_queues.ReceiptTests.test_the_node_of_a_worker_dies",
     ),
     Mutation(
         "R44",
         "the client that blocked last is served first",
         "return list(self._queues.get(key, ()))",
         "return list(self._queues.get(key, ()))[::-1]",
-        Search("queues"),
+        "tests.resp.test_queues.BlockingTests.test_order",
     ),
     Mutation(
         "R44",
         "a push at another site wakes no blocked client",
         "self.room.written(keys if commit.validate is None else None)",
         "pass",
-        Search("queues", "sites"),
+        "tests.resp.test_queues.SitesTests.test_pushes_are_local",
     ),
     Mutation(
         "R44",
@@ -186,13 +186,13 @@ MUTATIONS = (
         "a command stays in the queue after its timeout",
         "(outcome := await self._try(StepKind.WRITES))",
         "(outcome := None)",
-        Search("queues"),
+        "tests.resp.test_queues.BlockingTests.test_a_timeout_and_a_closed_connection",
     ),
     Mutation(
         "R42",
         "a push is placed by the clock alone",
         "max(distance + 1, int.from_bytes(tag[:STAMP_BYTES]))",
         "int.from_bytes(tag[:STAMP_BYTES])",
-        Search("queues", operations="advance 2000; push_behind_clock 1"),
+        History("advance 2000; push_behind_clock 1"),
     ),
 )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.simulation.mutation import Mutation, Search
+from tests.simulation.mutation import History, Mutation, Search
 
 _BELOW_HORIZON = "not leq(durable.horizon, since.done))"
 
@@ -12,7 +12,10 @@ MUTATIONS = (
         "a key counts if any of its siblings has a value",
         "won = visible(siblings, wall_us=max(passed, default=0))",
         "won = next((v for v in siblings if not v.is_over(0)), None)",
-        Search("plain", "merging"),
+        History(
+            "put 0 0 0; advance 200; partition 1; put 0 0 0; advance 700; "
+            "delete 1 1 0; advance 700; heal; advance 2500"
+        ),
     ),
     Mutation(
         "R24",
@@ -26,11 +29,9 @@ MUTATIONS = (
         "the payload of a page leaves out deleted keys",
         "            examined.append(siblings)\n",
         "            examined.append(siblings if visible(siblings) else ())\n",
-        Search(
-            "plain",
-            "merging",
-            operations="batch 0 0 0; advance 200; delete 0 0 0; advance 50; "
-            "list 1 0 0; advance 200",
+        History(
+            "batch 0 0 0; advance 200; delete 0 0 0; advance 50; list 1 0 0; "
+            "advance 200"
         ),
     ),
     Mutation(
@@ -38,34 +39,24 @@ MUTATIONS = (
         "a page shows what is not on disk",
         "self._steps[pending[at]][step][1]",
         "self._steps[pending[at]][-1][1]",
-        Search(
-            "plain",
-            "merging",
-            operations="slow 0 900; put 0 0 0; list 1 0 0; advance 700",
-        ),
+        History("slow 0 900; put 0 0 0; list 1 0 0; advance 700"),
     ),
     Mutation(
         "R24",
         "a page counts as fresh without what its writes depend on",
         'fresh = not replica.lacks("", vector)',
         'fresh = not replica.lacks("", request.payload.vector)',
-        Search(
-            "plain",
-            "merging",
-            operations="partition 4; put 0 2 0; advance 1100; put 0 0 1; advance 700; "
-            "list 2 0 0; advance 700",
-        ),
+        "tests.requests.local.test_queries.ListTests."
+        "test_page_that_lacks_what_its_writes_depend_on_is_stale",
     ),
     Mutation(
         "R25",
         "the VV of a peer counts before this node covers it",
         "in self._ahead if leq(had, mine)]:",
         "in self._ahead]:",
-        Search(
-            "plain",
-            "merging",
-            operations="cut 0 1 True; put 0 0 0; advance 1100; full 1 True; heal; "
-            "advance 2500; get_with_max_staleness 2 1 1; advance 700",
+        History(
+            "cut 0 1 True; put 0 0 0; advance 1100; full 1 True; heal; advance 2500; "
+            "get_with_max_staleness 2 1 1; advance 700"
         ),
     ),
     Mutation(
@@ -74,16 +65,13 @@ MUTATIONS = (
         "return self.of(peer).acknowledged.until(self.replica.durable.vv)",
         "known = self.of(peer).acknowledged.until(self.replica.durable.vv)\n"
         "        return NEVER if known == NEVER else self._runtime.moment()",
-        Search(
-            "plain",
-            "merging",
-            operations="slow 1 900; put 0 0 0; advance 700; forget 2; "
-            "get_with_max_staleness 2 1 1; put 0 0 0; advance 700; "
-            "forget 2; get_with_max_staleness 2 1 1; put 0 0 0; "
-            "advance 700; forget 2; get_with_max_staleness 2 1 1; "
-            "put 0 0 0; advance 700; forget 2; "
-            "get_with_max_staleness 2 1 1; put 0 0 0; advance 700; "
-            "forget 2; get_with_max_staleness 2 1 1",
+        History(
+            "slow 1 900; put 0 0 0; advance 700; forget 2; "
+            "get_with_max_staleness 2 1 1; put 0 0 0; advance 700; forget 2; "
+            "get_with_max_staleness 2 1 1; put 0 0 0; advance 700; forget 2; "
+            "get_with_max_staleness 2 1 1; put 0 0 0; advance 700; forget 2; "
+            "get_with_max_staleness 2 1 1; put 0 0 0; advance 700; forget 2; "
+            "get_with_max_staleness 2 1 1"
         ),
     ),
     Mutation(
@@ -91,7 +79,7 @@ MUTATIONS = (
         "the wall clock does not show that a virtual machine was paused",
         "(self.wall_us() - since.wall_us) / 1e6",
         "0.0",
-        Search("plain", "merging", operations="suspend_vm 0 0"),
+        History("suspend_vm 0 0"),
         also=((" or self.wall_us < other.wall_us", ""),),
     ),
     Mutation(
@@ -99,7 +87,7 @@ MUTATIONS = (
         "a Redis client that reconnects finds what its new node has",
         "recent=not self.used, site",
         "recent=False, site",
-        Search("plain", "merging", operations="k 0 3; advance 2500"),
+        History("k 0 3; advance 2500", modes=("plain",), settings="local"),
     ),
     Mutation(
         "R9",
@@ -121,12 +109,9 @@ MUTATIONS = (
         "a dropped seal leaves no grave",
         "for seal in seals if not is_internal(seal[1])",
         "for seal in ()",
-        Search(
-            "plain",
-            "merging",
-            operations="put 0 0 0; advance 200; watch 2 0 True; watch 2 0 True; "
-            "watch 2 2 True; delete_and_compact 0 0; advance 5000; "
-            "advance 5000",
+        History(
+            "put 0 0 0; advance 200; watch 2 0 True; watch 2 0 True; watch 2 2 True; "
+            "delete_and_compact 0 0; advance 5000; advance 5000"
         ),
     ),
     Mutation(
@@ -134,14 +119,18 @@ MUTATIONS = (
         "a seal that is dropped by range leaves no grave",
         "self._graveyard.bury(pasts.seals)",
         "pass",
-        Search("plain", "merging"),
+        History(
+            "put 0 0 0; advance 200; watch 2 0 True; watch 2 0 True; watch 2 2 True; "
+            "delete_and_compact 0 0; advance 5000; advance 5000"
+        ),
     ),
     Mutation(
         "R26",
         "a seal leaves no grave if its key has other versions",
         "bury(compaction.dropped_seals(before, siblings))",
         "bury([] if siblings else compaction.dropped_seals(before, siblings))",
-        Search("plain", "merging", operations="seal_without_loser 0 0"),
+        "tests.core.queries.test_feed.TrapTests."
+        "test_deletion_leaves_a_grave_beside_a_concurrent_write",
         also=(
             (
                 "bury(pasts.seals)",
@@ -154,20 +143,17 @@ MUTATIONS = (
         "a full join does not raise the horizon",
         "if stage.fence is not None:\n            self._graveyard.lose()",
         "if stage.fence is not None:\n            assert self._graveyard",
-        Search("plain", "merging", operations="restore_deleted_key 0 0"),
+        History("restore_deleted_key 0 0"),
     ),
     Mutation(
         "R26",
         "a reader below the horizon continues without a reset",
         _BELOW_HORIZON,
         "False)",
-        Search(
-            "plain",
-            "merging",
-            operations="batch 0 0 0; advance 200; watch 2 0 True; advance 1; "
-            "watch 2 2 True; delete_and_compact 0 0; "
-            "delete_and_compact 0 1; delete_and_compact 0 2; advance 5000; "
-            "replace 1; advance 2500",
+        History(
+            "batch 0 0 0; advance 200; watch 2 0 True; advance 1; watch 2 2 True; "
+            "delete_and_compact 0 0; delete_and_compact 0 1; delete_and_compact 0 2; "
+            "advance 5000; replace 1; advance 2500"
         ),
     ),
     Mutation(
@@ -175,11 +161,9 @@ MUTATIONS = (
         "a reader below the floor gets a reset",
         _BELOW_HORIZON,
         _BELOW_HORIZON.replace("horizon", "floor"),
-        Search(
-            "plain",
-            "merging",
-            operations="put 0 0 0; advance 200; watch 2 0 True; advance 1; "
-            "watch 2 2 True; put 0 0 0; advance 5000; advance 5000",
+        History(
+            "put 0 0 0; advance 200; watch 2 0 True; advance 1; watch 2 2 True; "
+            "put 0 0 0; advance 5000; advance 5000"
         ),
     ),
     Mutation(
@@ -195,11 +179,9 @@ MUTATIONS = (
         "a node that lacks writes continues a feed at once",
         "is None\n            or self.lacks(vv)\n",
         "is None\n",
-        Search(
-            "plain",
-            "merging",
-            operations="partition 1; put 0 0 0; advance 200; watch 2 0 True; "
-            "advance 1; watch 2 1 False; advance 1",
+        History(
+            "partition 1; put 0 0 0; advance 200; watch 2 0 True; advance 1; "
+            "watch 2 1 False; advance 1"
         ),
     ),
     Mutation(
@@ -207,23 +189,15 @@ MUTATIONS = (
         "changes during the first listing are not reported",
         "since = since._replace(after=after)",
         "since = since._replace(after=after, done=vv)",
-        Search(
-            "plain",
-            "merging",
-            operations="batch 0 0 0; advance 200; watch 1 0 True; batch 0 0 0; "
-            "advance 200; advance 1; advance 1",
-        ),
+        "tests.core.queries.test_feed.RoamingTests.test_copy_is_what_the_replica_shows",
     ),
     Mutation(
         "R26",
         "a change that a page had no room for counts as reported",
         "done if before is None else join(done, until(upto, before))",
         "join(done, until(upto, dot))",
-        Search(
-            "plain",
-            "merging",
-            operations="watch 1 0 True; advance 1; batch 0 0 0; advance 200; "
-            "advance 1; advance 1",
+        History(
+            "watch 1 0 True; advance 1; batch 0 0 0; advance 200; advance 1; advance 1"
         ),
     ),
     Mutation(
@@ -231,31 +205,22 @@ MUTATIONS = (
         "a feed is live although changes came during its round",
         "live = since.after is None and leq(vv, since.done)",
         "live = since.after is None and self._round is None",
-        Search(
-            "plain",
-            "merging",
-            operations="watch 1 0 True; advance 1; batch 0 0 0; advance 200; "
-            "put 0 0 0; advance 50; put 0 0 0; advance 50; put 0 0 0; "
-            "advance 50; advance 1",
-        ),
+        "tests.core.queries.test_feed.TrapTests."
+        "test_deletion_leaves_a_grave_beside_a_concurrent_write",
     ),
     Mutation(
         "R27",
         "a value that has expired is shown",
         "self.value is None or 0 < self.expires <= (wall_us or EMPTIED)",
         "self.value is None",
-        Search("plain", "merging"),
+        "tests.requests.write.test_expiry.ExpiryTests.test_every_node_hides_it",
     ),
     Mutation(
         "R27",
         "a value is removed when it has expired by one clock",
         "min([self._runtime.wall_us(), *told])",
         "self._runtime.wall_us()",
-        Search(
-            "plain",
-            "merging",
-            operations="skew 0 3600; put_with_ttl 0 1 0 5; advance 2500; advance 2500",
-        ),
+        History("skew 0 3600; put_with_ttl 0 1 0 5; advance 2500; advance 2500"),
     ),
     Mutation(
         "R27",
@@ -271,22 +236,16 @@ MUTATIONS = (
         "((key, None, 0), SEAL_TS, ()) for key in rest",
         "((key, None, 0), max(v.expires - 1 for v in "
         "self.antichains.applied(key)), ()) for key in rest",
-        Search(
-            "plain",
-            "merging",
-            operations="put_with_ttl 0 0 0 1; advance 5000; advance 5000",
-        ),
+        History("put_with_ttl 0 0 0 1; advance 5000; advance 5000"),
     ),
     Mutation(
         "R27",
         "a delete leaves a value that has expired at its node only",
         "replica.has_value(write.key)",
         "replica.etag(write.key, wall_us=self._runtime.wall_us())",
-        Search(
-            "plain",
-            "merging",
-            operations="put_with_ttl 0 1 0 5; advance 200; skew 0 3600; delete 0 0 0; "
-            "advance 200; get 0 1 0; advance 200",
+        History(
+            "put_with_ttl 0 1 0 5; advance 200; skew 0 3600; delete 0 0 0; "
+            "advance 200; get 0 1 0; advance 200"
         ),
     ),
     Mutation(
@@ -301,7 +260,7 @@ MUTATIONS = (
         "a write that was given up is not written again (H23)",
         "if not any(replica.cuts.above(version.dot)",
         "if any(version.dot",
-        Search("plain", "merging", operations="return_deleted_write 0 0"),
+        History("return_deleted_write 0 0"),
     ),
     Mutation(
         "R28",
@@ -375,13 +334,14 @@ MUTATIONS = (
         "a protocol version is used as soon as all live members speak it",
         "for name in members.peers]",
         "for name in members.alive() - {members.me}]",
-        Search("plain", "merging", operations="update_all_but_one 0 0"),
+        "tests.simulation.test_updates.UpdateTests.test_a_dead_member_counts",
     ),
     Mutation(
         "R29",
         "members follow a protocol version that a new node only assumes",
         "protocol=self._protocol.agreed,",
         "protocol=self._protocol.version,",
-        Search("plain", "merging", operations="reinstall 0; advance 2500"),
+        "tests.simulation.test_updates.UpdateTests."
+        "test_an_empty_disk_raises_no_version",
     ),
 )

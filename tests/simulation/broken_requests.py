@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.simulation.mutation import Mutation, Search
+from tests.simulation.mutation import History, Mutation, Search
 
 _HERE = "return join(self._floor, *upto)"
 _NONE = "upto={} if covered else {},"
@@ -43,26 +43,24 @@ MUTATIONS = (
         "a proxy follows the VVs of its peers, but not their clocks (H7)",
         "replica.hear_clock(vectors.clock)",
         "assert vectors",
-        Search("plain", "merging"),
+        "tests.protocol.test_versions.ClosedPastTests."
+        "test_h07_a_proxy_follows_clocks_not_vectors_alone",
     ),
     Mutation(
         "R13",
         "a write replaces versions that its node has only heard of",
         _HERE,
         "return join(self._vv, self._clock)",
-        Search(
-            "plain",
-            "merging",
-            operations="partition 4; put 0 2 0; advance 1100; put 0 0 1; advance 700; "
-            "put 2 1 0; advance 700",
-        ),
+        "tests.core.replica.test_replica.WriteTests."
+        "test_a_write_of_two_keys_replaces_the_versions_of_both",
     ),
     Mutation(
         "R13",
         "a write replaces missing versions that another client has named",
         "self.first if leq(past, vv) else self.second",
         "self.first",
-        Search("plain", "merging", operations="write_at_isolated_proxy 0 0"),
+        "tests.core.replica.test_replica.WriteTests."
+        "test_what_one_client_names_counts_for_its_own_writes_only",
     ),
     Mutation(
         "R13",
@@ -81,11 +79,8 @@ MUTATIONS = (
         "GETs that share a message get each other's answers",
         "zip(gets, answers, strict=True)",
         "zip(gets, answers[::-1], strict=True)",
-        Search(
-            "plain",
-            "merging",
-            operations="batch 0 0 0; advance 200; read_in_one_turn 0 2 0",
-        ),
+        "tests.requests.shortcuts.test_batched_gets.SharedGetTests."
+        "test_each_gets_its_own_answer_from_one_message",
     ),
     Mutation(
         "R14",
@@ -95,47 +90,49 @@ MUTATIONS = (
             "*upto",
             "*(v.upto for v in siblings if v is visible(siblings, wall_us=wall_us))",
         ),
-        Search("plain", "merging"),
+        "tests.core.replica.test_replica.ReadTests."
+        "test_the_payload_names_the_losers_too",
     ),
     Mutation(
         "R14",
         "the payload for an absent key leaves out the floor (H16)",
         _READ_PAYLOAD,
         _READ_PAYLOAD.replace("self.durable.floor, ", ""),
-        Search("plain", "merging"),
+        "tests.protocol.test_compaction.ReaderTests."
+        "test_h16_the_payload_of_an_absent_key_covers_the_floor",
     ),
     Mutation(
         "R14",
         "a read does not wait for the writes that its payload names",
         "await self._fetch.for_read(key, payload.vector, request.deadline)",
         "assert payload",
-        Search("plain", "merging"),
+        "tests.simulation.test_cluster.CausalityTests."
+        "test_a_read_fetches_what_its_payload_names",
     ),
     Mutation(
         "R14",
         "an answer that lacks writes from its payload is not flagged",
         "_lamport),\n            fresh=fresh,\n",
         "_lamport),\n",
-        Search("plain", "merging"),
+        "tests.core.replica.test_replica.ReadTests."
+        "test_a_payload_that_is_not_covered_makes_the_answer_stale",
     ),
     Mutation(
         "R15",
         "a node serves before its first delta (H15)",
         _LAG,
         _LAG.replace("LAGGING", "SERVING"),
-        Search("plain", "merging"),
+        "tests.protocol.test_catching_up.NewReplicaTests."
+        "test_a_full_disk_does_not_undo_a_demotion",
     ),
     Mutation(
         "R15",
         "provisional answers are not flagged",
         _SERVING,
         "found",
-        Search(
-            "plain",
-            "merging",
-            operations="put 0 0 0; advance 200; partition 1; replace 0; advance 700; "
-            "get 1 0 0; advance 700; get_with_max_staleness 1 0 0; "
-            "advance 700",
+        History(
+            "put 0 0 0; advance 200; partition 1; replace 0; advance 700; get 1 0 0; "
+            "advance 700; get_with_max_staleness 1 0 0; advance 700"
         ),
     ),
     Mutation(
@@ -143,12 +140,9 @@ MUTATIONS = (
         "a demoted node drops writes that other replicas lack",
         "if self._covered() and replica_set.replica.idle:",
         "if members.replicas() and replica_set.replica.idle:",
-        Search(
-            "plain",
-            "merging",
-            operations="kill 0; advance 5000; partition 4; put 0 2 0; advance 200; "
-            "start 0; advance 700; full 0 True; full 1 True; heal; "
-            "advance 5000; advance 5000",
+        History(
+            "kill 0; advance 5000; partition 4; put 0 2 0; advance 200; start 0; "
+            "advance 700; full 0 True; full 1 True; heal; advance 5000; advance 5000"
         ),
     ),
     Mutation(
@@ -156,93 +150,86 @@ MUTATIONS = (
         "a successor serves before it has the data of removed members",
         "if vv is None or not leq(vv, durable)",
         "if False",
-        Search("plain", "merging", operations="remove_all_replicas 0 0"),
+        History("remove_all_replicas 0 0"),
     ),
     Mutation(
         "R16",
         "removed members are not told of their removal",
         "if now >= self._next_unaware:",
         "if not now:",
-        Search(
-            "plain",
-            "merging",
-            operations="partition 3; view 0 2; view 0 3; view 2 0; view 2 1; "
-            "advance 5000",
-        ),
+        History("partition 3; view 0 2; view 0 3; view 2 0; view 2 1; advance 5000"),
     ),
     Mutation(
         "R16",
         "members that remove each other leave the view empty",
         "        if present or not self._entries:\n",
         "        if True:\n",
-        Search("plain", "merging", operations="remove_each_other 0 0"),
+        History("remove_each_other 0 0"),
     ),
     Mutation(
         "R16",
         "of members that remove each other, only the last one stays",
         "parted = min(twice, default=max(counts))",
         "parted = max(counts)",
-        Search("plain", "merging", operations="remove_each_other 0 0"),
+        History("remove_each_other 0 0"),
     ),
     Mutation(
         "R16",
         "a view change does not increase n",
         "n = 1 + max((member.n for",
         "n = max((member.n for",
-        Search("plain", "merging", operations="view 0 1; advance 700"),
+        History("view 0 1; advance 700"),
     ),
     Mutation(
         "R16",
         "of two view changes with the same n, each side keeps its own",
         _NEWER,
         "newer = max(self, other, key=lambda member: member.n)",
-        Search("plain", "merging", operations="readd_on_both_sides 0 2"),
+        History("readd_on_both_sides 0 2"),
     ),
     Mutation(
         "R16",
         "a node does not adopt K from its peers",
         "register = register.join(count) if mine.entries else count",
         "register = register if mine.entries else count",
-        Search("plain", "merging", operations="k 0 3; advance 2500"),
+        History("k 0 3; advance 2500"),
     ),
     Mutation(
         "R17",
         "different data under equal VVs is not reported",
         "replica_set.hash_mismatches += 1",
         "replica_set.hash_mismatches += 0",
-        Search("plain", "merging", operations="corrupt_disk 0"),
+        History("corrupt_disk 0"),
     ),
     Mutation(
         "R17",
         "the checksum still contains overwritten versions",
         _LEAVES_SUM,
         "            self.visible -= 1\n",
-        Search("plain", "merging"),
+        "tests.storage.sqlite.test_store.SqliteTests."
+        "test_folding_keeps_what_is_not_dominated",
     ),
     Mutation(
         "R18",
         "a node ignores the L of its peers (H19)",
         "if self._lamport < lamport < COUNTER_MAX:",
         "if not lamport:",
-        Search("plain", "merging"),
+        "tests.protocol.test_payloads.PayloadTests.test_h19_nodes_send_their_l",
     ),
     Mutation(
         "R18",
         "a read does not increase L",
         _READ_L,
         _READ_L.replace(" + 1", ""),
-        Search("plain", "merging"),
+        "tests.core.replica.test_replica.ReadTests."
+        "test_every_answer_is_later_than_what_was_asked_with",
     ),
     Mutation(
         "R19",
         "a node gossips only with live members (H13)",
         "self._shuffle.draw(members.peers, self.runtime.rng)",
         "self._shuffle.draw(members.peers & members.alive(), self.runtime.rng)",
-        Search(
-            "plain",
-            "merging",
-            operations="partition 3; advance 5000; put 0 0 0; advance 200",
-        ),
+        History("partition 3; advance 5000; put 0 0 0; advance 200"),
         also=((_DIALS, _DIALS.replace("members.peers", "members.alive()")),),
     ),
     Mutation(
@@ -250,7 +237,7 @@ MUTATIONS = (
         "payloads leave out retired actors without a marker",
         "packed[Actor(MARKER + generation)] = 1",
         "assert generation",
-        Search("plain", "merging"),
+        "tests.core.gc.test_retired_actors.RetiredTests.test_an_unknown_marker_stays",
     ),
     Mutation(
         "R20",
@@ -273,14 +260,16 @@ MUTATIONS = (
         "a node does not read the marker in a payload",
         "expanded = self.retired.unpack(vector)",
         "expanded = vector",
-        Search("plain", "merging"),
+        "tests.simulation.test_deletes.GrowthTests."
+        "test_an_old_token_is_understood_later",
     ),
     Mutation(
         "R20",
         "an actor is retired while it still writes",
         "        and actor not in writing\n",
         "",
-        Search("plain", "merging"),
+        "tests.core.gc.test_retired_actors.MayRetireTests."
+        "test_only_actors_that_write_no_more_and_that_all_members_have",
         also=(
             (
                 "dict(layered.above)",
@@ -328,7 +317,8 @@ MUTATIONS = (
         "writes of a batch do not come after each other",
         "if writes > 1:",
         "if not writes:",
-        Search("plain", "merging"),
+        "tests.requests.write.test_writes.BatchTests."
+        "test_a_batch_is_visible_as_a_whole",
     ),
     Mutation(
         "R21",
@@ -343,17 +333,16 @@ MUTATIONS = (
         "two writes of one key share the batch of their turn",
         "if write.key in keys:\n                return False",
         "assert write",
-        Search("plain", "merging"),
+        "tests.requests.write.test_coalescer.TurnTests.test_one_key_keeps_its_order",
     ),
     Mutation(
         "R21",
         "a push can end within a batch",
         "if version.past.get(version.actor, 0) <= version.counter:",
         "if version:",
-        Search(
-            "plain",
-            "merging",
-            operations="batch 0 0 0; advance 200; batch 0 1 1; advance 200",
+        History(
+            "batch 0 0 0; advance 200; batch 0 1 1; advance 200",
+            settings="small limits",
         ),
     ),
     Mutation(
@@ -361,25 +350,22 @@ MUTATIONS = (
         "a restored sibling comes after its winner",
         "first.actor: first.counter - 1}",
         "first.actor: writer.counter}",
-        Search("plain", "merging"),
+        History("import_siblings 0 0 0; advance 200"),
     ),
     Mutation(
         "R21",
         "a restored sibling has the timestamp of its winner",
         "max(won.version.ts - place, 0)",
         "won.version.ts",
-        Search("plain", "merging"),
+        History("import_siblings 0 0 0; advance 200"),
     ),
     Mutation(
         "R22",
         "a repeated request is executed again",
         "find_execution(executed, name) if name else None",
         "executed.find('')",
-        Search(
-            "plain",
-            "merging",
-            operations="get 1 0 0; advance 50; put 1 0 0; advance 200; repeat 0 0; "
-            "advance 200",
+        History(
+            "get 1 0 0; advance 50; put 1 0 0; advance 200; repeat 0 0; advance 200"
         ),
     ),
     Mutation(
@@ -387,11 +373,9 @@ MUTATIONS = (
         "deltas do not name the requests that made their writes",
         "executed.between(base, frontier.vv)",
         "executed.between({}, {})",
-        Search(
-            "plain",
-            "merging",
-            operations="get 1 0 0; advance 50; partition 1; put 1 0 0; advance 5000; "
-            "heal; advance 2500; repeat 0 1; advance 200",
+        History(
+            "get 1 0 0; advance 50; partition 1; put 1 0 0; advance 5000; heal; "
+            "advance 2500; repeat 0 1; advance 200"
         ),
     ),
     Mutation(
@@ -399,11 +383,9 @@ MUTATIONS = (
         "a condition is checked against what is on disk",
         "siblings = self.antichains.applied(key)\n        return siblings_etag",
         "siblings = self.antichains.durable(key)\n        return siblings_etag",
-        Search(
-            "plain",
-            "merging",
-            operations="put 0 0 0; advance 200; race_compare_and_set 0 0; "
-            "advance 200; race_compare_and_set 1 0; advance 200",
+        History(
+            "put 0 0 0; advance 200; race_compare_and_set 0 0; advance 200; "
+            "race_compare_and_set 1 0; advance 200"
         ),
     ),
     Mutation(
@@ -411,39 +393,34 @@ MUTATIONS = (
         "every replica decides about conditions",
         "self.is_first() and self._has_taken_over",
         "bool(self.place)",
-        Search(
-            "plain",
-            "merging",
-            operations="put 0 0 0; advance 200; race_compare_and_set 0 0; "
-            "advance 200; race_compare_and_set 1 0; advance 200",
-        ),
+        "tests.requests.routing.test_policy.RaceTests.test_one_of_several_wins",
     ),
     Mutation(
         "R37",
         "a node serves alone before it has joined",
         "        if self.joining:\n",
         "        if False:\n",
-        Search("plain", "merging", operations="join_by_seeds 0 0"),
+        History("join_by_seeds 0 0"),
     ),
     Mutation(
         "R37",
         "a removed node may join",
         "if members.view.removed(name):",
         "if not name:",
-        Search("plain", "merging", operations="rejoin_with_empty_disk 0 0"),
+        History("rejoin_with_empty_disk 0 0"),
     ),
     Mutation(
         "R37",
         "an empty founder does not ask its seeds",
         "View() if seeds.names else first_view",
         "first_view",
-        Search("plain", "merging", operations="return_empty_founder 0 0"),
+        History("return_empty_founder 0 0"),
     ),
     Mutation(
         "R37",
         "an empty founder does not wait for a silent seed",
         "values()} == {_NO_CLUSTER}",
         "values()} >= {_NO_CLUSTER}",
-        Search("plain", "merging", operations="return_empty_founder 0 0"),
+        History("return_empty_founder 0 0"),
     ),
 )

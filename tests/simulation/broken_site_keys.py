@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.simulation.mutation import Mutation, Search
+from tests.simulation.mutation import History, Mutation
 
 MUTATIONS = (
     Mutation(
@@ -10,14 +10,14 @@ MUTATIONS = (
         "all members share an offset",
         "members.view.id_offset(members.me)",
         "0",
-        Search("merging", operations="take_ids_apart 0 0 False"),
+        History("take_ids_apart 0 0 False"),
     ),
     Mutation(
         "R48",
         "a node without its data increments",
         "if has_data and leq(durable.dropped, durable.vv):",
         "if True:",
-        Search("merging", operations="take_ids_apart 0 0 True"),
+        History("take_ids_apart 0 0 True"),
     ),
     Mutation(
         "R48",
@@ -38,18 +38,14 @@ MUTATIONS = (
         "the fast path ignores ordered keys",
         "self.site_rules.ordered_keys or ()",
         "()",
-        Search(
-            "merging",
-            "sites",
-            operations="race 0 0 False; race 1 0 False; script 0 False",
-        ),
+        "tests.resp.test_site_keys.OrderedTests.test_one_order",
     ),
     Mutation(
         "R48",
         "all keys leave their site if some are ordered",
         "any(map(keys.__contains__, plan.declared_keys()))",
         "True",
-        Search("merging", "sites"),
+        "tests.resp.test_site_keys.OrderedTests.test_a_database",
     ),
     Mutation(
         "R48",
@@ -77,13 +73,11 @@ MUTATIONS = (
         "a trim spares nothing",
         "kept.stop, late)",
         "kept.stop)",
-        Search(
-            "queues",
-            operations="trim_after_heal 0 0; advance 2500; trim_after_heal 1 1; "
-            "advance 2500; trim_after_heal 2 2; advance 2500; "
-            "trim_after_heal 3 3; advance 2500; trim_after_heal 4 4; "
-            "advance 2500; trim_after_heal 5 5; advance 2500; "
-            "trim_after_heal 6 6; advance 2500; trim_after_heal 7 7",
+        History(
+            "trim_after_heal 0 0; advance 2500; trim_after_heal 1 1; advance 2500; "
+            "trim_after_heal 2 2; advance 2500; trim_after_heal 3 3; advance 2500; "
+            "trim_after_heal 4 4; advance 2500; trim_after_heal 5 5; advance 2500; "
+            "trim_after_heal 6 6; advance 2500; trim_after_heal 7 7"
         ),
     ),
     Mutation(
@@ -91,13 +85,11 @@ MUTATIONS = (
         "a trim spares no element in a row",
         "if track.name in spared:",
         "if False:",
-        Search(
-            "queues",
-            operations="trim_after_heal 0 0; advance 2500; trim_after_heal 1 1; "
-            "advance 2500; trim_after_heal 2 2; advance 2500; "
-            "trim_after_heal 3 3; advance 2500; trim_after_heal 4 4; "
-            "advance 2500; trim_after_heal 5 5; advance 2500; "
-            "trim_after_heal 6 6; advance 2500; trim_after_heal 7 7",
+        History(
+            "trim_after_heal 0 0; advance 2500; trim_after_heal 1 1; advance 2500; "
+            "trim_after_heal 2 2; advance 2500; trim_after_heal 3 3; advance 2500; "
+            "trim_after_heal 4 4; advance 2500; trim_after_heal 5 5; advance 2500; "
+            "trim_after_heal 6 6; advance 2500; trim_after_heal 7 7"
         ),
     ),
     Mutation(
@@ -105,13 +97,11 @@ MUTATIONS = (
         "the client's node does not send its record",
         "if reads.is_used and one.uses_indexes()",
         "if False",
-        Search(
-            "queues",
-            operations="trim_after_heal 0 0; advance 2500; trim_after_heal 1 1; "
-            "advance 2500; trim_after_heal 2 2; advance 2500; "
-            "trim_after_heal 3 3; advance 2500; trim_after_heal 4 4; "
-            "advance 2500; trim_after_heal 5 5; advance 2500; "
-            "trim_after_heal 6 6; advance 2500; trim_after_heal 7 7",
+        History(
+            "trim_after_heal 0 0; advance 2500; trim_after_heal 1 1; advance 2500; "
+            "trim_after_heal 2 2; advance 2500; trim_after_heal 3 3; advance 2500; "
+            "trim_after_heal 4 4; advance 2500; trim_after_heal 5 5; advance 2500; "
+            "trim_after_heal 6 6; advance 2500; trim_after_heal 7 7"
         ),
     ),
     Mutation(
@@ -119,13 +109,11 @@ MUTATIONS = (
         "the replica keeps no record",
         "self._kept.keep(self._running)",
         "pass",
-        Search(
-            "queues",
-            operations="trim_after_heal 0 0; advance 2500; trim_after_heal 1 1; "
-            "advance 2500; trim_after_heal 2 2; advance 2500; "
-            "trim_after_heal 3 3; advance 2500; trim_after_heal 4 4; "
-            "advance 2500; trim_after_heal 5 5; advance 2500; "
-            "trim_after_heal 6 6; advance 2500; trim_after_heal 7 7",
+        History(
+            "trim_after_heal 0 0; advance 2500; trim_after_heal 1 1; advance 2500; "
+            "trim_after_heal 2 2; advance 2500; trim_after_heal 3 3; advance 2500; "
+            "trim_after_heal 4 4; advance 2500; trim_after_heal 5 5; advance 2500; "
+            "trim_after_heal 6 6; advance 2500; trim_after_heal 7 7"
         ),
     ),
     Mutation(
@@ -133,12 +121,10 @@ MUTATIONS = (
         "a replica trims although it lacks what was read",
         "is_behind = _is_behind(reads, history, record)",
         "is_behind = False",
-        Search(
-            "queues",
-            operations="trim_in_partition 2 0; heal; advance 2500; "
-            "trim_in_partition 2 1; heal; advance 2500; "
-            "trim_in_partition 2 2; heal; advance 2500; "
-            "trim_in_partition 2 3",
+        History(
+            "trim_in_partition 2 0; heal; advance 2500; trim_in_partition 2 1; heal; "
+            "advance 2500; trim_in_partition 2 2; heal; advance 2500; "
+            "trim_in_partition 2 3"
         ),
     ),
     Mutation(
@@ -153,10 +139,9 @@ MUTATIONS = (
         "every unseen insertion is late",
         "context.has_seen(make_tag(first - 1, name))",
         "False",
-        Search(
-            "queues",
-            operations="edit_list 0 0; edit_list 1 1; edit_list 2 2; edit_list 3 3; "
-            "edit_list 4 4; edit_list 5 5",
+        History(
+            "edit_list 0 0; edit_list 1 1; edit_list 2 2; edit_list 3 3; "
+            "edit_list 4 4; edit_list 5 5"
         ),
     ),
     Mutation(

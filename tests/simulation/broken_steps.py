@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.simulation.broken_crdts import PROXY_REPORTS_CLOCK
-from tests.simulation.mutation import Mutation, Search
+from tests.simulation.mutation import History, Mutation
 
 _STAYS = "stays = self.readonly and needs is StepKind.READS"
 _PEER = "an at-most-once request would stay unknown.\n"
@@ -63,44 +63,28 @@ MUTATIONS = (
         "reads stay at their node",
         _STAYS,
         "stays = needs is StepKind.READS",
-        Search(
-            "plain",
-            "merging",
-            operations="race 0 0 False; race 1 0 False; race 2 0 True",
-        ),
+        History("race 0 0 False; race 1 0 False; race 2 0 True"),
     ),
     Mutation(
         "R30",
         "blind writes stay at their node",
         _STAYS,
         "stays = needs not in (StepKind.READS, StepKind.DECISION)",
-        Search(
-            "plain",
-            "merging",
-            operations="race 0 0 False; race 1 0 False; race 2 0 True",
-        ),
+        History("race 0 0 False; race 1 0 False; race 2 0 True"),
     ),
     Mutation(
         "R30",
         "the writes of a READONLY client stay at its node",
         _STAYS,
         "stays = self.readonly",
-        Search(
-            "plain",
-            "merging",
-            operations="race 0 0 False; race 1 0 False; race 2 0 True",
-        ),
+        History("race 0 0 False; race 1 0 False; race 2 0 True"),
     ),
     Mutation(
         "R59",
         "a step does not see the earlier ones of its request",
         "edits,\n            step.token,",
         "{}, step.token,",
-        Search(
-            "plain",
-            "merging",
-            operations="race 0 0 False; race 1 0 False; change_crdts_at_all 2",
-        ),
+        History("race 0 0 False; race 1 0 False; change_crdts_at_all 2"),
     ),
     Mutation(
         "R60",
@@ -122,14 +106,14 @@ MUTATIONS = (
         "a renewal gets a new timestamp",
         "stamp=renewed.get(key, ts) if renewed else ts",
         "stamp=ts",
-        Search("plain", "merging", operations="put 0 0 0; advance 200; renew 0"),
+        History("put 0 0 0; advance 200; renew 0"),
     ),
     Mutation(
         "R31",
         "a renewal has no effect",
         "renewed = Held(held.value, expires)",
         "renewed = held",
-        Search("plain", "merging"),
+        "tests.resp.test_renewals.RenewalTests.test_the_longest_renewal_wins",
     ),
     Mutation(
         "R31",
@@ -143,26 +127,21 @@ MUTATIONS = (
         "the shortest renewal wins",
         "return version.expires or COUNTER_MAX + 1, rank(version)",
         "return -(version.expires or COUNTER_MAX + 1), rank(version)",
-        Search(
-            "plain",
-            "merging",
-            operations="put 0 0 0; advance 700; partition 1; advance 4000; renew 0; "
-            "heal",
-        ),
+        History("put 0 0 0; advance 700; partition 1; advance 4000; renew 0; heal"),
     ),
     Mutation(
         "R31",
         "the past of a renewal exceeds VV",
         "if derived and not leq(past, self._vv):",
         "if derived and not self._vv:",
-        Search("plain", "merging", operations="renew_deleted_value 0 0"),
+        History("renew_deleted_value 0 0"),
     ),
     Mutation(
         "R31",
         "any node may renew a value, and a proxy reports its clock",
         "if not self._store_view.writes.may_renew(version):",
         "if not version:",
-        Search("plain", "merging", operations="renew_compacted_value 0 0"),
+        "tests.resp.test_renewals.RenewalTests.test_what_a_proxy_has_kept",
         also=(PROXY_REPORTS_CLOCK,),
     ),
     # Simulated clients use only database 0, and neither publish nor subscribe.
@@ -206,7 +185,7 @@ MUTATIONS = (
         "PUBLISH does not wait for the members",
         "filter(members.sites.is_local, queues)",
         "[members.me]",
-        Search("plain", "merging"),
+        "tests.resp.test_pubsub.DeliveryTests.test_a_duplicate",
     ),
     Mutation(
         "R36",
@@ -241,11 +220,7 @@ MUTATIONS = (
         "a stopping primary goes on deciding",
         "return self._is_primary\n",
         "return self._is_primary or (self._resigned and self.last_decision > 0)\n",
-        Search(
-            "plain",
-            "merging",
-            operations="restart_primary 0 True; restart_primary 1 True",
-        ),
+        History("restart_primary 0 True; restart_primary 1 True"),
     ),
     Mutation(
         "R38",
@@ -312,7 +287,12 @@ MUTATIONS = (
         "a peer is skipped without a reason",
         _PEER,
         f"{_PEER}        peer.silent |= self.runtime.rng.random() < 0.1\n",
-        Search("plain", "merging"),
+        History(
+            "race 0 0 False; race 1 0 False; race 2 0 False; race 3 0 False; "
+            "race 4 0 False; race 5 0 False",
+            k=3,
+            settings="ordinary",
+        ),
     ),
     Mutation(
         "R58",

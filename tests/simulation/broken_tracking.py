@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.simulation.mutation import Mutation, Search
+from tests.simulation.mutation import Mutation
 
 MUTATIONS = (
     Mutation(
@@ -10,7 +10,7 @@ MUTATIONS = (
         "a read is taken to have seen every later page",
         "leq(page.seen, read)",
         "leq(read, page.seen)",
-        Search("plain", "merging"),
+        "tests.resp.test_tracking.ClusterTests.test_a_change_before_the_reply",
     ),
     Mutation(
         "R51",
