@@ -14,7 +14,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from twisted.internet.defer import DebugInfo
-from twisted.logger import LogEvent, LogLevel, formatEvent, globalLogPublisher
+from twisted.logger import (
+    ILogObserver,
+    LogEvent,
+    LogLevel,
+    formatEvent,
+    globalLogPublisher,
+)
+from zope.interface import provider
 
 from twisted_kvs.simulation.violation import Violation
 from twisted_kvs.simulation.world.disk import free_old_disks
@@ -28,6 +35,7 @@ def no_failures() -> Iterator[None]:
     """
     seen: list[str] = []
 
+    @provider(ILogObserver)
     def observe(event: LogEvent) -> None:
         if event.get("log_level") is LogLevel.critical:
             seen.append(f"{formatEvent(event)} {event.get('log_failure', '')}")
