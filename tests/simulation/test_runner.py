@@ -49,6 +49,14 @@ pool.submit(time.sleep, 0).result()
 pool.submit(time.sleep, 300)
 os._exit(0)
 """
+COUNTING_NODES = """
+import gc
+from twisted_kvs.node import Node
+from twisted_kvs.simulation.runner import Order, run_all
+
+run_all(Order(seed=1, runs=1), print)
+print(sum(isinstance(one, Node) for one in gc.get_objects()))
+"""
 
 
 def ask(*words: str) -> tuple[int, str]:
@@ -341,6 +349,14 @@ class CommandTests(SynchronousTestCase):
             check=True,
             timeout=120,
             stdout=subprocess.PIPE,
+        )
+
+    def test_histories_are_freed(self) -> None:
+        """Their disks keep files open."""
+        environ = {**os.environ, "PYTHONPATH": ROOT}
+        command = [sys.executable, "-c", COUNTING_NODES]
+        self.assertEqual(
+            subprocess.check_output(command, env=environ).split()[-1], b"0"
         )
 
     def test_the_seed_decides_everything(self) -> None:

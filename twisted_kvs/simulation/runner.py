@@ -174,6 +174,7 @@ def run_all(order: Order, tell: Callable[[str], None]) -> Result:
 
     :param tell: called with lines of progress.
     """
+    _settle()
     began = told = time.monotonic()
     result = Result()
     with _interruptible(tell) as interrupted:
@@ -287,8 +288,9 @@ def begin() -> None:
 
 def _settle() -> None:
     """Discard log events, and exempt the existing objects from garbage collection."""
-    # Twisted keeps log events in memory until an observer begins; here none is needed.
+    # Until logging begins, Twisted keeps each event, and so its node and open files.
     globalLogBeginner.beginLoggingTo([], redirectStandardIO=False)
+    gc.collect()
     gc.freeze()
 
 
