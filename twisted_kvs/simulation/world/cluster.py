@@ -476,11 +476,13 @@ class SimulatedCluster:
             return waiting
         results: list[object] = []
         waiting.addBoth(results.append)
-        end = self.clock.seconds() + limit_s
+        began = self.clock.seconds()
         while not results:
-            if self.clock.seconds() > end:
+            if (waited_s := self.clock.seconds() - began) > limit_s:
                 raise Died(f"an operation did not end within {limit_s} s")
-            self.advance(STEP_S)
+            # A long wait, as for a drain, skips the steps in which nothing is due.
+            left_s = limit_s - waited_s if waited_s > 1 else 0
+            self.advance(left_s + STEP_S, until=lambda: bool(results))
         result = results[0]
         if isinstance(result, Failure):
             result.raiseException()
