@@ -185,7 +185,11 @@ class Rounds:
         polls = [_Poll(asked, granted := set[Name](), set(replicas) - self._behind)]
         await self._poll(polls[0], replicas)
         if not self.is_majority(granted):
-            others = [name for name in reached if name not in granted]
+            # A replica that hears this node but is not heard would record writes that
+            # it cannot fetch, and no other primary could get its vote.
+            peer = self.members.peer
+            unheard = {n for n in replicas if peer(n).failed_since is not None}
+            others = [name for name in reached if name not in granted | unheard]
             polls.append(_Poll(replace(asked, witness=True), granted, set(others)))
             await self._poll(polls[1], others)
         if self.is_majority(granted):
