@@ -176,6 +176,60 @@ class StalledPrimaryTests(SpeculationCase):
 
 
 @slow
+class StallFailoverTests(SpeculationCase):
+    """The primary's disk stalls while it grants a lock that no other node knows of."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.hold_pushes(0)
+        self.lines[1].ask("GET", "k")
+        self.slow_down(0, seconds=12)
+        self.lines[0].send("SETNX", "mutex", "first")
+
+    def test_one_winner(self) -> None:
+        """The next primary grants the lock, so the first client does not get it."""
+        self.cluster.advance(3.5)
+        self.assertEqual(self.primaries(), [0])
+        self.cluster.advance(3)
+        self.assertEqual(reply_within(1, self.lines[1], "SETNX", "mutex", "second"), 1)
+        self.slow_down(0, seconds=0.001)
+        self.assert_refused(self.lines[0].answer(limit_s=10), "UNKNOWN")
+        self.cluster.advance(10)
+        self.assertEqual(self.everywhere("GET", "mutex"), [b"second"] * 4)
+        self.assertTrue(self.node(0).primary_order.place)
+
+    def test_a_refusal_that_waits_for_the_commit(self) -> None:
+        """The client's node stops waiting, and asks the next primary."""
+        self.cluster.advance(3.5)
+        self.assertNotEqual(
+            reply_within(6, self.lines[1], "SETNX", "mutex", 2), "no reply"
+        )
+
+    def test_early_answers(self) -> None:
+        """The next primary stops waiting for a journal that cannot be replayed."""
+        self.begin(redis_commit_ms=50)
+        self.slow_down(0, seconds=STALL_S)
+        self.assertEqual(self.lines[0].ask("SET", "k", "early"), "OK")
+        self.simulation.injector.restart(0)
+        self.assertEqual(reply_within(4, self.lines[1], "SETNX", "other", 1), 1)
+
+    def test_stop(self) -> None:
+        """A primary that is told to stop gives way sooner."""
+        self.cluster.advance(0.1)
+        self.simulation.testbed.timeline.stops(self.process(0))
+        self.cluster.stop(self.process(0))
+        self.assertEqual(reply_within(3.2, self.lines[1], "SETNX", "other", 1), 1)
+
+    def test_all_disks_stall(self) -> None:
+        """No replica could do better, so the client waits, and gets its lock."""
+        for at in 1, 2:
+            self.slow_down(at, seconds=12)
+            Answers(self.node(at)).put(f"web{at}", b"1", EMPTY_PAYLOAD).addErrback(id)
+        self.assertEqual(self.lines[0].answer(limit_s=40), 1)
+        self.assertEqual(self.primaries(), [0])
+
+
+@slow
 class SiteTests(SitesCase):
     """The primary of a site stalls; the last node is at another site."""
 

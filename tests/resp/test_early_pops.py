@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from twisted_kvs.replication import primary
+
 from .test_early_answers import EarlyCase
 
 
@@ -17,6 +19,7 @@ class ConfirmationTests(EarlyCase):
 
     def test_stop_behind_a_slow_disk(self) -> None:
         """The worker's node stays until the primary has the confirmation."""
+        self.patch(primary, "_FAILOVER_ROUNDS", 1000)
         self.pop(3)
         self.disk.delay_s = 12, 12
         self.cluster.wait(self.cluster.stop(self.cluster.processes[3]), limit_s=40)
@@ -50,7 +53,7 @@ class SlowDiskTests(EarlyCase):
     def test_reads(self) -> None:
         """Only those of keys with uncommitted writes wait, too."""
         self.begin()
-        self.disk.delay_s = 5, 5
+        self.disk.delay_s = 3.5, 3.5
         self.write_early(1, "SET a 1")
         self.cluster.advance(0.5)
         self.lines[1].send("SET", "b", 2)

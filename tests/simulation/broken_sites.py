@@ -275,8 +275,8 @@ MUTATIONS = (
     Mutation(
         "R39",
         "a replica with a stalled disk counts as healthy",
-        "or is_stalled or",
-        "or",
+        "or committer.full or stays_out:",
+        "or committer.full:",
         "tests.protocol.test_first_site.FirstSiteTests."
         "test_a_stalled_replica_is_no_successor",
     ),

@@ -237,8 +237,8 @@ class Takeover:
             return True
         replica, committer = self.replica_set.replica, self.replica_set.committer
         if committer.early.owed:
-            if committer.full:
-                return False  # They may wait for room for a long time (R55).
+            if committer.full or primary_order.is_stalled:
+                return False  # They may wait for the disk for a long time (R55).
             committer.kick()
             if replica.is_replaying:
                 return True

@@ -116,6 +116,8 @@ class Committer:
         of their values."""
         self.was_promised = False
         """Whether the last durable commit had writes that were answered early."""
+        self.stalled_rounds = 0
+        """How many gossip rounds the commit in progress has lasted."""
         self._is_wanted = False
         """Whether ``kick`` was called during the commit in progress."""
         self.early = EarlyWrites(
@@ -226,6 +228,10 @@ class Committer:
         self.storage.check_room()
         self._note_room()
         self.early.check_room()
+
+    def count_round(self) -> None:
+        """Count a gossip round.  Unlike time, rounds do not pass at a busy node."""
+        self.stalled_rounds += self._flying
 
     def _note_room(self) -> None:
         storage, refused = self.storage, self._refused
@@ -360,7 +366,7 @@ class Committer:
         self._starting = None
 
     def _done(self, result: CommitResult, commit: Commit) -> None:
-        self._flying = False
+        self._flying, self.stalled_rounds = False, 0
         self.stored = commit.state
         self.result = result
         self.commits += 1
@@ -407,7 +413,7 @@ class Committer:
         return self.before_rollback().addCallback(lambda _: self._roll_back(error))
 
     def _roll_back(self, error: DiskFull) -> None:
-        self._flying = False
+        self._flying, self.stalled_rounds = False, 0
         self._note_room()
         # A delta that does not fit fails again and again.
         if type(error) is not type(self.prevented) and self._refused is None:

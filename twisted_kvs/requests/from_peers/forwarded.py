@@ -1,7 +1,7 @@
 """
 Answers the requests that other nodes forward to this one, or refuses them (R13).
 
-Rule: R13, proxy.
+Rules: R13, proxy; R38, failover and handover.
 """
 
 from __future__ import annotations
@@ -81,8 +81,10 @@ class ForwardedRequests:
     def works_on(self, ids: list[str]) -> list[str]:
         """
         Return those of ``ids`` whose forwarded requests this node still works on, so
-        that their sender keeps waiting.
+        that their sender keeps waiting.  None while this node's disk stalls (R38).
         """
+        if self.primary_order.is_stalled:
+            return []
         return [one for one in ids if one in self._unanswered]
 
     async def answer(

@@ -11,7 +11,9 @@ R55, early answers.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
+from itertools import filterfalse
 
 from msgspec import Struct
 from twisted.internet.defer import Deferred
@@ -81,6 +83,7 @@ class PendingAcks:
         wake the process even after it was cancelled."""
         self._failed: Speculation | None = None
         """The speculative pushes of the last failed commit."""
+        self.primary_order.on_stall = self._abandon_decisions
 
     def confirmed(
         self,
@@ -150,15 +153,25 @@ class PendingAcks:
 
     def _expire(self) -> None:
         """Fail the writes that are not durable by their deadline with ``SlowDisk``."""
-        self._expiring, now, late = None, self.runtime.now(), []
-        for writes in self._waiting.values():
-            late += [write for write in writes if write.until <= now]
-            writes[:] = [write for write in writes if write.until > now]
+        self._expiring, now = None, self.runtime.now()
+        late = self._remove(lambda write: write.until <= now)
         if left := [
             write.until for writes in self._waiting.values() for write in writes
         ]:
             self._expire_at(min(left))
         _fail(late, SlowDisk(SLOW_DISK))
+
+    def _abandon_decisions(self) -> None:
+        """Fail the writes of a stalled primary: the next one may decide otherwise."""
+        made = self._remove(lambda w: any(one.needs_primary for one in w.requests))
+        _fail(made, SlowDisk(SLOW_DISK))
+
+    def _remove(self, is_chosen: Callable[[_Waiting], bool]) -> list[_Waiting]:
+        removed: list[_Waiting] = []
+        for writes in self._waiting.values():
+            removed += filter(is_chosen, writes)
+            writes[:] = filterfalse(is_chosen, writes)
+        return removed
 
     def stop(self) -> None:
         if self._expiring is not None:

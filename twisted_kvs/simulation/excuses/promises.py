@@ -32,6 +32,7 @@ PARTITIONED = (
     Cause.LOST_MESSAGE,
     Cause.STALL,
     Cause.DEATH,
+    Cause.STALLED_DISK,
     Cause.SPLIT,
     Cause.LAST_REPLICA_STOPS,
 )
