@@ -283,9 +283,9 @@ _ROWS = (
     ),
     Fault(
         "slow-disk",
-        "commits are slow",
+        "commits are slow, or stall for many seconds",
         "commits slow",
-        (form("slow", NODE, (40, 200, 900)),),
+        (form("slow", NODE, (40, 200, 900)), form("stall", NODE, (3000, 8000, 25_000))),
         (*_WELL, *_of_all("slow", 900), *(_WRITES * 3), ("advance", 1100)),
         lasts=True,
     ),

@@ -34,6 +34,7 @@ STRIKES: Mapping[str, str] = {
     **{name: name for name in ("crash", "restart", "stop", "lost-disk", "pause")},
     **{name: name for name in ("full-disk", "slow-disk", "partition")},
     "power-cut": "crash",
+    "stall": "slow-disk",
     "removal": "views",
     "deaf": "delay",
     "mute": "delay",
@@ -42,7 +43,7 @@ STRIKES: Mapping[str, str] = {
 _AT_NODE = (
     *["full-disk"] * 4,
     *["crash", "restart", "stop"] * 2,
-    *("slow-disk", "pause", "lost-disk", "removal"),
+    *("slow-disk", "stall", "pause", "lost-disk", "removal"),
 )
 _AT_LINKS = ("partition", "deaf", "mute") * 16
 _MILD, _MILD_SHARE = ("full-disk", "stop", "slow-disk"), 0.25
@@ -50,6 +51,8 @@ _MILD, _MILD_SHARE = ("full-disk", "stop", "slow-disk"), 0.25
 _SHAPES = (2, 2), (2, 2), (3, 3), (3, 3), (3, 2)
 """The numbers of nodes and of replicas."""
 _LASTS_MS = (20, 20, 500, 500, 1100, 2500, 4000)
+_STALLS_MS = (3000, 5000, 9000)
+"""Around the times at which a replica and a primary leave the failover order."""
 _GAP = form("advance", (3, 20, 20, 400, 3500))
 _RECOVER = form("recover", (20, 3000, 3000))
 """Mostly until all is well again: the fast paths stay off before that."""
@@ -193,7 +196,8 @@ def _episode(rng: Random, feature: Feature, strikes: list[str]) -> list[Op]:
     nth, offset = rng.randint(1, rng.randint(1, most)), rng.choice((0, 0, 0, 1, 2))
     episode: list[Op] = []
     for how in rng.sample(strikes, min(len(strikes), rng.choice((1, 2, 2)))):
-        episode.append(("ambush", event, nth, how, rng.choice(_LASTS_MS), offset))
+        lasts_ms = rng.choice(_STALLS_MS if how == "stall" else _LASTS_MS)
+        episode.append(("ambush", event, nth, how, lasts_ms, offset))
         nth += rng.choice((0, 0, 1, 2))
     episode += _commands(rng, feature)
     if feature.commits <= 3 and rng.random() < 0.5:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from twisted_kvs.core.causality import Dot
+from twisted_kvs.core.causality import Dot, actor_name
 from twisted_kvs.core.versions import Version, etag
 from twisted_kvs.node import Node
 from twisted_kvs.simulation.excuses.promises import SETTLED_S, TWO_WINNERS
@@ -36,12 +36,14 @@ class ConditionalWriteChecks:
     def minted(self, node: Node, version: Version) -> None:
         """Check that a node which grants a write has all earlier granted ones."""
         now, find = self._cluster.clock.seconds(), self._timeline.find
-        self._verdicts.judges(_PART, find(TWO_WINNERS, since=now - SETTLED_S))
+        excuse = find(TWO_WINNERS, since=now - SETTLED_S, clients=[node.me])
+        self._verdicts.judges(_PART, excuse)
         granted = self._granted.setdefault(version.key, [])
         for at, rival in granted:
             known = node.replica.applied.vv.get(rival.actor, 0) >= rival.counter
             if not known and self._exists(rival.dot):
-                assert find(TWO_WINNERS, since=at - SETTLED_S), (
+                both = node.me, actor_name(rival.actor)
+                assert find(TWO_WINNERS, since=at - SETTLED_S, clients=both), (
                     f"{version.dot} and {rival.dot} both won"
                 )
         granted.append((now, version))

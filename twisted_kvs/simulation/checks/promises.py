@@ -202,7 +202,8 @@ class PromiseChecks:
     ) -> None:
         """Check that a primary lets another take over only with its writes on disk."""
         since = self._timeline.now - SETTLED_S
-        if not self._timeline.find([Cause.FULL_DISK], since=since, node=process.name):
+        causes = Cause.FULL_DISK, Cause.STALLED_DISK
+        if not self._timeline.find(causes, since=since, node=process.name):
             # An earlier incarnation may have dropped its writes, or rolled them back.
             kept = restrict(decided, all_actors(process.node.replica.actor))
             self._demand_on("handovers", process, kept, has)
@@ -275,7 +276,7 @@ class PromiseChecks:
             self._decided[site] = name, own, self._timeline.now
             # Only a planned change of the primary is a handover.
             if other != name and not self._timeline.find(
-                _UNPLANNED, since=at - SETTLED_S
+                _UNPLANNED, since=at - SETTLED_S, clients=(name, other)
             ):
                 self._verdicts.judges("promises: handovers")
                 if not leq(made, vv):

@@ -105,6 +105,16 @@ class QueueChecks:
         if self._verdicts.judges(f"queues: {part}", excuse) and not holds:
             raise Violation("queues", f"{part}: " + "\n  ".join(map(str, told)))
 
+    def _find(
+        self,
+        calls: Sequence[QueueCall],
+        causes: Sequence[Cause],
+        start: float,
+        end: float,
+    ) -> Cause | None:
+        nodes = [call.node for call in calls if call.node]
+        return self._faults.find_for(nodes, causes, start, end)
+
     def _has_removed(self, call: QueueCall) -> bool:
         """Return whether an LREM has certainly removed its finished job."""
         unordered = self._faults.find(NO_ORDER, call.sent - SETTLED_S, call.ended)
@@ -112,17 +122,18 @@ class QueueChecks:
 
     def _repeated(self, call: QueueCall) -> Cause | None:
         """Return a fault that may have made a call run twice, or late."""
-        return self._faults.find(_REPEATS, call.sent - SETTLED_S, call.ended)
+        return self._find([call], _REPEATS, call.sent - SETTLED_S, call.ended)
 
     def _disturbed(self, start: float, end: float, *calls: QueueCall) -> Cause | None:
         """Return a fault that may have delayed blocked clients, or reordered them."""
-        delay = self._faults.find(DELAYS, start - self._handover_s, end)
+        delay = self._find(calls, DELAYS, start - self._handover_s, end)
         return self._requeued(start, end, *calls) or delay
 
     def _requeued(self, start: float, end: float, *calls: QueueCall) -> Cause | None:
         """Return a fault that may have cost blocked clients their place in line."""
         find, lately = self._faults.find, start - self._handover_s
-        found = [find(NO_TURN, start - SETTLED_S, end), find(HANDOVER, lately, end)]
+        found = [self._find(calls, NO_TURN, start - SETTLED_S, end)]
+        found += [self._find(calls, HANDOVER, lately, end)]
         found += [find(_OUTSIDE, lately, end, call.node) for call in calls]
         return next(filter(None, found), None)
 
@@ -266,7 +277,7 @@ class QueueChecks:
                 early, late = self._pops[one][0], self._pops[other][0]
                 if late.left != last.left:
                     since = first.sent - SETTLED_S
-                    excuse = self._faults.find(NO_ORDER, since, last.ended)
+                    excuse = self._find([first, last], NO_ORDER, since, last.ended)
                     excuse = excuse or self._doubled(one)
                     told = f"element {other} overtook {one}", first, last, late, early
                     self._demand("order", early.sent <= late.ended, excuse, *told)

@@ -10,6 +10,7 @@ Rules: R15, roles; R55, early answers.
 from __future__ import annotations
 
 from enum import Flag, StrEnum, auto
+from functools import partial
 
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import (
@@ -127,7 +128,7 @@ class RefusalChecks:
         self, node: Name, sent: float, needs: Requires
     ) -> dict[str, Cause | None]:
         """Return for each kind of error the cause, if any, that would excuse it."""
-        find = self._timeline.find
+        find = partial(self._timeline.find, clients=[node])
         full = unknown = None
         again = find((Cause.STOP, Cause.JOINING), since=sent, node=node)
         if Requires.MORE_GROUPS in needs:

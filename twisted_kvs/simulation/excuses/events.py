@@ -11,6 +11,9 @@ A checker asks it for a cause, and tells ``Verdicts`` the answer::
     if verdicts.judges("answers", cause):
         assert not refused
 
+A node that is not the primary is a *bystander* to the clients of other nodes.  While
+only bystanders are sick, nothing is excused for these clients.
+
 Invariant: only an act of the simulator begins an excuse.  The state of a node may end
 one, so a faulty node cannot turn off its own check.  Of ``Cause.RETURN`` a node chooses
 the moment, but each needs an act of its own.
@@ -22,7 +25,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from enum import Enum, StrEnum
 
 from twisted.internet.defer import Deferred
@@ -38,10 +41,14 @@ STALL_S = 1.0
 """A process pause or a message delay above this many seconds counts as a partition."""
 SLOW_S = 0.05
 """A disk or network is slow if a commit or message may take longer than this."""
+STALLED_S = 1.6
+"""A disk stalls if a commit may take longer: five short rounds of gossip begin then."""
 CATCH_UP_S = 1.0
 """Seconds that a new replica of a healthy cluster may need to get all data."""
 TAKEOVER_S = 5.0
 """Seconds after a fault or an operator action in which the primary may change."""
+PRIMARY = Name("")
+"""Faults are also noted under this name, unless their node is a bystander."""
 
 
 class Event(StrEnum):
@@ -70,6 +77,7 @@ class Cause(Enum):
     STALL = Event.PARTITION, "a process or a message stands still for over a second"
     DEATH = Event.NODE_FAILURE, "a process is killed, and not started again at once"
     KILL = Event.NODE_FAILURE, "a process is killed"
+    STALLED_DISK = Event.NODE_FAILURE, "a commit stands still for seconds"
     LOST_DISK = Event.NODE_FAILURE, "a machine is lost with its disk"
     DOWN = Event.NODE_FAILURE, "a node does not run"
     START = Event.NODE_FAILURE, "a node that was down starts"
@@ -81,7 +89,7 @@ class Cause(Enum):
     ROLLBACK = Event.MEMBERSHIP_CHANGE, "a node is put back to the last release"
     NEW_REPLICAS = Event.MEMBERSHIP_CHANGE, "no replica has run as one for a second"
     LAST_REPLICA_STOPS = Event.NODE_FAILURE, "the same, while a node stops or is down"
-    SLOW_TAKEOVER = Event.OVERLOAD, "a disk is slow while the primary may change"
+    SLOW_TAKEOVER = Event.OVERLOAD, "the old or next primary has a slow disk"
     STOP = Event.OVERLOAD, "a process is told to stop, and still runs"
     RETURN = Event.OVERLOAD, "after a fault, a primary that goes on running hands over"
     FULL_DISK = Event.OVERLOAD, "a disk is full"
@@ -117,6 +125,17 @@ _CHANGES = (
 """The causes that can lead to a failover or handover of the primary."""
 _DISPLACES = (*_CHANGES, Cause.SLOW_DISK, Cause.SLOW_NETWORK, Cause.BUSY)
 """The causes after which the primary may have to return to the first site (R39)."""
+
+
+def are_spared(
+    clients: Collection[Name], faults: Iterable[tuple[Cause, Name | None]]
+) -> bool:
+    """Return whether faults have hit only bystanders to the clients of some nodes."""
+    return not any(
+        not name or name in clients
+        for cause, name in faults
+        if cause not in (Cause.WRONG_CLOCK, Cause.DUPLICATE)
+    )
 
 
 class Verdicts:
@@ -203,14 +222,23 @@ class Timeline:
         return round_trip_s if round_trip_s > FAR_S else 0.0
 
     def find(
-        self, causes: Iterable[Cause], *, since: float, node: Name | None = None
+        self,
+        causes: Iterable[Cause],
+        *,
+        since: float,
+        node: Name | None = None,
+        clients: Collection[Name] = (),
     ) -> Cause | None:
         """
         Return the first of ``causes`` that has happened or lasted since then, if any.
 
         :param node: count only causes that have affected this node; None: any node.
+        :param clients: find none if only bystanders to these nodes have been sick.
         """
         self.look()
+        lately = min(since, self.now - TAKEOVER_S)
+        if clients and are_spared(clients, self.all_since(lately)):
+            return None
         for cause in causes:
             for name, at in self._last[cause].items():
                 if at >= since and (node is None or name in (None, node)):
@@ -278,7 +306,20 @@ class Timeline:
 
     def note(self, cause: Cause, node: Name | None = None) -> None:
         """Record that a cause affects a node now; None: all nodes."""
-        self._last[cause][node] = self._cluster.clock.rightNow
+        times = self._last[cause]
+        times[node] = self._cluster.clock.rightNow
+        if node and not self._is_bystander(node):
+            times[PRIMARY] = times[node]
+
+    def _is_bystander(self, node: Name) -> bool:
+        """
+        Return whether another node is the only primary.  A takeover asks all members.
+        With sites, any replica may be or become the primary of one.
+        """
+        if self.has_sites or self._cluster.settings.redis_local:
+            return False
+        primaries = list(self._primary_since)
+        return len(primaries) == 1 and primaries[0].name != node
 
     def destroy(self, cause: Cause) -> None:
         """End the strict part of the history, if it has not ended."""
@@ -361,7 +402,8 @@ class Timeline:
     def _look_at_replicas(self) -> None:
         """Record a slow disk during a failover, and that no replica has all data."""
         now, last = self._cluster.clock.rightNow, self._last
-        if max(last[Cause.SLOW_DISK].values(), default=-1.0) == now:
+        slow = self.touched(Cause.SLOW_DISK, since=now)
+        if slow and any(_decides(p) for p in self._cluster.processes if p.name in slow):
             changed_at = [
                 at for c in (*_CHANGES, Cause.RETURN) for at in last[c].values()
             ]
@@ -386,8 +428,10 @@ class Timeline:
         }
         if min(self._replica_since.values(), default=now) > now - CATCH_UP_S:
             self.note(Cause.NEW_REPLICAS)
-            if self._down or self._stopping:
-                self.note(Cause.LAST_REPLICA_STOPS)
+        # A replica with a full disk lacks the writes since then.
+        able = [at for p, at in self._replica_since.items() if not p.disk.full]
+        if (self._down or self._stopping) and min(able, default=now) > now - CATCH_UP_S:
+            self.note(Cause.LAST_REPLICA_STOPS)
 
     def look(self) -> None:
         """Record the active faults of disks, processes, clocks, network and views."""
@@ -396,8 +440,10 @@ class Timeline:
             disk = process.disk
             if disk.full or disk.short:
                 note(Cause.FULL_DISK, process.name)
-            if disk.delay_s[1] > SLOW_S:
+            if disk.is_stalled or disk.delay_s[1] > SLOW_S:
                 note(Cause.SLOW_DISK, process.name)
+                if disk.is_stalled or disk.delay_s[1] > STALLED_S:
+                    note(Cause.STALLED_DISK, process.name)
             yielded_at = self._yielded_at.get(process, -math.inf)
             if process.node.handover._yielded_at > yielded_at:
                 self._look_at_return(process)
@@ -451,3 +497,10 @@ class Timeline:
         for name in self._removed:
             if any(p.node.members.view.removed(name) for p in self._cluster.processes):
                 self.note(Cause.REMOVED, name)
+
+
+def _decides(process: Process) -> bool:
+    """Whether a node is first in a failover order, or still commits as a primary."""
+    whole, durable = process.node.primary_order, process.node.replica.durable_commit
+    orders = whole, *whole._of_sites.values()
+    return any(one._was_first or one.last_decision > durable for one in orders)

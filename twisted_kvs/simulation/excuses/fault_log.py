@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Container
+from collections.abc import Collection, Container
+from itertools import chain
 
 from twisted_kvs.core.causality import Name
 
-from .events import Cause, Timeline
+from .events import TAKEOVER_S, Cause, Timeline, are_spared
 
 PERIOD_S = 0.05
 """The resolution of the log."""
@@ -45,6 +46,18 @@ class FaultLog:
                 if cause in causes and (node is None or name in (None, node)):
                     return cause
         return None
+
+    def find_for(
+        self,
+        clients: Collection[Name],
+        causes: Container[Cause],
+        start: float,
+        end: float,
+    ) -> Cause | None:
+        """Do the same, but find none if only bystanders to these nodes were sick."""
+        first = bisect_left(self._ends, min(start, end - TAKEOVER_S))
+        faults = chain(*self._causes[first : bisect_left(self._ends, end) + 1])
+        return None if are_spared(clients, faults) else self.find(causes, start, end)
 
     def after(
         self,

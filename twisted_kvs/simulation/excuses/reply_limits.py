@@ -18,7 +18,7 @@ FAILOVER_S = 12.0
 """For a conditional write or an increment while the primary changes or is
 unreachable."""
 BUSY_S = 60.0
-"""For any command while a node is busy with CPU work or has a slow disk."""
+"""For any command while its node or the primary is busy, or has a slow disk."""
 TRIPS = 8
 """The round trips between far nodes that are added while a node may have to wait for a
 new primary (R40)."""
@@ -55,21 +55,21 @@ def reply_limit_s(
     :param unsettled: whether the node's clients have seen writes that only the primary
         may have, so that no other node can answer while that is silent (R55).
     """
-    if timeline.find(_BUSY, since=sent - REPLY_S):
+    if timeline.find(_BUSY, since=sent - REPLY_S, clients=[node]):
         return BUSY_S
     trip_s = min(timeline.round_trip_s(since=sent - _RECENT_S), UNMEASURED_S)
     if timeline.has_sites and timeline.find(_NEW_PEERS, since=sent - _RECENT_S):
         trip_s = UNMEASURED_S
     if timeline.destroyed_by:
         return FAILOVER_S + TRIPS * UNMEASURED_S
-    fault = timeline.find(_FAILOVER, since=sent - _RECENT_S)
+    fault = timeline.find(_FAILOVER, since=sent - _RECENT_S, clients=[node])
     is_steady = not fault or timeline.steady_primary(since=sent - _RECENT_S) == node
     travel_s = (STEADY_TRIPS if is_steady else TRIPS) * trip_s
     if fault and not plain:
         return FAILOVER_S + travel_s
     # The primary of the node's site and that of the cluster may both change (R48).
     primaries = 2 if ordered and timeline.has_sites and not is_steady else 1
-    is_held = unsettled and timeline.find(NO_REPLICA, since=sent - _RECENT_S)
+    is_held = fault and unsettled and timeline.find(NO_REPLICA, since=sent - _RECENT_S)
     return primaries * (REPLY_S + travel_s) + (SILENT_S if is_held else 0)
 
 

@@ -133,6 +133,8 @@ class Ambushes:
                 injector.full(node, True)
             case "slow-disk":
                 injector.slow(node, 900)
+            case "stall":
+                injector.stall(node, ambush.milliseconds)
             case "removal":
                 injector.view(node + 1, node)
             case "partition":

@@ -9,6 +9,7 @@ Rule: R16, view.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from twisted.python.failure import Failure
 
@@ -424,6 +425,15 @@ class FaultInjector:
         """Make a node's disk slow: each commit takes up to ``delay_ms``."""
         for disk in self.testbed.disks(self.at(node)):
             disk.delay_s = (DISK_S[0], 0.0003 + delay_ms / 1000)
+            disk.is_stalled = False
+
+    @operation
+    def stall(self, node: int, milliseconds: int) -> None:
+        """A disk ends no commit for some time, or until ``slow`` sets its speed."""
+        for disk in self.testbed.disks(self.at(node)):
+            disk.is_stalled = True
+            end = partial(setattr, disk, "is_stalled", False)
+            self.cluster.clock.callLater(milliseconds / 1000, end)
 
     @operation
     def close_snapshots(self, node: int) -> None:

@@ -18,7 +18,7 @@ from random import Random
 
 from twisted.internet.defer import maybeDeferred
 
-from twisted_kvs.core.causality import covers
+from twisted_kvs.core.causality import Name, covers
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.replica.snapshot_view import SnapshotView
@@ -65,6 +65,7 @@ class OverlappingSteps(ScriptedClients):
         self._keys: list[str] = []
         self._lock = ""
         self._nodes: list[int] = []
+        self._running: list[Name] = []
         self._race: list[RaceCall] = []
         self._primary, self._writes = 0, 0
         """The index of the primary, and the writes that are left for its commits."""
@@ -98,7 +99,7 @@ class OverlappingSteps(ScriptedClients):
         pattern = patterns[0] if self._is_majority else "*"
         names = [f"step{next(self._jobs)}" for _ in range(rng.randint(2, 3))]
         self._keys = [pattern.replace("*", name) for name in names]
-        self._began, self._race = now, []
+        self._began, self._race, self._running = now, [], list(self._cluster.nodes)
         primary, outside = testbed.primary(), (Cause.REMOVED, Cause.NOT_ADDED)
         self._nodes = [
             node
@@ -210,7 +211,8 @@ class OverlappingSteps(ScriptedClients):
 
     def _excuse(self) -> Cause | None:
         timeline, since = self._testbed.timeline, self._began - SETTLED_S
-        return timeline.destroyed_by or timeline.find(NO_ORDER, since=since)
+        found = timeline.find(NO_ORDER, since=since, clients=self._running)
+        return timeline.destroyed_by or found
 
     def _wait(self) -> None:
         """Let the race end; after a fault, its clients soon hang up."""

@@ -103,6 +103,7 @@ class RedisRaces:
         """The calls of each client in the race; empty if their order is not checked."""
         self._began = -ANSWER_S
         self._keys: Sequence[str] = ()
+        self._running: list[Name] = []
 
     @operation
     def race(self, draw: int, key: int, apart: bool) -> None:
@@ -190,7 +191,8 @@ class RedisRaces:
         :param beside: a node of the site that races, if each site has its own order.
         """
         self._began, names = self._cluster.clock.seconds(), self._testbed.names
-        self._keys = scripts.keys
+        # A paused node may still run the commands of an earlier race.
+        self._keys, self._running = scripts.keys, list(self._cluster.nodes)
         members, sites = self._members(), self._monitor.sites
         is_ordered = self._is_ordered(scripts.keys[0])
         if self._cluster.sites and not is_ordered:
@@ -396,7 +398,8 @@ class RedisRaces:
     def _excuse(self) -> Cause | None:
         """Return the excuse, if any, for a race without an order."""
         timeline, since = self._testbed.timeline, self._began - SETTLED_S
-        return timeline.destroyed_by or timeline.find(NO_ORDER, since=since)
+        found = timeline.find(NO_ORDER, since=since, clients=self._running)
+        return timeline.destroyed_by or found
 
     def _check_order(self) -> None:
         clients, self._calls = self._calls, []

@@ -52,6 +52,7 @@ SLOW_S = 0.02
 """A commit that takes at least this long is counted as slow."""
 LINGER_S = 0.006
 """Long enough for all turns of a command, since each takes a millisecond here."""
+STALL_LOOK_S = 0.1
 EARLY_EVERY = 3
 """One in this many commits is written when it begins."""
 OPEN_FILES_MAX = 1500
@@ -115,6 +116,8 @@ class SimulatedDisk(SqliteStorage):
         self._on_commit = on_commit
         self.lingers = False
         """Whether the next commit takes at least ``LINGER_S``."""
+        self.is_stalled = False
+        """Whether no commit ends for now."""
         self.full = False
         self.short = False
         """Whether the disk has room only for deletes, and for the writes of peers."""
@@ -223,7 +226,7 @@ class SimulatedDisk(SqliteStorage):
         self.waiting, self._done = commit, Deferred()
         delay = self._rng.uniform(*self.delay_s)
         delay, self.lingers = max(delay, LINGER_S * self.lingers), False
-        self.slow += delay >= SLOW_S
+        self.slow += delay >= SLOW_S or self.is_stalled
         self.clock.callLater(delay, self._end, commit)
         if self.serial % EARLY_EVERY == EARLY_EVERY - 1 and not self.full:
             self._write(commit)
@@ -248,6 +251,9 @@ class SimulatedDisk(SqliteStorage):
     def _end(self, commit: Commit) -> None:
         if self.waiting is not commit:
             return  # A crash came first.
+        if self.is_stalled:
+            self.clock.callLater(STALL_LOOK_S, self._end, commit)
+            return
         if self._thread.held is None and self.full:
             self.refused += 1
             state = self.state

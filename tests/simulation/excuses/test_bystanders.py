@@ -1,0 +1,61 @@
+"""A sick node that is not the primary excuses nothing at the other nodes."""
+
+from __future__ import annotations
+
+from tests.simulation.cluster_case import ClusterCase
+from twisted_kvs.simulation.excuses.events import Cause
+from twisted_kvs.simulation.excuses.fault_log import FaultLog
+from twisted_kvs.simulation.excuses.promises import NO_ANSWER, NO_ORDER
+from twisted_kvs.simulation.excuses.reply_limits import BUSY_S, REPLY_S, reply_limit_s
+
+
+class BystanderTests(ClusterCase):
+    """Node 0 is the primary."""
+
+    def setUp(self) -> None:
+        simulation = self.start(3)
+        self.injector, self.timeline = simulation.injector, simulation.testbed.timeline
+        self.cluster.advance(1)
+
+    def excused(self) -> list[int]:
+        """List the nodes whose clients may get no answer."""
+        find, now = self.timeline.find, self.timeline.now
+        found = [find(NO_ANSWER, since=now, clients=[name]) for name in self.names]
+        return [at for at, cause in enumerate(found) if cause]
+
+    def test_a_replica(self) -> None:
+        """Its own clients may wait for its disk, and no others."""
+        self.injector.slow(2, 900)
+        self.assertEqual(self.excused(), [2])
+        now = self.timeline.now
+        limits = [reply_limit_s(self.timeline, n, now, plain=False) for n in self.names]
+        self.assertEqual(limits, [REPLY_S, REPLY_S, BUSY_S])
+
+    def test_the_primary(self) -> None:
+        """All clients depend on it."""
+        self.injector.slow(0, 900)
+        self.assertEqual(self.excused(), [0, 1, 2])
+
+    def test_beside_a_fault_of_the_primary(self) -> None:
+        """Commands may then go to any replica."""
+        self.injector.slow(2, 900)
+        self.injector.full(0, True)
+        self.assertEqual(self.excused(), [0, 1, 2])
+
+    def test_a_handover(self) -> None:
+        """Only the disks of the old and the next primary can disturb the order."""
+        for place, cause in (2, None), (1, Cause.SLOW_TAKEOVER):
+            self.setUp()
+            name = self.node(0).primary_order.queue()[place]
+            self.injector.slow(self.names.index(name), 900)
+            self.injector.stop(0)
+            self.cluster.advance(1)
+            self.assertIs(self.timeline.find(NO_ORDER, since=0), cause)
+
+    def test_at_the_end_of_a_history(self) -> None:
+        """The log of faults tells bystanders, too."""
+        log = FaultLog(self.timeline)
+        self.injector.pause(2, 500)
+        self.cluster.advance(1, until=lambda: bool(log.look()))
+        found = [log.find_for([name], NO_ANSWER, 0, 3) for name in self.names]
+        self.assertEqual(found, [None, None, Cause.PAUSE])
