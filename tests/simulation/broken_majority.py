@@ -117,4 +117,11 @@ MUTATIONS = (
         "",
         "tests.eviction.test_sessions.SessionTests.test_writes_at_the_heal",
     ),
+    Mutation(
+        "R53",
+        "a primary that hears nobody asks replicas as witnesses",
+        "name not in granted | unheard",
+        "name not in granted",
+        "tests.protocol.test_one_sick_node.DeafTests.test_primary",
+    ),
 )
