@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from tests.selection import slow
 from twisted_kvs.replication import primary
 
 from .test_early_answers import EarlyCase
 
 
+@slow
 class ConfirmationTests(EarlyCase):
     """A worker at another node has popped a job before the commit."""
 
