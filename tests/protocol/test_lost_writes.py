@@ -360,12 +360,13 @@ class ReturnTests(LostWriteCase):
 
     def test_h26_a_reader_of_the_feed_begins_anew(self) -> None:
         """It has received a value that no node has any more."""
-        self.lose()
-        self.simulation.clients.watch(0, 2, True)
+        client = self.lose()
+        self.simulation.clients.watch(2, 2, True)
         self.simulation.clients.readers.read()
         self.replace_disk()
-        self.client().put(self.names[0], "mail", "sent")
+        self.assertTrue(self.flags(client))
         self.cluster.advance(HEALED_S)
+        self.assertGreater(sum(node.lost_writes.given_up for node in self.nodes()), 0)
         self.simulation.clients.readers.read_all()
 
 

@@ -99,6 +99,15 @@ class StageTests(ReplicaCase):
         self.assertEqual([b.vv, b.value("k")], [{}, None])
         self.assertEqual(b.storage.size_bytes, 0)
 
+    def test_the_rest_has_all_that_was_not_listed(self) -> None:
+        """If a transfer breaks off, only what it has brought counts as staged."""
+        a, b, c, receiver = self.stations(4)
+        first, second, _ = [one.put(one.actor).version for one in (a, b, c)]
+        a.pull(b)
+        a.pull(c)
+        stage = receiver.stage(a.delta(session=1), [first, second])
+        self.assertEqual(stage.staged, {a.actor: 1, b.actor: 1})
+
     def test_the_rest_rules_out_what_was_staged_before(self) -> None:
         """An overwritten value is not seen, even for a moment."""
         a, b = self.stations(2)
