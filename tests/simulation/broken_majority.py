@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.simulation.mutation import Mutation, Search
+from tests.simulation.mutation import Mutation
 
 MUTATIONS = (
     Mutation(
@@ -10,7 +10,7 @@ MUTATIONS = (
         "any side serves majority keys",
         "return votes > len(order)",
         "return votes > 0",
-        Search("plain", "merging", "majority"),
+        "tests.resp.test_majority_keys.PartitionTests.test_minority_waits",
     ),
     Mutation(
         "R53",

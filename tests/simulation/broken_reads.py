@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.simulation.mutation import History, Mutation, Search
+from tests.simulation.mutation import History, Mutation
 
 _BELOW_HORIZON = "not leq(durable.horizon, since.done))"
 
@@ -295,7 +295,8 @@ MUTATIONS = (
         "a reader continues that has received what was given up (H26)",
         "actor, cut in cuts.items()):",
         "actor, cut in ()):",
-        Search("plain", "merging", operations="lose_only_copy 0 0"),
+        "tests.protocol.test_lost_writes.ReturnTests."
+        "test_h26_a_reader_of_the_feed_begins_anew",
     ),
     Mutation(
         "R28",

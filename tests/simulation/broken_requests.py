@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.simulation.mutation import History, Mutation, Search
+from tests.simulation.mutation import History, Mutation
 
 _HERE = "return join(self._floor, *upto)"
 _NONE = "upto={} if covered else {},"
@@ -67,11 +67,9 @@ MUTATIONS = (
         "a forwarded write does not replace what the forwarder has",
         "upto={} if covered else replica.has(request.keys),",
         _NONE,
-        Search(
-            "plain",
-            "merging",
-            operations="partition 4; put 0 2 0; advance 1100; kill 2; heal; "
-            "delay 150; start 2; put 1 2 0; advance 700",
+        History(
+            "lose 100; put 0 1 0; advance 10; end_noise; full 1 True; put 1 1 0; "
+            "advance 700"
         ),
     ),
     Mutation(

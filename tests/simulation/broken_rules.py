@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.simulation.mutation import History, Mutation, Search
+from tests.simulation.mutation import History, Mutation
 
 _WAITS_FOR_DISK = "await self.replica_set.committer.durable(commit, with_others=True)"
 _RANK = "return version.ts, name_order(version.origin), version.actor, version.counter"
@@ -155,12 +155,8 @@ MUTATIONS = (
         "the rest of a delta leaves out what its first snapshot had not listed yet",
         "stage.staged[stage.last] = ",
         "stage.staged = dict(stage.claim)  # ",
-        Search(
-            "plain",
-            "merging",
-            operations="batch 0 0 0; batch 1 1 1; copy_without_snapshots 0 0; "
-            "copy_without_snapshots 1 1",
-        ),
+        "tests.core.replica.test_staging.StageTests."
+        "test_the_rest_has_all_that_was_not_listed",
     ),
     Mutation(
         "R7",

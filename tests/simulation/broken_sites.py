@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.simulation.mutation import Mutation, Search
+from tests.simulation.mutation import History, Mutation
 
 _ORDER_OF = "def of(self, site: str) -> PrimaryOrder:\n"
 _TAKEOVER_OF = "def of(self, site: str) -> Takeover:\n"
@@ -35,28 +35,31 @@ MUTATIONS = (
         "a site gets no replica of its own",
         "if site and at >= k and",
         "if False and",
-        Search("plain", "merging", "sites"),
+        History("put 0 0 0", sites=("aabb", 80)),
     ),
     Mutation(
         "R39",
         "the queue of a site does not begin with its replicas",
         "members.sites.of(name) != self.site",
         "0",
-        Search("plain", "merging", "sites"),
+        "tests.resp.test_sites.OrderTests.test_the_master",
     ),
     Mutation(
         "R39",
         "each replica of a site runs commands by itself",
         "ordered = not (stays or sites.is_solitary)",
         "ordered = not (stays or sites.is_solitary or sites.own)",
-        Search("plain", "merging", "sites"),
+        History("race 0 0 False; race 1 0 False", k=4, sites=("aabb", 80)),
     ),
     Mutation(
         "R39",
         "each site decides the conditions of HTTP clients",
         _ORDER_OF,
         f"{_ORDER_OF}        site = site or self._members.sites.own\n",
-        Search("plain", "merging", "sites"),
+        History(
+            "put 0 0 0; advance 700; race_compare_and_set 0 0; advance 700",
+            sites=("aabb", 80),
+        ),
         also=(
             (
                 _TAKEOVER_OF,
@@ -83,14 +86,14 @@ MUTATIONS = (
         "the first command of a connection pulls from all sites",
         "self._members.peers - self._left_out(request)",
         "self._members.peers",
-        Search("plain", "merging", "sites"),
+        "tests.resp.test_sites.LatencyTests.test_redis_local",
     ),
     Mutation(
         "R39",
         "PUBLISH waits for other sites",
         "filter(members.sites.is_local, queues)",
         "queues",
-        Search("plain", "merging", "sites"),
+        History("publish 0; publish 1", sites=("aabb", 80)),
     ),
     Mutation(
         "R39",
