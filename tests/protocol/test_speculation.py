@@ -207,6 +207,24 @@ class FullDiskTests(SpeculationCase):
         self.cluster.advance(3)
         self.assertEqual(self.lines[3].ask("GET", "n"), b"1")
 
+    def test_no_answer_holds_up_no_plain_write(self) -> None:
+        """One that follows the failed commit is stored within its second."""
+        self.hold_back()
+        first, second = self.lines[0], self.connect(0)
+        first.send("INCR", "n")
+        self.cluster.advance(0.01)
+        second.send("SET", "k", "new")
+        self.cluster.advance(0.99)
+        self.assertEqual(second.received(), ["OK"])
+        self.assert_refused(first.answer(), "UNKNOWN")
+
+    def test_no_answer_about_a_plain_write(self) -> None:
+        """Its client gets a reply within a second."""
+        self.hold_back()
+        self.lines[0].send("SET", "k", "new")
+        self.cluster.advance(1)
+        self.assertEqual(len(self.lines[0].received()), 1)
+
     def test_one_slow_replica(self) -> None:
         """It holds up neither the client nor the rollback."""
         self.slow_down(2, seconds=2)

@@ -84,6 +84,14 @@ MUTATIONS = (
     ),
     Mutation(
         "R8",
+        "a plain write waits two seconds for a rollback",
+        "if is_urgent():",
+        "if False:",
+        "tests.protocol.test_speculation.FullDiskTests."
+        "test_no_answer_holds_up_no_plain_write",
+    ),
+    Mutation(
+        "R8",
         "a write has one copy after its failed commit",
         "self._offer(made, self._peers())",
         "pass",

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict, deque
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -137,19 +138,27 @@ class Pushes:
                 queue.urgent = bool(queue.versions)
                 self._kick(peer, queue)
 
-    async def end_speculation(self) -> Speculation | None:
+    async def end_speculation(
+        self, is_urgent: Callable[[], bool]
+    ) -> Speculation | None:
         """
         After a failed commit, find out whether its writes have reached other replicas.
 
         If they may have, all near replicas are offered them, for a second copy.
+
+        :param is_urgent: whether a write waits for the rollback that must be answered
+            within a second, perhaps by another replica.
         """
         made, runtime = self._speculation, self._runtime
         if made is not None and made.sent != made.lacking:
             self._offer(made, self._peers())
-            until = runtime.now() + runtime.settings.gossip_progress_s
+            began = runtime.now()
+            until = began + runtime.settings.gossip_progress_s
             while made.is_under_way and runtime.now() < until:
                 if made.is_stored:
                     until = min(until, runtime.now() + runtime.settings.push_ack_s)
+                if is_urgent():
+                    until = min(until, began + runtime.settings.write_try_s[0])
                 await deferLater(runtime.clock, LOOK_S)
         self._speculation = None
         return made

@@ -135,7 +135,7 @@ class PendingAcks:
 
         A primary keeps its role meanwhile, so the next one will pull them (R38).
         """
-        self._failed = made = await self.pushes.end_speculation()
+        self._failed = made = await self.pushes.end_speculation(self._has_plain_write)
         if made and made.is_stored:
             for write in self._waiting.get(made.commit.number, ()):
                 write.counts = all(
@@ -143,6 +143,11 @@ class PendingAcks:
                     for one in write.requests
                     if one.needs_primary
                 )
+
+    def _has_plain_write(self) -> bool:
+        """Whether a write waits that has no condition and changes no CRDT."""
+        writes = [write for writes in self._waiting.values() for write in writes]
+        return any(not (r.conditional or r.once) for w in writes for r in w.requests)
 
     def _expire_at(self, until: float) -> None:
         # No later than the limit of a write that comes next.
