@@ -41,7 +41,7 @@ class _PatchedFinder(MetaPathFinder):
             def get_code(self, fullname: str) -> CodeType:
                 return compile(texts[self.path], self.path, "exec")
 
-        if spec and spec.origin in texts:
+        if spec and spec.origin and spec.origin in texts:
             spec.loader = Loader(name, spec.origin)
         return spec
 
@@ -76,11 +76,13 @@ def _test(name: str) -> Outcome:
     )
     settings.load_profile("killer")
     result = TestResult()
+    errors: list[Failure] = []
     for test in select(TestSuite([TestLoader().loadByName(name)]), "all"):
         test.run(result)
-        if result.failures or any(_is_verdict(error) for _, error in result.errors):
+        errors = [error for _, error in result.errors if isinstance(error, Failure)]
+        if result.failures or any(map(_is_verdict, errors)):
             return Outcome(True, test.id())
-    return Outcome(False, "".join(repr(error.value) for _, error in result.errors[:1]))
+    return Outcome(False, "".join(repr(error.value) for error in errors[:1]))
 
 
 def _is_verdict(error: Failure) -> bool:

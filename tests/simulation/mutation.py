@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Any, TypeAlias
 
 SEEDS = (1, 2, 3)
-USUAL = {"nodes": 4, "k": 2, "settings": "brisk", "modes": ()}
+USUAL: dict[str, Any] = {"nodes": 4, "k": 2, "settings": "brisk", "modes": ()}
 """Nodes 0 and 1 are replicas, 2 and 3 proxies."""
 
 
