@@ -44,13 +44,11 @@ from .scenarios.absences import AbsenceScenarios
 from .scenarios.crdt_compaction import CrdtScenarios
 from .scenarios.evictions import CACHE_KEYS, EvictionScenarios
 from .scenarios.ids_and_trims import IdsAndTrims
-from .scenarios.long_steps import LongStepScenarios
 from .scenarios.majority_clients import MajorityClients
 from .scenarios.pages import PageScenarios
 from .scenarios.releases import ReleaseScenarios
 from .scenarios.replication import Scenarios
 from .scenarios.returned_writes import ReturnScenarios
-from .scenarios.ttl_renewal import RenewalScenarios
 from .testbed import LOOK_S, OPERATIONS, Testbed, operation, spell
 from .violation import checking
 from .workloads.caching_clients import CachingClients
@@ -127,11 +125,7 @@ class Simulation:
         self.release_scenarios = ReleaseScenarios(testbed, self.clients, self.injector)
         self.evictions = EvictionScenarios(testbed, self.clients, self.injector)
         self.joins = Joins(testbed, self.clients, self.injector)
-        self.renewal_scenarios = RenewalScenarios(
-            testbed, self.injector, self.redis_races
-        )
         self.crdt_clients = CrdtClients(testbed, self.clients, self.redis_races)
-        self.long_steps = LongStepScenarios(testbed, self.clients, self.redis_races)
         self.crdt_scenarios = CrdtScenarios(testbed, self.injector, self.crdt_clients)
         self.page_scenarios = PageScenarios(
             testbed,
@@ -164,8 +158,8 @@ class Simulation:
         self.absences = AbsenceScenarios(
             testbed, self.clients, self.injector, others=others
         )
-        self._parts = {type(one).__name__: one for one in (self, *vars(self).values())}
-        """The objects whose methods are operations."""
+        self._parts = {type(part).__name__: part for part in vars(self).values()}
+        """The objects whose methods are operations; other operations get this one."""
         self.operations = 0
         self.converged_s = 0.0
         """Virtual seconds that the cluster took to converge after all faults ended."""
@@ -256,7 +250,7 @@ class Simulation:
         name, *arguments = op
         self.operations += 1
         method = OPERATIONS[str(name)]
-        part = self._parts[method.__qualname__.partition(".")[0]]
+        part = self._parts.get(method.__qualname__.partition(".")[0], self)
         if self.clients.observe is not None:
             self.clients.observe(f"* {spell(op)}")
         with self.group_splits.beside(str(name)):

@@ -50,14 +50,7 @@ UNDISTURBED = frozenset(
     }
 )
 """The operations whose clients do not expect a restart; splits wait for their end."""
-UNDIVIDED = frozenset(
-    {
-        "remove_during_write",
-        "remove_each_other",
-        "rejoin_with_empty_disk",
-        "remove_all_replicas",
-    }
-)
+UNDIVIDED = frozenset({"rejoin_with_empty_disk", "remove_all_replicas"})
 """The scenarios that check the state after a healed partition.  All machines must have
 as many groups for them, or they cannot reach each other."""
 

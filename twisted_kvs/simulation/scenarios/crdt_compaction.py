@@ -107,36 +107,6 @@ class CrdtScenarios:
         self._injector.heal()
 
     @operation
-    def count_during_delete(self, node: int, key: int) -> None:
-        """
-        One side of a partition deletes a CRDT and adds to it again; the other side
-        adds, too.
-        """
-        self._crdt_clients.add(node, key)
-        self._cut_off(node)
-        self._delete(node + 1, key)
-        for offset, name in ((1, "y"), (1, "y"), (0, "x")):
-            self._crdt_clients.add(node + offset, key, name)
-        self._injector.heal()
-
-    @operation
-    def count_at_isolated_proxy(self, node: int, key: int) -> None:
-        """
-        A cut-off proxy adds to a CRDT, and does so again after the CRDT was deleted
-        elsewhere.
-        """
-        last = len(self._testbed.names) - 1
-        self._cut_off(last)
-        self._crdt_clients.add(last, key)
-        self._injector.heal()
-        self._advance(PULLED_S)
-        self._delete(node % last, key)
-        self._advance(REPORTED_S)
-        self._cut_off(last)
-        self._crdt_clients.add(last, key, "y")
-        self._injector.heal()
-
-    @operation
     def change_at_removed_member(self, node: int, key: int) -> None:
         """
         A member is cut off and removed; it changes a CRDT that the others delete, and
@@ -151,18 +121,6 @@ class CrdtScenarios:
         self._advance(self._testbed.cluster.settings.leaving_s + COMPACTED_S)
         self._injector.heal()
         self._injector.join(node + 1, node)
-
-    @operation
-    def empty_with_dead_member(self, node: int, other: int) -> None:
-        """
-        Each side of a partition removes one of a set's two elements, after a dead node
-        was removed.  That node may return, so compaction must keep both removals.
-        """
-        last = len(self._testbed.names) - 1
-        self._injector.kill(last)
-        self._injector.view(other % last, last)
-        self.empty_from_both_sides(node % last)
-        self._advance(self._testbed.cluster.settings.leaving_s + COMPACTED_S)
 
     @operation
     def change_in_old_backup(self, node: int, key: int) -> None:

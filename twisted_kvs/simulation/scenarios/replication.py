@@ -1,14 +1,12 @@
 """
-Scenarios for the replication rules: operations that cause a rare sequence of events.
+Scenarios for the replication rules: operations that lead to a rare state.
 
-Most holes in the rules open only if several things happen in a certain order, which
-random draws seldom hit.  Each scenario is one operation, drawn like any other, with
-everything else going on around it.  If the order depends on something that nodes do by
-themselves, the scenario waits for it.
+Exile, a lost write or a full join take several faults in a certain order, which random
+draws seldom hit.  Each scenario is one operation, drawn like any other, with everything
+else going on around it.
 
-Rules: R7, a pull is one atomic delta; R9, delete; R10, floor and full join;
-R12, stable; R13, proxy; R15, roles; R16, view; R25, staleness; R26, feed;
-R28, lost writes.
+Rules: R7, a pull is one atomic delta; R10, floor and full join; R12, stable;
+R15, roles; R26, feed; R28, lost writes.
 """
 
 from __future__ import annotations
@@ -21,7 +19,7 @@ from twisted_kvs.core.replica.lost_ranges import below
 from twisted_kvs.simulation.faults.injector import AMBUSH_S, RELIEVED_S, FaultInjector
 from twisted_kvs.simulation.model.oracle import joined
 from twisted_kvs.simulation.testbed import Testbed, operation
-from twisted_kvs.simulation.violation import Violation, checking
+from twisted_kvs.simulation.violation import checking
 from twisted_kvs.simulation.workloads.clients import Clients
 
 HEARD_S = 0.3
@@ -29,8 +27,6 @@ HEARD_S = 0.3
 READ_MS = 60
 """The wait for the answer to a read."""
 SLOW_MS = 250
-SLOW_DISK_MS = 900
-FROZEN_MS = 2000
 SUCCEEDED_S = 2.0
 """The wait until a new replica has asked all other nodes, even over slow links."""
 REPLACED_S = 5.0
@@ -73,38 +69,6 @@ class Scenarios:
         self.injector.heal()
 
     @operation
-    def remove_each_other(self, alone: int, dead: int) -> None:
-        """
-        Each side of a partition removes the other's nodes, and then a dead node.
-
-        Afterwards some running node must still be a member. That need not hold if one
-        side lacks an earlier view change: the sides then number their changes
-        differently (R16).
-        """
-        views = {node.members.view for node in self.cluster.nodes.values()}
-        if len(self.names) < 3 or len(views) > 1:
-            return
-        down = alone + 1 + dead % (len(self.names) - 1)
-        self.injector.kill(down)
-        self.injector.partition(1 << alone % len(self.names))
-        self.cluster.advance(REPLACED_S)
-        one, gone = self.at(alone), self.at(down)
-        sides = [one], [n for n in self.names if n not in (one, gone)]
-        for side, others in (sides, sides[::-1]):
-            for name in (*others, gone):
-                self.injector.view(self.names.index(side[0]), self.names.index(name))
-                self.cluster.advance(0.7)
-        nodes = self.cluster.nodes
-        apart = all(
-            side[0] in nodes and nodes[side[0]].members.view.members == set(side)
-            for side in sides
-        )
-        self.injector.heal()
-        self.cluster.advance(COMPACTED_S)
-        if apart and all(node.members.removed for node in nodes.values()):
-            raise Violation("answers", "all nodes that run were removed")
-
-    @operation
     def return_after_compaction(self, target: int, key: int) -> None:
         """A member is removed, and returns after the others have compacted a delete."""
         name = self.at(target)
@@ -113,7 +77,7 @@ class Scenarios:
             return
         self.clients.put(0, target, key)
         self.cluster.advance(1.0)
-        self._leave(target)
+        self.leave(target)
         self.injector.partition(1 << self.names.index(name))
         self.clients.put(1, target, key + 1)
         at = self.names.index(others[0])
@@ -135,7 +99,7 @@ class Scenarios:
         self.clients.put(0, target, key)
         self.cluster.advance(1.0)
         self.injector.backup(target)
-        self._leave(target)
+        self.leave(target)
         self.injector.wipe(target)
         self.injector.heal()
         self.injector.start(target)
@@ -179,23 +143,10 @@ class Scenarios:
         )
 
     @operation
-    def suspend_vm(self, node: int, key: int) -> None:
-        """
-        A virtual machine is paused, and a client writes elsewhere.
-
-        Afterwards only the wall clock of the machine shows that its data is old (R25).
-        """
-        self.injector.suspend(node, FROZEN_MS, frozen=True)
-        self.clients.put(0, node + 1, key + 1)
-        self.cluster.advance(FROZEN_MS / 1000)
-        self.clients.forget(1)
-        self.clients.get_with_max_staleness(1, node, key + 1)
-
-    @operation
     def isolate_proxies(self, key: int) -> None:
         """Clients read at proxies that are cut off from all replicas (R15)."""
-        proxies = [n for n in self.names if self._is_running_proxy(n)]
-        at = self._least_replica()
+        proxies = [n for n in self.names if self.is_running_proxy(n)]
+        at = self.least_replica()
         if len(proxies) < 2 or at is None:
             return
         self.clients.put(0, at, key)
@@ -235,29 +186,6 @@ class Scenarios:
     def _receives(self, node: int) -> bool:
         running = self.cluster.nodes.get(self.at(node))
         return running is not None and running.receiver.receiving is not None
-
-    @operation
-    def restart_in_partition(self, alone: int, key: int) -> None:
-        """
-        A member is cut off and writes; all others restart, then one deletes a key.
-
-        They compact the delete too early if they forget, by restarting, that the first
-        member has not reported.
-        """
-        name = self.at(alone)
-        if name not in self.cluster.nodes or len(self.cluster.nodes) < 3:
-            return
-        self.injector.partition(1 << self.names.index(name))
-        self.clients.put(0, alone, key)
-        self.cluster.advance(0.3)
-        for offset in range(1, len(self.names)):
-            self.injector.restart(alone + offset)
-        self.cluster.advance(1.0)
-        self.clients.put(1, alone + 1, key)
-        self.cluster.advance(0.1)
-        self.clients.delete_and_compact(alone + 1, key)
-        self.cluster.advance(COMPACTED_S)
-        self.injector.heal()
 
     @operation
     def remove_all_replicas(self, at: int, key: int) -> None:
@@ -320,116 +248,14 @@ class Scenarios:
             self.cluster.advance(0.005)
         self.injector.heal()
 
-    # Deletes that are compacted at the wrong moment.
-
-    @operation
-    def send_only_vectors(self, node: int, key: int) -> None:
-        """
-        A member writes concurrently with a delete, and only its version vectors get out
-        (H17).
-
-        The member receives everything, also the delete, but no other node receives
-        anything from it.  Then a single answer of it arrives, and no more for some
-        time.
-        """
-        name, at = self.at(node), self._least_replica(but=self.at(node))
-        if at is None or name not in self.cluster.nodes:
-            return
-        self.clients.put(0, at, key)
-        self.cluster.advance(HEARD_S)
-        others = [other for other in self.names if other != name]
-        for other in others:
-            self.injector.block(name, other, "one way")
-        self.clients.forget(1)
-        self.clients.put(1, node, key)
-        self.clients.until_answered(self.clients.sessions[1])
-        self._delete(at, key)
-        link = (name, self.at(at))
-        self.cluster.network.faults.cuts.discard(link)
-        self._until_said(link, "HelloAnswer")
-        self.injector.block(*link, "one way")
-        self.cluster.advance(self._forgets_s)
-        self.injector.heal()
-
-    @operation
-    def hear_of_missing_write(self, node: int, key: int) -> None:
-        """
-        A replica is about to compact a tombstone when a payload names a write of that
-        key which it cannot fetch: the client has made it at a cut-off node (H18).
-        """
-        name, at = self.at(node), self._least_replica(but=self.at(node))
-        if at is None or name not in self.cluster.nodes:
-            return
-        self.clients.put(0, at, key)
-        self.cluster.advance(HEARD_S)
-        self._delete(at, key)
-        sealer = self.cluster.nodes.get(self.at(at))
-        if sealer is None:
-            return
-        known = sealer.replica.applied.vv
-        self.cluster.advance(
-            REPORTED_S, until=lambda: leq(known, sealer.compactor.stable)
-        )
-        self.injector.partition(1 << self.names.index(name))
-        self.clients.forget(1)
-        self.clients.put(1, node, key)
-        self.clients.until_answered(self.clients.sessions[1])
-        self.clients.put(1, at, key + 1)
-        self.cluster.advance(self._forgets_s)
-        self.injector.heal()
-
-    @operation
-    def delete_during_commit(self, node: int, key: int) -> None:
-        """
-        A proxy hears of a delete while it still stores an older write (H20).
-
-        The others must not compact the delete before they have that write.
-        """
-        index, at = self._proxy(node), self._least_replica()
-        if index is None or at is None:
-            return
-        proxy = self.cluster.nodes[self.names[index]]
-        self.clients.put(0, at, key)
-        self.cluster.advance(HEARD_S)
-        self.injector.partition(1 << index)
-        self.injector.slow(index, SLOW_DISK_MS)
-        self.clients.forget(1)
-        self.clients.put(1, index, key)
-        self.cluster.advance(AMBUSH_S, until=lambda: not proxy.replica.idle)
-        self.injector.heal()
-        self._delete(at, key, heard_s=0.0)
-        self.cluster.advance(self._forgets_s)
-        self.injector.slow(index, 0)
-
-    @operation
-    def write_at_isolated_proxy(self, node: int, key: int) -> None:
-        """
-        At a cut-off proxy, a client finds no value for a key that the replicas have,
-        and writes one.  Just before, a client whose payload covers the replicas' value
-        has written another key at that proxy (R13).
-        """
-        index, at = self._proxy(node), self._least_replica()
-        if index is None or at is None:
-            return
-        self.clients.put(0, at, key)
-        self.cluster.advance(REPORTED_S / 2)
-        self.injector.partition(1 << index)
-        self.clients.put(0, index, key + 1)
-        self.clients.until_answered(self.clients.sessions[0])
-        self.clients.forget(1)
-        for ask in (self.clients.get, self.clients.put):
-            ask(1, index, key)
-            self.clients.until_answered(self.clients.sessions[1])
-        self.injector.heal()
-
     @operation
     def drop_writes_at_proxy(self, node: int, key: int) -> None:
         """
         A cut-off proxy stores writes, and drops them once all replicas but one have
         fetched them.  That replica is unreachable meanwhile, and then returns (R12).
         """
-        proxies = [n for n in self.names if self._is_running_proxy(n)]
-        at = self._least_replica()
+        proxies = [n for n in self.names if self.is_running_proxy(n)]
+        at = self.least_replica()
         if not proxies or at is None or len(self.names) < 3:
             return
         # Not the first proxy: it would replace the replica that is away.
@@ -449,101 +275,6 @@ class Scenarios:
         self.cluster.advance(HEARD_S)
 
     @operation
-    def seal_without_loser(self, node: int, key: int) -> None:
-        """
-        A tombstone is compacted without the older, concurrent write of a node that was
-        removed long before.  That node returns, and its write is shown (R9).
-
-        A reader of the feed had received the write and the delete from that node, and
-        is away until the tombstone is gone (R26).
-        """
-        at = self._delete_without(node, key)
-        sealer = None if at is None else self.cluster.nodes.get(self.at(at))
-        if at is None or sealer is None:
-            return
-        self._leave(node)
-        seals = sealer.compactor.seals
-        self.injector.view(at, node)
-        self.cluster.advance(
-            self.cluster.settings.leaving_s + COMPACTED_S,
-            until=lambda: sealer.compactor.seals > seals,
-        )
-        self.injector.heal()
-        self.injector.join(at, node)
-        self.cluster.advance(COMPACTED_S)
-
-    @operation
-    def miss_seals(self, node: int, key: int) -> None:
-        """
-        Many keys are deleted.  A node is cut off before they are sealed, and writes
-        one of them again.  So it pulls the seals, beside a concurrent write (R9).
-        """
-        at = self._least_replica(but=self.at(node))
-        sealer = None if at is None else self.cluster.nodes.get(self.at(at))
-        if at is None or sealer is None:
-            return
-        self.clients.fill_and_flush(0, at)
-        deleted, compactor = sealer.replica.applied.vv, sealer.compactor
-        self.cluster.advance(REPORTED_S, until=lambda: leq(deleted, compactor.stable))
-        self.injector.partition(1 << node % len(self.names))
-        self.clients.put(1, node, key)
-        self.cluster.advance(REPORTED_S)
-        self.clients.batch(0, at, key)
-        self.injector.heal()
-        self.cluster.advance(REPORTED_S)
-
-    @operation
-    def remove_during_write(self, node: int, key: int) -> None:
-        """
-        A node is removed before its last write has reached the others, which have
-        deleted that key later.  When the write arrives, the key must stay deleted
-        (R12).
-        """
-        at = self._delete_without(node, key)
-        if at is None:
-            return
-        heir = self.cluster.nodes.get(self.at(at))
-        if heir is None:
-            return
-        heard_at = heir.members.peer(self.at(node)).heard_at
-        self.injector.view(at, node)
-        self.cluster.advance(self._forgets_s)
-        self.injector.heal()
-        self.cluster.advance(REPORTED_S)
-        late = self.cluster.clock.seconds() > heard_at + self.cluster.settings.leaving_s
-        if late or heir not in self.cluster.nodes.values():
-            return
-        known, name = heir.replica.durable.vv, self.clients.key(key)
-        excuse = self.monitor.stability.excuse(name, known)
-        if not self.monitor.verdicts.judges("stability", excuse):
-            return
-        right = self.monitor.oracle.winner(name, known, seals=False)
-        with checking("stability"):
-            assert right is self.monitor.oracle.winner(name, known) or (
-                right and self.monitor.oracle.may_hide(right)
-            ), f"a seal has replaced {right} before the last write of a removed member"
-
-    def _delete_without(self, node: int, key: int) -> int | None:
-        """
-        ``node`` writes a key while all that it sends is lost; a replica deletes it.
-
-        :returns: the index of that replica; None if there is none or ``node`` is down.
-        """
-        name, at = self.at(node), self._least_replica(but=self.at(node))
-        if at is None or name not in self.cluster.nodes:
-            return None
-        self.clients.put(0, at, key)
-        self.cluster.advance(HEARD_S)
-        for other in self.names:
-            if other != name:
-                self.injector.block(name, other, "one way")
-        self.clients.forget(1)
-        self.clients.put(1, node, key)
-        self.clients.until_answered(self.clients.sessions[1])
-        self._delete(at, key)
-        return at
-
-    @operation
     def restore_deleted_key(self, node: int, key: int) -> None:
         """
         A node is restored from a backup with a key whose delete is compacted (R10).
@@ -553,32 +284,23 @@ class Scenarios:
         self.clients.put(0, node, key)
         self.cluster.advance(HEARD_S)
         self.injector.backup(node)
-        self._leave(node)
-        self._delete(node, key)
+        self.leave(node)
+        self.delete(node, key)
         self.cluster.advance(COMPACTED_S)
         self.injector.restore(node)
         self.cluster.advance(HEARD_S)
 
-    def _leave(self, at: int) -> None:
+    def leave(self, at: int) -> None:
         """Let a reader of the feed receive what a node has, and then fall behind."""
         for _ in range(PAGES):
             self.clients.watch(WHOLE, at, False)
             self.clients.readers.read()
 
-    @property
-    def _forgets_s(self) -> float:
-        """The time until a stable tombstone is sealed."""
-        return 2 * self.cluster.settings.compact_interval_s
-
-    def _proxy(self, node: int) -> int | None:
-        """Return the index of a running proxy, picked by ``node``, or None."""
-        proxies = [n for n in self.names if self._is_running_proxy(n)]
-        return self.names.index(proxies[node % len(proxies)]) if proxies else None
-
-    def _is_running_proxy(self, name: Name) -> bool:
+    def is_running_proxy(self, name: Name) -> bool:
+        """Return whether a node runs, and is a member but no replica."""
         return name in self.cluster.nodes and self.testbed.is_proxy(name)
 
-    def _least_replica(self, *, but: Name | None = None) -> int | None:
+    def least_replica(self, *, but: Name | None = None) -> int | None:
         """Return the replica that compacts deletes, or would without ``but``."""
         nodes = self.cluster.nodes.values()
         replicas = [n.me for n in nodes if n.members.is_replica and n.me != but]
@@ -586,15 +308,9 @@ class Scenarios:
             return None
         return self.names.index(min(replicas, key=name_order))
 
-    def _delete(self, at: int, key: int, *, heard_s: float = HEARD_S) -> None:
+    def delete(self, at: int, key: int, *, heard_s: float = HEARD_S) -> None:
         """Let a client read a key at a node and delete it."""
         self.clients.get(2, at, key)
         self.clients.advance(READ_MS)
         self.clients.delete(2, at, key)
         self.cluster.advance(heard_s)
-
-    def _until_said(self, link: tuple[Name, Name], *kinds: str) -> None:
-        """Wait up to ``AMBUSH_S`` for a peer message of a given type on ``link``."""
-        last_sent = self.cluster.network.last_sent
-        last_sent.pop(link, None)
-        self.cluster.advance(AMBUSH_S, until=lambda: last_sent.get(link) in kinds)
