@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import replace
 from functools import partial
 from typing import NoReturn
 
@@ -292,6 +293,11 @@ class TableTests(SynchronousTestCase):
             ["order has judged only 47 % of its 40 cases, expected 50 %"],
         )
         self.assertEqual(too_lenient(self.totals, 0), [])
+
+    def test_small_histories_do_not_count(self) -> None:
+        """Without their excused cases, this checker has judged enough."""
+        totals = replace(self.totals, of_small=Counter({("order", Event.PARTITION): 5}))
+        self.assertEqual(too_lenient(totals, 50), [])
 
 
 class DistanceTests(ExcuseCase):

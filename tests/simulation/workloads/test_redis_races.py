@@ -39,6 +39,15 @@ class HealthyTests(SynchronousTestCase):
             simulation.redis_races.script(draw, False)
         self.assertEqual(simulation.events["order found"], RACES)
 
+    def test_brief_races(self) -> None:
+        """Each kind of value, also bitmaps."""
+        for kind in "strings", "counters", "sets", "bits", "scripts":
+            simulation = Simulation(nodes=3)
+            for draw in range(2):
+                simulation.redis_races.race_briefly(kind, draw)
+            simulation.redis_races.finish()
+            self.assertEqual(simulation.events["order found"], 2, kind)
+
     def test_spread(self) -> None:
         """The primary passes no command on."""
         simulation = Simulation(SPREAD, nodes=3)
