@@ -7,6 +7,7 @@ from functools import partial
 from twisted.logger import capturedLogs, formatEvent
 
 from tests.selection import slow
+from tests.simulation.scenarios import FORGOTTEN_S
 from twisted_kvs.cluster import slices
 from twisted_kvs.commands import meter
 from twisted_kvs.core.causality import leq, make_actor
@@ -18,7 +19,6 @@ from twisted_kvs.replication.causal_delivery import _count_ready
 from twisted_kvs.requests.local import long_steps
 from twisted_kvs.requests.write import long_writes
 from twisted_kvs.simulation.model.linearizability import LUA
-from twisted_kvs.simulation.scenarios.ttl_renewal import FORGOTTEN_S
 from twisted_kvs.simulation.world.redis_client import (
     SimulatedRedisClient,
     encode_command,

@@ -10,14 +10,14 @@ MUTATIONS = (
         "a start ignores the journal",
         "self._replay(_expanded(self._journal.left, self._replica))",
         "pass",
-        History("advance 2000; fail_owing 'crash' 0 1", commit_ms=500),
+        History("advance 2000; witness 1; advance 10; restart 0", commit_ms=500),
     ),
     Mutation(
         "R55",
         "the payload of an early answer names its write",
         "payload=accepted.request.payload,",
         "payload=Payload(early, accepted.request.payload.lamport),",
-        History("advance 2000; fail_owing 'not' 0 1", commit_ms=500),
+        History("advance 2000; witness 1; advance 500", commit_ms=500),
     ),
     Mutation(
         "R55",
@@ -32,14 +32,19 @@ MUTATIONS = (
         "a read ignores that its replica lacks early writes",
         "not seen or leq(seen, self._showable(site))",
         "True",
-        History("advance 2000; fail_owing 'crash' 4000 1", commit_ms=500),
+        History(
+            "advance 2000; witness 1; advance 10; kill 0; advance 4000", commit_ms=500
+        ),
     ),
     Mutation(
         "R55",
         "connections stay open after a loss",
         "open_session(self._abort_all)",
         "open_session(lambda: None)",
-        History("advance 2000; fail_owing 'power-cut' 4000 1", commit_ms=500),
+        History(
+            "advance 2000; witness 1; advance 10; cut_power 0 1; advance 4000",
+            commit_ms=500,
+        ),
     ),
     Mutation(
         "R55",

@@ -7,6 +7,7 @@ from ast import literal_eval
 from dataclasses import asdict, fields, replace
 from itertools import islice
 
+from tests.simulation import scenarios  # noqa: F401 (It adds operations.)
 from tests.simulation.mutation import SEEDS, USUAL, History, Outcome, Search
 from twisted_kvs.simulation.drawing import draw
 from twisted_kvs.simulation.fault_kinds import Op
