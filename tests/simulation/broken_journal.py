@@ -10,7 +10,10 @@ MUTATIONS = (
         "a start ignores the journal",
         "self._replay(_expanded(self._journal.left, self._replica))",
         "pass",
-        History("advance 2000; witness 1; advance 10; restart 0", commit_ms=500),
+        History(
+            "advance 2000; ambush 'journal' 1 'crash' 0 0; witness 1; recover 0",
+            commit_ms=500,
+        ),
     ),
     Mutation(
         "R55",
@@ -33,7 +36,10 @@ MUTATIONS = (
         "not seen or leq(seen, self._showable(site))",
         "True",
         History(
-            "advance 2000; witness 1; advance 10; kill 0; advance 4000", commit_ms=500
+            "advance 2000; ambush 'journal' 2 'crash' 4000 0; witness 1; recover 0",
+            nodes=3,
+            k=3,
+            commit_ms=500,
         ),
     ),
     Mutation(
@@ -42,7 +48,9 @@ MUTATIONS = (
         "open_session(self._abort_all)",
         "open_session(lambda: None)",
         History(
-            "advance 2000; witness 1; advance 10; cut_power 0 1; advance 4000",
+            "advance 2000; ambush 'journal' 2 'power-cut' 4000 0; witness 1; recover 0",
+            nodes=3,
+            k=3,
             commit_ms=500,
         ),
     ),

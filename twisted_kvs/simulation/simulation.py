@@ -29,7 +29,7 @@ from twisted_kvs.web.answers import Answers
 from .checks.sessions import stamp_of
 from .excuses.promises import CONVERGE_S
 from .fault_kinds import FAULTS, Fault, Op
-from .faults.aimed import Ambushes
+from .faults.ambushes import Ambushes
 from .faults.group_splits import GroupSplits
 from .faults.injector import FaultInjector
 from .faults.joins import Joins

@@ -147,12 +147,16 @@ def draw_small(
     is_early = rng.random() < EARLY_SHARE and not modes
     is_early |= mode is EARLY or EARLY.name in modes
     strikes = _draw_strikes(rng, allowed, is_early=is_early)
+    events = ["commit", "message"]
+    # HTTP clients get no early answers.
+    if is_early and not any(one in _HTTP for one in feature.commands):
+        events += ["journal"] * 2
     history: list[Op] = [("keep_only_copies",)] * ("lost-disk" in strikes)
     history += [("watch", reader, rng.choice(NODE), True) for reader in CLIENT]
     history += [one.draw(rng) for one in mode.opening if mode is MAJORITY]
     history += *_commands(rng, feature), ("advance", 50)
     for _ in range(rng.randint((feature.episodes + 1) // 2, feature.episodes)):
-        history += _episode(rng, feature, strikes)
+        history += _episode(rng, feature, strikes, rng.choice(events))
     plan = Plan(
         seed=seed,
         modes=(SMALL_HISTORY, *[mode.name] * (mode is MAJORITY)),
@@ -188,17 +192,15 @@ def _commands(rng: Random, feature: Feature) -> list[Op]:
     return drawn(rng, feature.commands, count)
 
 
-def _episode(rng: Random, feature: Feature, strikes: list[str]) -> list[Op]:
-    event, most = rng.choice(
-        (("commit", feature.commits), ("message", 2 * feature.commits))
-    )
+def _episode(rng: Random, feature: Feature, strikes: list[str], event: str) -> list[Op]:
+    most = {"commit": feature.commits, "message": 2 * feature.commits}.get(event, 2)
     # The first commits and messages matter most, and some commands have few.
     nth, offset = rng.randint(1, rng.randint(1, most)), rng.choice((0, 0, 0, 1, 2))
     episode: list[Op] = []
     for how in rng.sample(strikes, min(len(strikes), rng.choice((1, 2, 2)))):
         lasts_ms = rng.choice(_STALLS_MS if how == "stall" else _LASTS_MS)
         episode.append(("ambush", event, nth, how, lasts_ms, offset))
-        nth += rng.choice((0, 0, 1, 2))
+        nth += rng.choice((0, 0, 1, 2)) * (event != "journal")
     episode += _commands(rng, feature)
     if feature.commits <= 3 and rng.random() < 0.5:
         episode += _GAP.draw(rng), *_commands(rng, feature)

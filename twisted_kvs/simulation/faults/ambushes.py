@@ -42,6 +42,7 @@ class Ambushes:
         self._cluster, self._network = testbed.cluster, testbed.cluster.network
         self._waiting: list[_Ambush] = []
         self._commits: dict[Process, object] = {}
+        self._journals: dict[Process, int] = {}
         self._messages = 0
         self._over_at = 0.0
 
@@ -52,7 +53,8 @@ class Ambushes:
         """
         A fault will strike when the n-th commit begins, or the n-th message leaves.
 
-        :param event: ``"commit"`` or ``"message"``.
+        :param event: ``"commit"``, ``"message"``, or ``"journal"``: an append to it,
+            which stands in for the commit of an early answer.
         :param how: a key of ``small_histories.STRIKES``.
         :param offset: 0: it strikes the node that commits or sends; 1: the next node.
         """
@@ -91,15 +93,22 @@ class Ambushes:
             self._strike(one, self._testbed.names.index(name) + one.offset)
 
     def _news(self) -> dict[str, list[Name]]:
-        """Return the node of each commit and message since the last call."""
-        before, sent = self._commits, self._network.traffic.messages - self._messages
+        """Return the node of each event since the last call."""
+        commits, journals = self._commits, self._journals
         self._commits = {one: one.disk.waiting for one in self._cluster.processes}
+        self._journals = {one: one.disk.journal.size for one in self._commits}
+        sent = self._network.traffic.messages - self._messages
         self._messages += sent
         return {
             "commit": [
                 process.name
                 for process, commit in self._commits.items()
-                if commit is not None and commit is not before.get(process)
+                if commit is not None and commit is not commits.get(process)
+            ],
+            "journal": [
+                process.name
+                for process, size in self._journals.items()
+                if size > journals.get(process, size)
             ],
             "message": [self._network.last_sender] * sent,
         }
