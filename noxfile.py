@@ -243,7 +243,8 @@ def readme_tests(session: nox.Session) -> None:
 
 @with_tools
 def simulation(session: nox.Session) -> None:
-    """Simulate the same histories at every run."""
+    """Simulate the same histories at every run, and each fault of one node."""
+    run_tests(session, PYTHON, *TRIAL, "tests.protocol.test_one_sick_node")
     session.run(*SIMULATE, "--large", "--runs=120", "--seed=1")
 
 

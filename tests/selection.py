@@ -23,11 +23,11 @@ Marked = TypeVar("Marked", bound=Callable[..., object])
 CHOICES = {
     "quick": {"quick"},
     "slow": {"slow"},
-    "all": {"quick", "slow", "lint"},
+    "all": {"quick", "slow", "gate"},
     "libraries": {"quick", "slow"},
 }
-LINT = "tests.test_house_rules."
-"""The gate runs these with the linters."""
+IN_GATE = "tests.test_house_rules.", "tests.protocol.test_one_sick_node."
+"""The gate runs these with the linters, and with the simulator."""
 SAME_USE_OF_LIBRARIES = {
     "quick": r"tests\.(protocol|simulation|test_model)\.",
     "slow": r"tests\.(protocol|simulation|test_model|eviction|requests|resp)\."
@@ -56,8 +56,8 @@ def _kind_of(test: TestCase | ErrorHolder) -> str:
         return "broken"
     if getattr(test, "skip", None):
         return "off"
-    if test.id().startswith(LINT):
-        return "lint"
+    if test.id().startswith(IN_GATE):
+        return "gate"
     method = getattr(test, test.id().rpartition(".")[2])
     marked = hasattr(test, "marked_slow") or hasattr(method, "marked_slow")
     return "slow" if marked else "quick"

@@ -11,7 +11,12 @@ from collections.abc import Callable, Coroutine
 from typing import Any, NamedTuple
 
 import msgspec
-from twisted.internet.defer import Deferred, ensureDeferred, maybeDeferred
+from twisted.internet.defer import (
+    Deferred,
+    ensureDeferred,
+    gatherResults,
+    maybeDeferred,
+)
 from twisted.internet.task import deferLater
 from twisted.python.monkey import MonkeyPatcher
 
@@ -128,18 +133,16 @@ class Trial:
         )
 
     def _wait(self, works: list[Coroutine[Any, Any, object]]) -> None:
-        ended: list[object] = []
-        for work in works:
-            running = ensureDeferred(work).addCallback(ended.append)
-            running.addErrback(lambda error: self.cluster.deaths.append(error.value))
+        running = gatherResults(list(map(ensureDeferred, works)), consumeErrors=True)
 
         def look() -> bool:
             for line in [line for line in self._waiting if line.is_readable()]:
                 replies = line.received() or [RefusedCommand(CLOSED)]
                 self._waiting.pop(line).callback(*replies)
-            return len(ended) == len(works)
+            return running.called
 
         assert self.cluster.advance(SICK_S + 20, until=look), "a request got no reply"
+        self.cluster.wait(running)
 
     async def _repeat(self, work: Callable[..., Any], at: int) -> None:
         """Work in rounds; the last one begins after ``SICK_S``."""

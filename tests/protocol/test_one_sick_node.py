@@ -54,78 +54,62 @@ def may_be_missed(case: Case, wrong: Remark) -> bool:
     return wrong.round <= (2 if case.early else int(case.fault == "deaf"))
 
 
-class Roles:
-    """A test for each role of the sick node."""
+class PrimaryTests(SynchronousTestCase):
+    """The primary is sick."""
 
-    fault: str
+    sick = PRIMARY
     maxDiff = None
 
-    def check(self, sick: int) -> None:
-        stops = [None, *(role for role in ROLES if role != sick)]
+    def check(self, fault: str) -> None:
+        stops = [None, *(role for role in ROLES if role != self.sick)]
         for seed, (stopped, early) in enumerate(product(stops, (False, True))):
-            case = Case(self.fault, sick, stopped, early)
+            case = Case(fault, self.sick, stopped, early)
             trial, limits = Trial(case, seed).run(), limits_s(case)
             wrong = [one for one in trial.wrong if not may_be_missed(case, one)]
             errors = [one for one in trial.errors if not may_fail(case, one)]
             late = {kind: s for kind, s in trial.took_s.items() if s > limits[kind]}
             self.assertEqual((wrong, errors, late), ([], [], {}), case)
 
-    def test_primary(self) -> None:
-        """The others fail over."""
-        self.check(PRIMARY)
+    def test_full(self) -> None:
+        """Its commits fail."""
+        self.check("full")
 
-    def test_successor(self) -> None:
-        """It would be the next primary."""
-        self.check(SUCCESSOR)
+    def test_stalled(self) -> None:
+        """Its commits do not end."""
+        self.check("stalled")
 
-    def test_last(self) -> None:
-        """It is last in the failover order."""
-        self.check(LAST)
+    def test_locked(self) -> None:
+        """Its commits wait for a lock, and then fail."""
+        self.check("locked")
 
+    def test_paused(self) -> None:
+        """Its process stands still, with open connections."""
+        self.check("paused")
 
-class FullDiskTests(Roles, SynchronousTestCase):
-    """Its commits fail."""
+    def test_killed(self) -> None:
+        """Its port refuses connections."""
+        self.check("killed")
 
-    fault = "full"
+    def test_deaf(self) -> None:
+        """No message reaches it."""
+        self.check("deaf")
 
+    def test_mute(self) -> None:
+        """No message leaves it."""
+        self.check("mute")
 
-class StalledDiskTests(Roles, SynchronousTestCase):
-    """Its commits do not end."""
-
-    fault = "stalled"
-
-
-class LockedDiskTests(Roles, SynchronousTestCase):
-    """Its commits wait for a lock, and then fail."""
-
-    fault = "locked"
-
-
-class PausedTests(Roles, SynchronousTestCase):
-    """Its process stands still, with open connections."""
-
-    fault = "paused"
+    def test_undiallable(self) -> None:
+        """It gets only the answers to its own requests."""
+        self.check("undiallable")
 
 
-class KilledTests(Roles, SynchronousTestCase):
-    """Its port refuses connections."""
+class SuccessorTests(PrimaryTests):
+    """The sick node would be the next primary."""
 
-    fault = "killed"
-
-
-class DeafTests(Roles, SynchronousTestCase):
-    """No message reaches it."""
-
-    fault = "deaf"
+    sick = SUCCESSOR
 
 
-class MuteTests(Roles, SynchronousTestCase):
-    """No message leaves it."""
+class LastTests(PrimaryTests):
+    """The sick node is last in the failover order."""
 
-    fault = "mute"
-
-
-class UndiallableTests(Roles, SynchronousTestCase):
-    """It gets only the answers to its own requests."""
-
-    fault = "undiallable"
+    sick = LAST

@@ -122,6 +122,6 @@ MUTATIONS = (
         "a primary that hears nobody asks replicas as witnesses",
         "name not in granted | unheard",
         "name not in granted",
-        "tests.protocol.test_one_sick_node.DeafTests.test_primary",
+        "tests.protocol.test_one_sick_node.PrimaryTests.test_deaf",
     ),
 )

@@ -56,6 +56,8 @@ class BystanderTests(ClusterCase):
         """The log of faults tells bystanders, too."""
         log = FaultLog(self.timeline)
         self.injector.pause(2, 500)
-        self.cluster.advance(1, until=lambda: bool(log.look()))
+        for _ in range(10):
+            self.cluster.advance(0.1)
+            log.look()
         found = [log.find_for([name], NO_ANSWER, 0, 3) for name in self.names]
         self.assertEqual(found, [None, None, Cause.PAUSE])
