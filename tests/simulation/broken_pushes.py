@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.simulation.mutation import Mutation, Search
+from tests.simulation.mutation import Mutation
 
 MUTATIONS = (
     Mutation(
@@ -38,7 +38,7 @@ MUTATIONS = (
         "a write leaves before its past is durable",
         "and leq(last.past, including(had, last.dot))",
         "",
-        Search("plain", "merging"),
+        "tests.protocol.test_speculation.HealthyTests.test_a_past_that_is_not_durable",
     ),
     Mutation(
         "R8",

@@ -22,7 +22,7 @@ MUTATIONS = (
         "a tracked read takes the position of the feed for a payload",
         "self._seen, turn = watched.payload.vector,",
         "self._seen, turn = checkpoint.seen,",
-        "tests.resp.test_tracking.PastTests",
+        "tests.resp.test_tracking.PastTests.test_later_writes_name_the_whole_past",
     ),
     Mutation(
         "R38",
@@ -64,14 +64,14 @@ MUTATIONS = (
         "a read beside a late commit misses an early write",
         "if key in changed or antichains.is_changing_all:",
         "if False:",
-        "tests.resp.test_early_pops.SlowDiskTests",
+        "tests.resp.test_early_pops.SlowDiskTests.test_reads",
     ),
     Mutation(
         "R49",
         "a repeated answer lacks the records of its reads",
         "found.list_reads if found else list_reads",
         "list_reads",
-        "tests.resp.test_late_elements.RepeatTests",
+        "tests.resp.test_late_elements.RepeatTests.test_next_primary_repeats_the_read",
     ),
     Mutation(
         "R47",
@@ -85,7 +85,7 @@ MUTATIONS = (
         "the seals of a client's command stay counted after their commit",
         "self.waiting += len(sizes) - len(versions)",
         "pass",
-        "tests.resp.test_queues.GroupCommitTests",
+        "tests.resp.test_queues.GroupCommitTests.test_no_write_stays_counted",
     ),
     Mutation(
         "R47",

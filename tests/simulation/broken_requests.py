@@ -201,7 +201,14 @@ MUTATIONS = (
     ),
     Mutation(
         "R17",
-        "the checksum still contains overwritten versions",
+        "the checksum keeps the versions that a write replaces",
+        "join_hashes([version_hash(version) for version in known])",
+        "0",
+        History("put 0 0 0; advance 200; put 0 0 0; advance 200; replace 1"),
+    ),
+    Mutation(
+        "R17",
+        "the checksum still contains overwritten versions of a stage",
         _LEAVES_SUM,
         "            self.visible -= 1\n",
         "tests.storage.sqlite.test_store.SqliteTests."

@@ -140,7 +140,8 @@ MUTATIONS = (
         "the base of a delta is not checked (H5)",
         _CHECKS_BASE,
         "if not self._holds_all:",
-        "tests.protocol.test_deltas.DeltaTests",
+        "tests.protocol.test_deltas.DeltaTests."
+        "test_h05_a_delta_for_lost_data_leaves_no_hole",
     ),
     Mutation(
         "R7",
@@ -224,7 +225,7 @@ MUTATIONS = (
         "a write removes a seal that a commit in flight drops",
         "if v.dot not in seals]",
         "if seals]",
-        "tests.core.replica.test_pending.RangeTests",
+        "tests.core.replica.test_pending.RangeTests.test_a_seal_is_removed_once",
     ),
     Mutation(
         "R10",

@@ -9,7 +9,7 @@ from itertools import islice
 
 from tests.simulation import scenarios  # noqa: F401 (It adds operations.)
 from tests.simulation.mutation import SEEDS, USUAL, History, Outcome, Search
-from twisted_kvs.simulation.drawing import draw
+from twisted_kvs.simulation import runner
 from twisted_kvs.simulation.fault_kinds import Op
 from twisted_kvs.simulation.histories import Plan, run
 from twisted_kvs.simulation.shrinking import shrink
@@ -53,10 +53,11 @@ def play(history: History) -> Outcome:
 
 def search(wanted: Search, seeds: range) -> Outcome:
     """Find a history that breaks a promise, and return it shrunk, as source code."""
+    order = runner.Order(seed=seeds.start, runs=None, modes=wanted.modes)
     for seed in seeds:
-        plan = draw(seed, wanted.modes)
-        if wanted.operations:
-            plan = replace(plan, nodes=4, k=2, history=parse(wanted.operations))
+        plan = runner.plan_of(seed, order)
+        if not isinstance(plan, Plan):
+            continue  # A comparison cannot be stored as a history.
         found = _judge(plan := replace(plan, faults=()))
         if found.caught:
             return Outcome(True, f"{found.what}: {_source(shrink(plan, found.what))}")

@@ -36,9 +36,8 @@ class History:
 class Search:
     """Stands in for a killer until one is found in drawn histories of these modes."""
 
-    def __init__(self, *modes: str, operations: str = "") -> None:
-        """:param operations: if given, only the cluster and its settings are drawn."""
-        self.modes, self.operations = modes, operations
+    def __init__(self, *modes: str) -> None:
+        self.modes = modes
 
 
 Killer: TypeAlias = str | History | Search

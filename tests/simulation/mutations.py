@@ -19,6 +19,7 @@ import tempfile
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from dataclasses import replace
 from functools import lru_cache, partial
 from importlib import import_module
 from pathlib import Path
@@ -132,6 +133,7 @@ def _parse(arguments: Iterable[str]) -> argparse.Namespace:
     add("--changed", metavar="REV", help="only those that changes since REV concern")
     add("--jobs", type=int, default=2)
     add("--list", action="store_true", help="list them, and run none")
+    add("--drawn", action="store_true", help="search drawn histories for new killers")
     add("--seed", type=int, default=1, help="the first one of a search")
     add("--limit", type=int, default=3000, help="the most histories of a search")
     return parser.parse_args(list(arguments))
@@ -155,6 +157,8 @@ def main(arguments: Iterable[str]) -> int:
             killer = mutation.killer
             print(f"{mutation} ({killer})" if isinstance(killer, str) else mutation)
         return 0
+    if given.drawn:
+        chosen = [replace(mutation, killer=Search()) for mutation in chosen]
     began = time.monotonic()
     os.environ["PYTHONHASHSEED"] = "0"
     # Else each process would compile what it imports, if Python writes no bytecode.

@@ -38,12 +38,13 @@ class MutationTests(SynchronousTestCase):
         self.assertEqual({mutation.rule for mutation in MUTATIONS}, RULES)
 
     def test_each_killer_exists(self) -> None:
-        """It is a test, or a plan with settings and operations of the simulator."""
+        """It is a test or a plan that the simulator can run, and never a search."""
         for mutation in MUTATIONS:
             killer = mutation.killer
             if isinstance(killer, str):
                 self.assertTrue(callable(namedAny(killer)), mutation)
-            elif isinstance(killer, History):
+            else:
+                assert isinstance(killer, History), f"{mutation} has no killer yet"
                 plan = plan_of(killer, 1)
                 self.assertIn(plan.settings, SETTINGS, mutation)
                 for name, *_ in plan.history:
