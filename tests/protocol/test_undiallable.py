@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 from itertools import product
 
 import msgspec
+from twisted.internet.task import deferLater
 from twisted.logger import capturedLogs, formatEvent
 
 from tests.protocol.test_first_site import SOON_S, PrimaryCase
@@ -187,6 +189,19 @@ class BacklogTests(PrimaryCase):
         self.cluster.advance(SOON_S)
         self.assertEqual(self.primaries(), [0])
         self.assertEqual(self.connect(0).ask("GET", "k99"), b"k99")
+
+    def test_a_slow_answer(self) -> None:
+        """The first part takes longer than a dialled peer may be silent."""
+        self.spread("aa", 0, delta_part_versions_max=50)
+        polls, clock = self.node(1).exchanges.polls, self.cluster.clock
+        self.patch(polls, "_answer", partial(deferLater, clock, 3, polls._answer))
+        self.simulation.injector.partition(1)
+        self.lines[1].ask("MSET", *[word for key in self.keys for word in (key, key)])
+        self.cluster.advance(5)
+        self.simulation.injector.heal()
+        hide(self.simulation, 1, seconds=0)
+        self.cluster.advance(30, until=lambda: self.shown() > 0)
+        self.assertEqual(self.shown(), len(self.keys))
 
     def test_it_arrives(self) -> None:
         """It does so within a site and between sites."""

@@ -70,7 +70,8 @@ class Polls:
             )
         # Random, so that a late answer fits no call of this node after a restart.
         calls[peer] = call = Call(self._runtime.rng.getrandbits(48), asked)
-        until = now() + total_s
+        # Unlike a connection, a poll does not show that a large answer is on its way.
+        until = now() + max(total_s, self._runtime.settings.gossip_total_s)
         self._wake(peer)
         while calls[peer] is call and now() < until and self.expects(peer):
             await self._wait(peer)
