@@ -6,6 +6,7 @@ Nothing here knows the simulator's excuses: each reply and its time are recorded
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
 from collections.abc import Callable, Coroutine
 from typing import Any, NamedTuple
@@ -52,6 +53,7 @@ class Case(NamedTuple):
     stopped: int | None
     """The healthy node that is stopped in order, soon after the fault."""
     early: bool
+    k: int = 3
 
 
 class Remark(NamedTuple):
@@ -68,12 +70,12 @@ class Trial:
     def __init__(self, case: Case, seed: int) -> None:
         self.case = case
         settings = Settings(redis_commit_ms=50 * case.early, majority_keys=("vote*",))
-        self.cluster = cluster = SimulatedCluster(seed, settings=settings)
+        self.cluster = cluster = SimulatedCluster(seed, k=case.k, settings=settings)
         self.clock = cluster.clock
         cluster.start(parse_name(f"10.0.0.{n}:8080") for n in range(1, 4))
         cluster.advance(1.5)
         self.processes = sorted(
-            cluster.processes, key=lambda one: one.node.primary_order.place
+            cluster.processes, key=lambda one: one.node.primary_order.place or math.inf
         )
         self.healthy = [n for n in ROLES if n not in (case.sick, case.stopped)]
         self.took_s: dict[str, float] = defaultdict(float)

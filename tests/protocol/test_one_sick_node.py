@@ -113,3 +113,13 @@ class LastTests(PrimaryTests):
     """The sick node is last in the failover order."""
 
     sick = LAST
+
+
+class WitnessTests(SynchronousTestCase):
+    """Two replicas and a proxy, which votes as a witness."""
+
+    def test_deaf_primary(self) -> None:
+        """It leaves no record of writes that only it has, so majority keys go on."""
+        for seed in range(6):
+            trial = Trial(Case("deaf", PRIMARY, None, early=False, k=2), seed).run()
+            self.assertEqual([e for e in trial.errors if e.round == LAST_ROUND], [])

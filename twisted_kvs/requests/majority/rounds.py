@@ -16,7 +16,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import KW_ONLY, dataclass, field
 
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred
+from twisted.internet.defer import Deferred, DeferredList, DeferredLock, ensureDeferred
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
@@ -25,7 +25,7 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import ANSWER_TRIPS
 from twisted_kvs.core.causality import Name, VersionVector
 from twisted_kvs.core.errors import KVSError
-from twisted_kvs.core.messages.peer import AskVote, Vote
+from twisted_kvs.core.messages.peer import AskVote, Hello, Vote
 from twisted_kvs.replication.lost_writes import LostWrites
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.primary import PrimaryOrder
@@ -185,11 +185,7 @@ class Rounds:
         polls = [_Poll(asked, granted := set[Name](), set(replicas) - self._behind)]
         await self._poll(polls[0], replicas)
         if not self.is_majority(granted):
-            # A replica that hears this node but is not heard would record writes that
-            # it cannot fetch, and no other primary could get its vote.
-            peer = self.members.peer
-            unheard = {n for n in replicas if peer(n).failed_since is not None}
-            others = [name for name in reached if name not in granted | unheard]
+            others = await self._witnesses([n for n in reached if n not in granted])
             polls.append(_Poll(replace(asked, witness=True), granted, set(others)))
             await self._poll(polls[1], others)
         if self.is_majority(granted):
@@ -200,6 +196,22 @@ class Rounds:
             return NO_VOTES
         self.open.clear()
         return LACKS_WRITES
+
+    async def _witnesses(self, names: list[Name]) -> list[Name]:
+        """
+        Choose the members whose answers arrive.  Another would record writes that it
+        cannot fetch, and then vote for no other primary.
+        """
+        peer, replicas = self.members.peer, self.members.replicas()
+        if any(peer(name).failed_since is not None for name in names):
+            # This node may be the one that receives nothing.
+            hello = Hello(self.messenger.header())
+            others = [name for name in names if name not in replicas]
+            await DeferredList(
+                [ensureDeferred(self._send(n, hello)) for n in others],
+                consumeErrors=True,
+            )
+        return [name for name in names if peer(name).failed_since is None]
 
     def _needed(self) -> VersionVector:
         """Return the writes that the next primary must have."""
@@ -243,9 +255,9 @@ class Rounds:
         if is_decided and not poll.ended.called:
             poll.ended.callback(None)
 
-    async def _send(self, name: Name, asked: AskVote) -> object:
+    async def _send(self, name: Name, asked: AskVote | Hello) -> object:
         runtime, settings = self.runtime, self.runtime.settings
-        if name == runtime.me:
+        if name == runtime.me and isinstance(asked, AskVote):
             return await self.voter.answer(name, runtime.boot_id, asked)
         limit_s = settings.request_s + ANSWER_TRIPS * self.members.sites.delay_s(name)
         return await self.messenger.ask(
