@@ -222,11 +222,28 @@ class StallFailoverTests(SpeculationCase):
 
     def test_all_disks_stall(self) -> None:
         """No replica could do better, so the client waits, and gets its lock."""
-        for at in 1, 2:
-            self.slow_down(at, seconds=12)
-            Answers(self.node(at)).put(f"web{at}", b"1", EMPTY_PAYLOAD).addErrback(id)
-        self.assertEqual(self.lines[0].answer(limit_s=40), 1)
+        self.slow_down(1, 2, seconds=12)
+        self.cluster.advance(13)
+        self.assertEqual(self.lines[0].received(), [1])
         self.assertEqual(self.primaries(), [0])
+
+    def test_quick_gossip(self) -> None:
+        """The time that a commit may take does not shrink with the interval."""
+        self.begin(gossip_interval_s=0.05)
+        self.slow_down(0, seconds=3)
+        self.assertEqual(reply_within(7, self.lines[0], "SETNX", "other", 1), 1)
+        self.assertEqual(self.primaries(), [0])
+
+    def test_a_stop_waits_for_the_only_successor(self) -> None:
+        """That keeps its place while its disk stalls, and gets all writes."""
+        self.start(2, k=2)
+        self.cluster.advance(2)
+        self.simulation.injector.stall(1, 8000)
+        for value in range(3):
+            self.assertEqual(self.connect(0).ask("SET", "k", value), "OK")
+        self.cluster.advance(4)
+        self.simulation.injector.stop(0)
+        self.assertEqual(self.connect(1).ask("GET", "k"), b"2")
 
 
 @slow

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.selection import slow
-from twisted_kvs.replication import primary
+from twisted_kvs.replication import handover
 
 from .test_early_answers import EarlyCase
 
@@ -21,7 +21,7 @@ class ConfirmationTests(EarlyCase):
 
     def test_stop_behind_a_slow_disk(self) -> None:
         """The worker's node stays until the primary has the confirmation."""
-        self.patch(primary, "_FAILOVER_ROUNDS", 1000)
+        self.patch(handover, "GIVE_WAY_S", 1000)
         self.pop(3)
         self.disk.delay_s = 12, 12
         self.cluster.wait(self.cluster.stop(self.cluster.processes[3]), limit_s=40)

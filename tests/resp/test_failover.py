@@ -13,7 +13,7 @@ from tests.resp.test_order import NODES, OrderCase
 from tests.selection import slow
 from twisted_kvs.core.errors import Unanswered
 from twisted_kvs.core.messages.peer import Refused
-from twisted_kvs.replication import primary as primary_module
+from twisted_kvs.replication import handover
 from twisted_kvs.simulation.world.cluster import STOPPED_S, Process
 from twisted_kvs.simulation.world.redis_client import (
     SimulatedRedisClient,
@@ -199,7 +199,7 @@ class SlownessTests(FailoverCase):
 
     def test_a_disk_that_hangs(self) -> None:
         """The wait has a limit, even without a failover."""
-        self.patch(primary_module, "_FAILOVER_ROUNDS", 1000)
+        self.patch(handover, "GIVE_WAY_S", 1000)
         self.begin(redis_wait_s=3.0)
         self.cluster.disks[self.names[self.first]].delay_s = 100, 100
         for at in self.first, 3:

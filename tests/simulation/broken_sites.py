@@ -278,8 +278,8 @@ MUTATIONS = (
     Mutation(
         "R39",
         "a replica with a stalled disk counts as healthy",
-        "or committer.full or stays_out:",
-        "or committer.full:",
+        "or is_stalled or",
+        "or",
         "tests.protocol.test_first_site.FirstSiteTests."
         "test_a_stalled_replica_is_no_successor",
     ),

@@ -9,6 +9,9 @@ A primary that keeps running moves to the back of the failover order instead.  I
 so for a healthy replica of the first site (R39), and if a second primary cannot connect
 to it (R23).
 
+A primary whose disk stalls cannot pass on its last writes.  It *gives way* without
+them, as if it had crashed, but only to a successor that shows that its own disk works.
+
 Invariant: the handover of a primary that stops ends only when its successor has all
 that clients may have seen, when there is no successor, or after ``STALLED_S`` without
 progress.
@@ -26,9 +29,11 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector, leq, meet
-from twisted_kvs.core.messages.peer import Hello, HelloAnswer
+from twisted_kvs.core.errors import PeerError
+from twisted_kvs.core.messages.peer import Committed, Hello, HelloAnswer, TryCommit
 
 from .exchange import Exchanges
 from .primary import BACK, BAND, NEXT, PrimaryOrder
@@ -37,6 +42,9 @@ from .takeover import Takeover
 
 STALLED_S = 20.0
 """A handover fails if it makes no progress for this long."""
+GIVE_WAY_S, GIVE_WAY_PROTOCOL = 5.0, 10
+"""How long a commit may last before a primary gives way, unless it is handing over
+anyway; and the protocol version that this needs."""
 QUICK_S = 0.1
 """A successor that catches up within this time and two round trips is close enough."""
 RETURN_S, RETURN_MAX_S = 15.0, 960.0
@@ -57,6 +65,7 @@ class Handover:
     members: Members
     replica_set: ReplicaSet
     _: KW_ONLY
+    protocol: CommonProtocol
     takeover: Takeover
     exchanges: Exchanges
 
@@ -67,6 +76,7 @@ class Handover:
         """The failover orders whose next primary needs this node's writes."""
         self._successors: dict[PrimaryOrder, Name] = {}
         self._yielding: Deferred[None] = succeed(None)
+        self._giving_way: Deferred[None] = succeed(None)
         self._is_stopping = False
         self._heir: tuple[object, float] = None, 0.0
         """The state of the replica that is to get the role, and since when it holds."""
@@ -75,6 +85,8 @@ class Handover:
 
     def beat(self) -> None:
         """Hand over if another replica should be the primary; call it in each round."""
+        if self.replica_set.committer.is_stalled and self._giving_way.called:
+            self._giving_way = ensureDeferred(self._give_way())
         order, now, heir = self._order, self.runtime.now(), None
         for name in order.queue()[1:2] if order.is_primary else ():
             peer, place = self.members.peer(name), self.replica_set.of(name).place
@@ -102,6 +114,41 @@ class Handover:
             order.move(BACK)
             self._tell_members()
         self._heir, self._yielded_at = (None, 0.0), self.runtime.now()
+
+    async def _give_way(self) -> None:
+        me, committer = self.members.me, self.replica_set.committer
+        order, durable = self._order, self.replica_set.replica.durable_commit
+        led = [
+            o for o in order.with_sites() if o.first == me or o.last_decision > durable
+        ]
+        stays = any(one.first == me for one in led) and not order.is_handing_over
+        is_early = stays and committer.waited_s < GIVE_WAY_S
+        if is_early or self.protocol.agreed < GIVE_WAY_PROTOCOL:
+            return
+        heirs = sorted({n for o in led for n in [n for n in o.queue() if n != me][:1]})
+        is_sound = heirs and all([await self._can_commit(name) for name in heirs])
+        if is_sound and self.replica_set.replica.durable_commit == durable:
+            self._log.warn(
+                "node failure: this node's disk stalls, so {heir} takes over without "
+                "its last writes; check the disk",
+                heir=heirs[0],
+            )
+            order.give_way()
+            self._tell_members()
+
+    async def _can_commit(self, name: Name) -> bool:
+        settings = self.runtime.settings
+        try:
+            answer = await self.takeover.messenger.ask(
+                name,
+                TryCommit(),
+                connect_s=settings.gossip_connect_s,
+                total_s=settings.gossip_progress_s,
+            )
+        except PeerError:
+            return False
+        has_room = self.replica_set.of(name).place < 2 * TIER
+        return has_room and isinstance(answer, Committed)
 
     def _tell_members(self) -> list[Deferred[HelloAnswer | None]]:
         hello = Hello(self.takeover.messenger.header())

@@ -31,9 +31,6 @@ from .replica_set import TIER, ReplicaSet
 
 _CATCH_UPS = 2
 """A replica that is back gets the backlog, and then the writes made meanwhile."""
-_STALLED_ROUNDS, _FAILOVER_ROUNDS = 5, 10
-"""For how many gossip rounds a commit may last before its replica leaves the failover
-order.  A primary stays longer, since a failover breaks the order of commands."""
 BAND = TIER // 4
 FRONT, STAND_IN, NEXT, BACK = range(4)
 """The bands of a tier: the healthy replicas of the first site, if the primary is there;
@@ -78,8 +75,7 @@ class PrimaryOrder:
         """The replicas that may have been the primary of another side."""
         self._catching_up: dict[Name, tuple[int, VersionVector]] = {}
         """For each that is back: how often it has caught up, and what it needs next."""
-        self.on_stall: Callable[[], None] = lambda: None
-        """Called in each round while ``is_stalled``."""
+        self.on_giving_way: Callable[[], None] = lambda: None
 
     def of(self, site: str) -> PrimaryOrder:
         """Return the failover order of a site; that of the cluster for no name."""
@@ -98,7 +94,7 @@ class PrimaryOrder:
         """
         committer = self._replica_set.committer
         tier = 2 if committer.falls_behind else int(committer.is_short)
-        stays_out = not self._place and committer.stalled_rounds >= _STALLED_ROUNDS
+        stays_out = not self._place and committer.is_stalled
         if self._resigned or not self._standing.serves or committer.full or stays_out:
             self.go_last()
             return 0
@@ -110,31 +106,19 @@ class PrimaryOrder:
         return self._place
 
     @property
-    def is_stalled(self) -> bool:
-        """
-        Whether this node's disk stalls, and it has left the failover order.  The next
-        primary does not wait for its commit, as after a node failure.
-        """
-        rounds = self._replica_set.committer.stalled_rounds
-        return rounds >= _STALLED_ROUNDS and not self.place
+    def has_given_way(self) -> bool:
+        """Whether this node has left the failover order while its disk stalls."""
+        return self._replica_set.committer.is_stalled and not self.place
 
-    def _look_at_disk(self) -> None:
-        """Leave the order if the disk stalls, unless no other replica can take over."""
-        committer, me = self._replica_set.committer, self._members.me
-        committer.count_round()
-        if committer.stalled_rounds < _STALLED_ROUNDS:
-            return
-        is_due = self.is_handing_over or committer.stalled_rounds >= _FAILOVER_ROUNDS
-        places = [self._replica_set.of(n).place for n in self.queue() if n != me]
-        has_heir = any(place < 2 * TIER for place in places)
-        if (is_due and has_heir) or all(one.first != me for one in self.with_sites()):
-            self.go_last()
-            self.reconsider()
-            self.on_stall()
-            # Else it would object again as soon as one of its commits ends.
-            durable = self._replica_set.replica.durable_commit
-            for one in self.with_sites():
-                one.last_decision = min(one.last_decision, durable)
+    def give_way(self) -> None:
+        """Leave the order until the commit ends; the next primary does not await it."""
+        self.go_last()
+        self.reconsider()
+        self.on_giving_way()
+        for order in self.with_sites():
+            order.last_decision = min(
+                order.last_decision, self._replica_set.replica.durable_commit
+            )
 
     def _last_place(self, tier: int, in_band: int) -> int:
         """Return a place that is the last of its band, and would be in any other."""
@@ -171,7 +155,8 @@ class PrimaryOrder:
         """Whether this node is healthy, and at the first site if there are sites."""
         members, site = self._members, self._members.sites.own
         order = members.view.order or (members.me,)
-        is_sick = self.undiallable_by() or (site and members.is_outvoted)
+        is_stalled = self._replica_set.committer.is_stalled
+        is_sick = self.undiallable_by() or is_stalled or (site and members.is_outvoted)
         return site == members.site_of(order[0]) and not is_sick
 
     def undiallable(self) -> tuple[Name, ...]:
@@ -221,7 +206,7 @@ class PrimaryOrder:
 
     def beat(self) -> None:
         """Note unreachable replicas, and choose a band; call it in each round."""
-        self._look_at_disk()
+        self._replica_set.committer.count_round()
         self.move(self._due_band())
         queue, of, me = self.queue(), self._replica_set.of, self._members.me
         place = next((self._place if n == me else of(n).place for n in queue), 0)

@@ -237,10 +237,10 @@ class Takeover:
             return True
         replica, committer = self.replica_set.replica, self.replica_set.committer
         if committer.early.owed:
-            if committer.full or primary_order.is_stalled:
-                return False  # They may wait for the disk for a long time (R55).
+            if committer.full:
+                return False  # They may wait for room for a long time (R55).
             committer.kick()
-            if replica.is_replaying:
+            if replica.is_replaying and not committer.is_stalled:
                 return True
         return replica.durable_commit < min(
             primary_order.last_decision, replica.last_commit

@@ -53,6 +53,8 @@ with the reactor for the GIL."""
 DELTA_PAUSE_S = 5.0
 """How long a node that is short of room takes no delta after one that did not fit.
 Each such failure keeps it from deleting and compacting for a second."""
+STALLED_S = 2.0
+"""A disk stalls if a commit lasts this long."""
 BEHIND_S = 60.0
 """How long such a node counts as behind at most, if the delta does not come again."""
 
@@ -116,8 +118,8 @@ class Committer:
         of their values."""
         self.was_promised = False
         """Whether the last durable commit had writes that were answered early."""
-        self.stalled_rounds = 0
-        """How many gossip rounds the commit in progress has lasted."""
+        self.waited_s = 0.0
+        """How long the commit in progress had lasted at the last gossip round."""
         self._is_wanted = False
         """Whether ``kick`` was called during the commit in progress."""
         self.early = EarlyWrites(
@@ -230,8 +232,14 @@ class Committer:
         self.early.check_room()
 
     def count_round(self) -> None:
-        """Count a gossip round.  Unlike time, rounds do not pass at a busy node."""
-        self.stalled_rounds += self._flying
+        """Count a gossip round.  The rounds that a busy node misses do not count."""
+        if self._flying:
+            counted_s = self.waited_s + self.settings.gossip_interval_s
+            self.waited_s = min(counted_s, self.clock.seconds() - self._began)
+
+    @property
+    def is_stalled(self) -> bool:
+        return self.waited_s >= STALLED_S
 
     def _note_room(self) -> None:
         storage, refused = self.storage, self._refused
@@ -366,7 +374,7 @@ class Committer:
         self._starting = None
 
     def _done(self, result: CommitResult, commit: Commit) -> None:
-        self._flying, self.stalled_rounds = False, 0
+        self._flying, self.waited_s = False, 0.0
         self.stored = commit.state
         self.result = result
         self.commits += 1
@@ -413,7 +421,7 @@ class Committer:
         return self.before_rollback().addCallback(lambda _: self._roll_back(error))
 
     def _roll_back(self, error: DiskFull) -> None:
-        self._flying, self.stalled_rounds = False, 0
+        self._flying, self.waited_s = False, 0.0
         self._note_room()
         # A delta that does not fit fails again and again.
         if type(error) is not type(self.prevented) and self._refused is None:

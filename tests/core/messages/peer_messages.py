@@ -20,6 +20,7 @@ from twisted_kvs.core.messages.peer import (
     AnnounceView,
     AskReceipts,
     Call,
+    Committed,
     CountSubscribers,
     Delta,
     Exchange,
@@ -51,6 +52,7 @@ from twisted_kvs.core.messages.peer import (
     SpeculativePush,
     Standing,
     SubscriberCounts,
+    TryCommit,
     Vectors,
     ViewAnswer,
 )
@@ -176,6 +178,7 @@ def requests() -> SearchStrategy[PeerRequest]:
         ),
         st.builds(Pull, header=headers(), base=VECTORS, one_part=st.booleans()),
         st.builds(NextPart, session=NATURALS, index=NATURALS),
+        st.builds(TryCommit),
         st.builds(Poll, NATURALS, st.builds(PullAnswer, headers(), _deltas())),
         st.builds(Push, lamport=NATURALS, versions=VERSIONS, executed=_executed()),
         st.builds(
@@ -262,6 +265,7 @@ def answers() -> SearchStrategy[PeerAnswer]:
         ),
         st.builds(PullAnswer, headers(), _deltas()),
         st.builds(PartAnswer, versions=VERSIONS, more=st.booleans(), live=LIVE),
+        st.builds(Committed),
         st.builds(Call, NATURALS, st.builds(Pull, header=headers(), base=VECTORS)),
         st.builds(PushAnswer, VECTORS),
         st.builds(DirectAnswer, VECTORS, NATURALS, st.lists(st.binary())),

@@ -49,14 +49,14 @@ class TagTests(SynchronousTestCase):
             PeerRequest,
             "AskEvicted AskLosses AskReceipts AskVote CountSubscribers DirectRead "
             "Exchange Forward ForwardGets Hello Join NextPart Poll Preload "
-            "PreloadedPush Publish Pull Push Served SpeculativePush Tell",
+            "PreloadedPush Publish Pull Push Served SpeculativePush Tell TryCommit",
         )
 
     def test_answers(self) -> None:
         """Answers keep their tags."""
         self.assert_tags(
             PeerAnswer,
-            "Call DirectAnswer Evicted "
+            "Call Committed DirectAnswer Evicted "
             "ExchangeAnswer Forwarded HeldReceipts HelloAnswer JoinAnswer Losses "
             "PartAnswer PreloadAnswer PublishAnswer PullAnswer PushAnswer Refused "
             "ServedAnswer SubscriberCounts TellAnswer Vote",

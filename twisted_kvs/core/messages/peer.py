@@ -20,6 +20,7 @@ Requests and their answers; any request can also be answered by ``Refused``::
     Join      -> JoinAnswer        AskEvicted -> Evicted
     AskVote   -> Vote              DirectRead -> DirectAnswer
     AskLosses -> Losses            Poll    -> Call
+    TryCommit -> Committed
 
 Rules: R7, a pull is one atomic delta; R8, eager push; R10, floor and full join;
 R11, forget pasts; R12, stable; R13, proxy; R14, read; R15, roles; R17, self-check;
@@ -581,6 +582,14 @@ class Refused(PeerMessage, frozen=True, tag="Refused"):
     message: str
 
 
+class TryCommit(PeerMessage, frozen=True, tag="TryCommit"):
+    """Asks a replica to show that its disk works: it answers after a commit (R38)."""
+
+
+class Committed(PeerMessage, frozen=True, tag="Committed"):
+    """Answers ``TryCommit``."""
+
+
 class Poll(PeerMessage, frozen=True, tag="Poll"):
     """Fetches a request from a node that cannot dial the sender (R23)."""
 
@@ -618,6 +627,7 @@ PeerRequest: TypeAlias = (
     | AskVote
     | AskLosses
     | Poll
+    | TryCommit
 )
 PeerAnswer: TypeAlias = (
     HelloAnswer
@@ -638,5 +648,6 @@ PeerAnswer: TypeAlias = (
     | Vote
     | Losses
     | Call
+    | Committed
     | Refused
 )

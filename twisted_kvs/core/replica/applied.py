@@ -220,6 +220,11 @@ class AppliedState:
         self.watermark = watermark
         self._commits.state_changed()
 
+    def touch(self) -> int:
+        """Store the state record again; return the number of that commit."""
+        self._commits.state_changed()
+        return self.last_commit
+
     def count_expired(self, wall_us: int) -> None:
         """Let the next commit take expired values out of the store's count (R45)."""
         self._commits.count_expired(wall_us)

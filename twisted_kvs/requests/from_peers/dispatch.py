@@ -26,6 +26,7 @@ from twisted_kvs.core.messages.peer import (
     AskEvicted,
     AskReceipts,
     AskVote,
+    Committed,
     CountSubscribers,
     Exchange,
     Hello,
@@ -46,6 +47,7 @@ from twisted_kvs.core.messages.peer import (
     Refused,
     Served,
     SpeculativePush,
+    TryCommit,
     ViewAnswer,
 )
 from twisted_kvs.core.messages.retired_markers import UnknownMarker
@@ -216,6 +218,9 @@ class PeerAnswers:
                 return self.outdated.answer(request)
             case AskLosses():
                 return self.conflicts.answer(request)
+            case TryCommit():
+                await self.committer.durable(self.replica.touch())
+                return Committed()
             case AskVote():
                 return await self.voter.answer(sender, boot_id, request)
             case AnnounceView():

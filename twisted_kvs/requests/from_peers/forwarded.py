@@ -81,9 +81,9 @@ class ForwardedRequests:
     def works_on(self, ids: list[str]) -> list[str]:
         """
         Return those of ``ids`` whose forwarded requests this node still works on, so
-        that their sender keeps waiting.  None while this node's disk stalls (R38).
+        that their sender keeps waiting.  None after a failover for its disk (R38).
         """
-        if self.primary_order.is_stalled:
+        if self.primary_order.has_given_way:
             return []
         return [one for one in ids if one in self._unanswered]
 

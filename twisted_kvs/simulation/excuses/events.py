@@ -41,8 +41,8 @@ STALL_S = 1.0
 """A process pause or a message delay above this many seconds counts as a partition."""
 SLOW_S = 0.05
 """A disk or network is slow if a commit or message may take longer than this."""
-STALLED_S = 1.6
-"""A disk stalls if a commit may take longer: five short rounds of gossip begin then."""
+STALLED_S, GIVE_WAY_S = 2.0, 5.0
+"""A commit of so many seconds is a node failure: during a handover, and otherwise."""
 CATCH_UP_S = 1.0
 """Seconds that a new replica of a healthy cluster may need to get all data."""
 TAKEOVER_S = 5.0
@@ -77,7 +77,10 @@ class Cause(Enum):
     STALL = Event.PARTITION, "a process or a message stands still for over a second"
     DEATH = Event.NODE_FAILURE, "a process is killed, and not started again at once"
     KILL = Event.NODE_FAILURE, "a process is killed"
-    STALLED_DISK = Event.NODE_FAILURE, "a commit stands still for seconds"
+    STALLED_DISK = (
+        Event.NODE_FAILURE,
+        "a commit of the primary stands still for seconds",
+    )
     LOST_DISK = Event.NODE_FAILURE, "a machine is lost with its disk"
     DOWN = Event.NODE_FAILURE, "a node does not run"
     START = Event.NODE_FAILURE, "a node that was down starts"
@@ -182,6 +185,7 @@ class Timeline:
         self._killed: set[Name] = set()
         """The nodes that were killed in the current step."""
         self._stopping: set[Process] = set()
+        self._stalled: set[Process] = set()
         self._new: set[Process] = set()
         """The processes that were started without a view, and have not got one."""
         self._unsaved: set[Process] = set()
@@ -428,9 +432,13 @@ class Timeline:
         }
         if min(self._replica_since.values(), default=now) > now - CATCH_UP_S:
             self.note(Cause.NEW_REPLICAS)
+            if self._down or self._stopping:
+                self.note(Cause.LAST_REPLICA_STOPS)
         # A replica with a full disk lacks the writes since then.
-        able = [at for p, at in self._replica_since.items() if not p.disk.full]
-        if (self._down or self._stopping) and min(able, default=now) > now - CATCH_UP_S:
+        gone = self._down | {process.name for process in self._stopping}
+        if all(p.disk.full for p in self._replica_since) and any(
+            map(gone.intersection, firsts)
+        ):
             self.note(Cause.LAST_REPLICA_STOPS)
 
     def look(self) -> None:
@@ -442,8 +450,9 @@ class Timeline:
                 note(Cause.FULL_DISK, process.name)
             if disk.is_stalled or disk.delay_s[1] > SLOW_S:
                 note(Cause.SLOW_DISK, process.name)
-                if disk.is_stalled or disk.delay_s[1] > STALLED_S:
-                    note(Cause.STALLED_DISK, process.name)
+                self._look_at_commit(process)
+            else:
+                self._stalled.discard(process)
             yielded_at = self._yielded_at.get(process, -math.inf)
             if process.node.handover._yielded_at > yielded_at:
                 self._look_at_return(process)
@@ -462,6 +471,18 @@ class Timeline:
         self._look_at_network()
         if self._unsaved or self._removed:
             self._look_at_views()
+
+    def _look_at_commit(self, process: Process) -> None:
+        """Record a stall of the primary for as long as its disk stays slow."""
+        disk, order = process.disk, process.node.primary_order
+        if disk.waiting and _decides(process):
+            stays = process in self._primary_since and not order.is_handing_over
+            if disk.clock.seconds() - disk.began_at >= (
+                GIVE_WAY_S if stays else STALLED_S
+            ):
+                self._stalled.add(process)
+        if process in self._stalled:
+            self.note(Cause.STALLED_DISK, process.name)
 
     def _look_at_network(self) -> None:
         faults, seen = self._cluster.network.faults, self._cluster.network.traffic

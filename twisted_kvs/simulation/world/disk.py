@@ -129,6 +129,7 @@ class SimulatedDisk(SqliteStorage):
         """The slots of the group whose store is on this disk."""
         self.waiting: Commit | None = None
         """The commit under way."""
+        self.began_at = 0.0
         self.state: ReplicaState | None = None
         """The state record of the last durable commit."""
         self._done: Deferred[CommitResult] = Deferred()
@@ -224,6 +225,7 @@ class SimulatedDisk(SqliteStorage):
     def commit(self, commit: Commit) -> Deferred[CommitResult]:
         self._on_commit(commit)
         self.waiting, self._done = commit, Deferred()
+        self.began_at = self.clock.seconds()
         delay = self._rng.uniform(*self.delay_s)
         delay, self.lingers = max(delay, LINGER_S * self.lingers), False
         self.slow += delay >= SLOW_S or self.is_stalled
