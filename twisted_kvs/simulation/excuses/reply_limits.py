@@ -58,7 +58,7 @@ def reply_limit_s(
     if timeline.find(_BUSY, since=sent - REPLY_S, clients=[node]):
         return BUSY_S
     trip_s = min(timeline.round_trip_s(since=sent - _RECENT_S), UNMEASURED_S)
-    if timeline.has_sites and timeline.find(_NEW_PEERS, since=sent - _RECENT_S):
+    if timeline.has_sites and _may_be_unmeasured(timeline, sent - _RECENT_S):
         trip_s = UNMEASURED_S
     if timeline.destroyed_by:
         return FAILOVER_S + TRIPS * UNMEASURED_S
@@ -71,6 +71,13 @@ def reply_limit_s(
     primaries = 2 if ordered and timeline.has_sites and not is_steady else 1
     is_held = fault and unsettled and timeline.find(NO_REPLICA, since=sent - _RECENT_S)
     return primaries * (REPLY_S + travel_s) + (SILENT_S if is_held else 0)
+
+
+def _may_be_unmeasured(timeline: Timeline, since: float) -> bool:
+    """Whether a node has new peers; lost messages delay its first measurements."""
+    if timeline.find([Cause.LOST_MESSAGE], since=since):
+        since -= 2 * _RECENT_S
+    return timeline.find(_NEW_PEERS, since=since) is not None
 
 
 def count_reply(timeline: Timeline, verdicts: Verdicts, sent: float) -> None:
