@@ -148,7 +148,8 @@ MUTATIONS = (
         "a successor serves before it has the data of removed members",
         "if vv is None or not leq(vv, durable)",
         "if False",
-        History("remove_all_replicas 0 0"),
+        "tests.simulation.test_views.SuccessorTests."
+        "test_a_dead_predecessor_is_not_waited_for",
     ),
     Mutation(
         "R16",
@@ -388,10 +389,7 @@ MUTATIONS = (
         "a condition is checked against what is on disk",
         "siblings = self.antichains.applied(key)\n        return siblings_etag",
         "siblings = self.antichains.durable(key)\n        return siblings_etag",
-        History(
-            "put 0 0 0; advance 200; race_compare_and_set 0 0; advance 200; "
-            "race_compare_and_set 1 0; advance 200"
-        ),
+        "tests.requests.routing.test_policy.RaceTests.test_one_of_several_wins",
     ),
     Mutation(
         "R23",

@@ -327,7 +327,8 @@ MUTATIONS = (
         "a report counts although writes that its node dropped are missing",
         _IS_REPORT,
         "if self.keeps(vectors.vv):",
-        History("drop_writes_at_proxy 0 0"),
+        "tests.protocol.test_compaction.ReportTests."
+        "test_h17_nor_from_who_has_dropped_what_is_not_here",
         also=(
             ("if theirs.whole and replica_set.keeps(vv):", "if replica_set.keeps(vv):"),
         ),

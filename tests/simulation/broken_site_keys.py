@@ -17,7 +17,7 @@ MUTATIONS = (
         "a node without its data increments",
         "if has_data and leq(durable.dropped, durable.vv):",
         "if True:",
-        History("take_ids_apart 0 0 True"),
+        "tests.resp.test_site_keys.IdTests.test_a_node_without_its_data",
     ),
     Mutation(
         "R48",
@@ -121,11 +121,8 @@ MUTATIONS = (
         "a replica trims although it lacks what was read",
         "is_behind = _is_behind(reads, history, record)",
         "is_behind = False",
-        History(
-            "trim_in_partition 2 0; heal; advance 2500; trim_in_partition 2 1; heal; "
-            "advance 2500; trim_in_partition 2 2; heal; advance 2500; "
-            "trim_in_partition 2 3"
-        ),
+        "tests.protocol.test_trims.SilentPrimaryTests."
+        "test_a_replica_that_lacks_what_was_read",
     ),
     Mutation(
         "R49",

@@ -77,7 +77,7 @@ MUTATIONS = (
         "the writes of a READONLY client stay at its node",
         _STAYS,
         "stays = self.readonly",
-        History("race 0 0 False; race 1 0 False; race 2 0 True"),
+        "tests.resp.test_order.HealthyTests.test_readonly",
     ),
     Mutation(
         "R59",
