@@ -5,6 +5,7 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
+from tests.simulation.test_runner import ask
 from twisted_kvs.simulation.fault_kinds import FAULTS
 from twisted_kvs.simulation.histories import BRISK, SMALL_HISTORY, Plan, run
 from twisted_kvs.simulation.runner import LARGE_EVERY, LARGE_HISTORY, Order, plan_of
@@ -70,6 +71,13 @@ class DrawTests(SynchronousTestCase):
         self.assertEqual(self.count_small(SMALL_HISTORY, "queues"), LARGE_EVERY)
         self.assertEqual(self.count_small(LARGE_HISTORY), 0)
         self.assertEqual(self.count_small("queues"), 0)
+
+    def test_flags_that_exclude_each_other(self) -> None:
+        """No small history has groups, or a control."""
+        for flag in "--large", "--groups", "--control":
+            status, output = ask("--small", flag)
+            self.assertEqual(status, 2)
+            self.assertIn("cannot be combined", output)
 
     def test_everything_is_drawn(self) -> None:
         """Each command of each feature, and each fault."""

@@ -39,7 +39,8 @@ STRIKES: Mapping[str, str] = {
     "deaf": "delay",
     "mute": "delay",
 }
-"""What an ambush can do, and the kind of fault that this needs."""
+"""What an ambush can do, and the kind of fault that this needs.  ``deaf`` jams the
+links to a node, and ``mute`` those from it."""
 _AT_NODE = (
     *["full-disk"] * 4,
     *["crash", "restart", "stop"] * 2,
@@ -66,8 +67,8 @@ class Feature(NamedTuple):
     """The flag of this mode selects the feature."""
     commands: tuple[Form, ...]
     commits: int = 3
-    """About how many commits a command causes, and half as many as its messages.  With
-    more than three, the command starts several clients, and comes alone."""
+    """About how many commits a command causes; it sends twice as many messages.  A
+    command with more than three has several clients, so an episode has only one."""
     episodes: int = 6
     """The most in a history; fewer if the commands take long."""
     weight: int = 1

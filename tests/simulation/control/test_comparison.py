@@ -74,10 +74,10 @@ class ComparisonTests(SynchronousTestCase):
 
     def test_some_histories_are_comparisons(self) -> None:
         """The flag makes all of them so, and another flag none."""
-        wanted = {(): {True, False}, ("control",): {True}, ("plain",): {False}}
+        wanted = {("large",): {True, False}, ("control",): {True}, ("plain",): {False}}
         for modes, kinds in wanted.items():
             order = Order(seed=0, runs=None, modes=modes)
-            plans = [plan_of(seed, order) for seed in range(10 if modes else 200)]
+            plans = [plan_of(seed, order) for seed in range(50)]
             self.assertEqual({isinstance(p, ComparisonPlan) for p in plans}, kinds)
 
     def test_no_excuse_for_a_member_that_has_returned(self) -> None:

@@ -185,8 +185,8 @@ _fault_choice = click.Choice(tuple(FAULTS))
     type=click.IntRange(0, 100),
     default=0,
     metavar="PERCENT",
-    help="Fail if a checker has judged less than PERCENT of its cases, and excused "
-    "the rest.",
+    help="Fail if a checker has judged less than PERCENT of its cases in large "
+    "histories, and excused the rest.",
 )
 @click.option("--faults", "list_faults", is_flag=True, help="List the faults and exit.")
 @click.option(

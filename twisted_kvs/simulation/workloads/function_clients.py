@@ -68,11 +68,14 @@ class FunctionClients(ScriptedClients):
             if one.jobs == shown
             if not one.error or one.error.startswith(ErrorKind.UNKNOWN)
         ]
-        ended = max(ends, default=-math.inf)
         if shown and not ends:
             raise Violation("functions", f"{call} shows {shown}, which was refused")
-        missed = [c for c in changes if c.answered and ended < c.sent < c.ended]
-        missed = [one for one in missed if one.ended < call.sent]
+        ended = max(ends, default=-math.inf)
+        missed = [
+            one
+            for one in changes
+            if one.answered and ended < one.sent and one.ended < call.sent
+        ]
         converged_at = math.nextafter(self._http.converged_at, math.inf)
         excuse = self._testbed.timeline.find(
             NO_ORDER, since=max(call.sent - CONVERGE_S, converged_at)
