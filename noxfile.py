@@ -245,7 +245,8 @@ def readme_tests(session: nox.Session) -> None:
 def simulation(session: nox.Session) -> None:
     """Simulate the same histories at every run, and each fault of one node."""
     run_tests(session, PYTHON, *TRIAL, "tests.protocol.test_one_sick_node")
-    session.run(*SIMULATE, "--large", "--runs=120", "--seed=1")
+    session.run(*SIMULATE, "--large", "--runs=80", "--seed=1")
+    session.run(*SIMULATE, "--small", "--runs=160", "--seed=1")
 
 
 @with_tools
@@ -265,7 +266,8 @@ def reach(session: nox.Session) -> None:
 @with_tools
 def histories(session: nox.Session) -> None:
     """Simulate more histories; run the tests that repeat most five times as long."""
-    session.run(*SIMULATE, "--large", "--runs=180", "--seed=121")
+    session.run(*SIMULATE, "--large", "--runs=220", "--seed=81")
+    session.run(*SIMULATE, "--small", "--runs=240", "--seed=161")
     names = (
         "tests.simulation.test_convergence",
         "tests.simulation.workloads.test_redis_races.HealthyTests"
