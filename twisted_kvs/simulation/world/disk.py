@@ -228,7 +228,7 @@ class SimulatedDisk(SqliteStorage):
         self.began_at = self.clock.seconds()
         delay = self._rng.uniform(*self.delay_s)
         delay, self.lingers = max(delay, LINGER_S * self.lingers), False
-        self.slow += delay >= SLOW_S or self.is_stalled
+        self.slow += delay >= SLOW_S
         self.clock.callLater(delay, self._end, commit)
         if self.serial % EARLY_EVERY == EARLY_EVERY - 1 and not self.full:
             self._write(commit)
@@ -254,6 +254,7 @@ class SimulatedDisk(SqliteStorage):
         if self.waiting is not commit:
             return  # A crash came first.
         if self.is_stalled:
+            self.slow += self.clock.seconds() < self.began_at + STALL_LOOK_S
             self.clock.callLater(STALL_LOOK_S, self._end, commit)
             return
         if self._thread.held is None and self.full:
