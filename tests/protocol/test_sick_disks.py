@@ -8,6 +8,7 @@ from tests.protocol.test_speculation import SpeculationCase
 from tests.resp.test_sites import SitesCase
 from tests.selection import slow
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.replication import handover
 from twisted_kvs.simulation.world import disk
 from twisted_kvs.simulation.world.redis_client import (
     SimulatedRedisClient,
@@ -273,6 +274,14 @@ class SiteTests(SitesCase):
 
     def test_no_read_goes_back(self) -> None:
         """A peer has shown the other site's write, which takes a further commit."""
+        self.patch(handover, "GIVE_WAY_S", STALL_S)
+        self.check_reads()
+
+    def test_after_a_failover(self) -> None:
+        """The old primary does not object again when its first commit has ended."""
+        self.check_reads()
+
+    def check_reads(self) -> None:
         self.stall(6)
         self.assertEqual(self.lines[1].ask("GET", "far"), b"new")
         self.cluster.advance(4)

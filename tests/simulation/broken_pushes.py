@@ -158,7 +158,7 @@ MUTATIONS = (
         "a stalled primary objects between its commits",
         "order.last_decision, self._replica_set.replica.durable_commit",
         "order.last_decision, 2**60",
-        "tests.protocol.test_sick_disks.SiteTests.test_no_read_goes_back",
+        "tests.protocol.test_sick_disks.SiteTests.test_after_a_failover",
     ),
     Mutation(
         "R38",
