@@ -62,8 +62,8 @@ class ManifestTests(KubernetesCase):
         smaller = Path(self.mktemp()).absolute()
         with ZipFile(wheel) as whole, ZipFile(smaller, "w") as copy:
             for entry in whole.infolist():
-                # No node imports the packages of the simulator.
-                if re.match(r"twisted_kvs/simulation/\w+/", entry.filename):
+                # Neither a node nor `kvs status` imports these.
+                if re.match(r"twisted_kvs/(simulation|cli/transfer)/", entry.filename):
                     continue
                 content = whole.read(entry)
                 if entry.filename.endswith(".py"):
