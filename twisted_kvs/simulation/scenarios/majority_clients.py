@@ -73,6 +73,8 @@ class MajorityClients(ScriptedClients):
         The primary writes another key while it reaches no replica, and is then away for
         long.  Meanwhile the majority keys are only read.
         """
+        if not self._cluster.settings.majority_keys:
+            return
         testbed, injector, advance = (
             self._testbed,
             self._injector,
