@@ -108,6 +108,7 @@ class TlsTests(ProcessCase):
             refused = ask(names[0], "GET", "/kv-store/key")
             self.assertEqual(refused.status, 400)
             self.assertIn("use https", refused.fields["msg"])
+        wait_until("the log line", lambda: REFUSED in self.named(names[0]).log_text)
         log = self.named(names[0]).log_text
         self.assertEqual(log.count(REFUSED), 1, log)
         self.assertNotIn(NO_TLS, log)
