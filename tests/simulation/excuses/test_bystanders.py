@@ -31,6 +31,18 @@ class BystanderTests(ClusterCase):
         limits = [reply_limit_s(self.timeline, n, now, plain=False) for n in self.names]
         self.assertEqual(limits, [REPLY_S, REPLY_S, BUSY_S])
 
+    def test_a_commit_that_outlasts_the_fault(self) -> None:
+        """The disk counts as slow until that commit ends."""
+        disk = self.cluster.disks[self.names[2]]
+        disk.delay_s = 0.8, 0.8
+        self.simulation.clients.put(0, 2, 0)
+        self.cluster.advance(0.1)
+        self.injector.slow(2, 2)
+        self.cluster.advance(0.4)
+        self.assertEqual(self.excused(), [2])
+        self.cluster.advance(0.4)
+        self.assertEqual(self.excused(), [])
+
     def test_the_primary(self) -> None:
         """All clients depend on it."""
         self.injector.slow(0, 900)

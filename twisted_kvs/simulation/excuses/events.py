@@ -448,7 +448,9 @@ class Timeline:
             disk = process.disk
             if disk.full or disk.short:
                 note(Cause.FULL_DISK, process.name)
-            if disk.is_stalled or disk.delay_s[1] > SLOW_S:
+            # A slow commit outlasts the fault in which it began.
+            longest_s = max(disk.delay_s[1], disk.takes_s if disk.waiting else 0.0)
+            if disk.is_stalled or longest_s > SLOW_S:
                 note(Cause.SLOW_DISK, process.name)
                 self._look_at_commit(process)
             else:

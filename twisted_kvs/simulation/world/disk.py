@@ -129,7 +129,8 @@ class SimulatedDisk(SqliteStorage):
         """The slots of the group whose store is on this disk."""
         self.waiting: Commit | None = None
         """The commit under way."""
-        self.began_at = 0.0
+        self.began_at = self.takes_s = 0.0
+        """When that commit began, and how long it takes unless the disk stalls."""
         self.state: ReplicaState | None = None
         """The state record of the last durable commit."""
         self._done: Deferred[CommitResult] = Deferred()
@@ -229,6 +230,7 @@ class SimulatedDisk(SqliteStorage):
         delay = self._rng.uniform(*self.delay_s)
         delay, self.lingers = max(delay, LINGER_S * self.lingers), False
         self.slow += delay >= SLOW_S
+        self.takes_s = delay
         self.clock.callLater(delay, self._end, commit)
         if self.serial % EARLY_EVERY == EARLY_EVERY - 1 and not self.full:
             self._write(commit)
