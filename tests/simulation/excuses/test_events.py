@@ -252,6 +252,7 @@ class CountTests(ExcuseCase):
         far = Simulation(settings, nodes=2, sites=Sites("ab", 80))
         far.step(("renew", 0))
         far.step(("take_ids", 0))
+        far.step(("use_functions", 0, 1))
         far.step(("empty_from_both_sides", 0))
         far.step(("use_majority_keys", 0))
         counts = simulation.testbed.verdicts.counts + far.testbed.verdicts.counts
