@@ -1,5 +1,5 @@
 """
-One sick node of three harms nobody else: the table in ``docs/guide/guarantees.md``.
+If one of three replicas is sick, the other two keep answering (``guarantees.md``).
 
 Each fault strikes each role, with and without a stop of another node, by default and
 with early answers.

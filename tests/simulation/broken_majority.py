@@ -119,14 +119,14 @@ MUTATIONS = (
     ),
     Mutation(
         "R53",
-        "a primary that hears nobody asks replicas as witnesses",
+        "a primary that receives no answers asks replicas as witnesses",
         "[name for name in names if peer(name).failed_since is None]",
         "names",
         "tests.protocol.test_one_sick_node.PrimaryTests.test_deaf",
     ),
     Mutation(
         "R53",
-        "a primary that hears nobody asks proxies as witnesses",
+        "a primary that receives no answers asks proxies as witnesses",
         "if any(peer(name).failed_since is not None for name in names):",
         "if False:",
         "tests.protocol.test_one_sick_node.WitnessTests.test_deaf_primary",

@@ -316,6 +316,8 @@ class _AsyncMethods(_BaseClient[_Connection, _Semaphore]):
             connection.close()
         return outcome
 
+    # The asyncio and the Twisted client each implement these for their event loop.
+
     def _run(self, steps: Steps[_T]) -> Awaitable[_T]:
         raise NotImplementedError
 
