@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.protocol.written import play
 from tests.selection import slow
 from tests.simulation import scenarios
 from twisted_kvs.simulation.histories import Plan, run
@@ -27,3 +28,17 @@ class ScenarioTests(SynchronousTestCase):
     def test_with_small_limits(self) -> None:
         """Nor if they begin at another replica, and deltas come in parts."""
         self.play(1, nodes=3, k=2, settings="small limits")
+
+
+class FounderTests(SynchronousTestCase):
+    """The scenario ``return_empty_founder``."""
+
+    def test_seeds_are_members(self) -> None:
+        """A node that nobody has added is no seed: it would found a second cluster."""
+        history = "kill 0; add_new_node 0; repair_nodes; return_empty_founder 1 0"
+        simulation = play(history, nodes=3, k=3)
+        never_added = simulation.testbed.new_nodes[0]
+        seeds = simulation.cluster.seeds
+        self.assertEqual(
+            [never_added in named for named in seeds.values()], [False] * 2
+        )

@@ -6,6 +6,7 @@ Rule: R37, nodes that join by themselves.
 
 from __future__ import annotations
 
+from twisted_kvs.core.causality import Name
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.violation import checking
 from twisted_kvs.simulation.workloads.clients import Clients
@@ -76,15 +77,26 @@ class Joins:
             return
         # The number of a node wraps around, and a new name changes where.
         node, side = self.names.index(name), [name]
+        seeds = [one for one in self.names if not self._is_own_store(one)]
         if new := injector.new_name():
             side.append(new)
-            cluster.seeds[new] = tuple(self.names[:-1])
+            cluster.seeds[new] = tuple(seeds)
         injector.partition(sum(1 << self.names.index(one) for one in side))
         injector.end(node, keep_disk=False)
-        cluster.seeds[name] = tuple(other for other in self.names if other != name)
+        cluster.seeds[name] = tuple(one for one in (*seeds, *side) if one != name)
         cluster.start([name])
         if new:
             cluster.start_alone(new)
         cluster.advance(TRIES_S * len(self.names))
         self.clients.put(node, node, key)
         injector.heal()
+
+    def _is_own_store(self, name: Name) -> bool:
+        """
+        Tell whether a new node has no seeds, and nobody has added it.  As a seed it
+        would found a second cluster.
+        """
+        if name not in self.testbed.new_nodes or name in self.cluster.seeds:
+            return False
+        nodes = self.cluster.nodes.values()
+        return not any(name in node.members.view.members for node in nodes)
