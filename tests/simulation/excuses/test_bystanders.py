@@ -7,6 +7,8 @@ from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.excuses.fault_log import FaultLog
 from twisted_kvs.simulation.excuses.promises import NO_ANSWER, NO_ORDER
 from twisted_kvs.simulation.excuses.reply_limits import BUSY_S, REPLY_S, reply_limit_s
+from twisted_kvs.simulation.simulation import Simulation
+from twisted_kvs.simulation.world.sites import Sites
 
 
 class BystanderTests(ClusterCase):
@@ -53,6 +55,26 @@ class BystanderTests(ClusterCase):
         self.injector.slow(2, 900)
         self.injector.full(0, True)
         self.assertEqual(self.excused(), [0, 1, 2])
+
+    def test_stale_marks(self) -> None:
+        """They are excused only for a session that needs a write of the sick node."""
+        self.injector.pause(2, 500)
+        may_be_stale, now = self.simulation.clients.may_be_stale, self.timeline.now
+        asked = self.simulation.testbed.main(self.names[1])
+        assert asked is not None
+        found = [may_be_stale(now, asked, [writer]) for writer in self.names[1:]]
+        self.assertEqual(found, [None, Cause.PAUSE])
+
+    def test_sites(self) -> None:
+        """The primary of a site counts for that site, and another replica for none."""
+        simulation = Simulation(nodes=4, k=4, sites=Sites("aabb", 80))
+        self.names, self.timeline = simulation.names, simulation.testbed.timeline
+        order = simulation.cluster.nodes[self.names[2]].primary_order.of("b")
+        primary, other = map(self.names.index, order.queue()[:2])
+        simulation.injector.slow(other, 900)
+        self.assertEqual(self.excused(), [other])
+        simulation.injector.slow(primary, 900)
+        self.assertEqual(self.excused(), [2, 3])
 
     def test_a_handover(self) -> None:
         """Only the disks of the old and the next primary can disturb the order."""

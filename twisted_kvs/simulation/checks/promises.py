@@ -22,6 +22,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from fnmatch import fnmatchcase
+from functools import partial
 
 from twisted_kvs.core.causality import (
     Dot,
@@ -256,7 +257,10 @@ class PromiseChecks:
         may_drop = settings.push_queue_versions_max < PUSHES
         if not others or may_drop or settings.write_copies == 1:
             return
-        excuse = self._timeline.find(NO_COPY, since=sent - SETTLED_S)
+        find = partial(self._timeline.find, NO_COPY, since=sent - SETTLED_S)
+        # One healthy replica is enough for the copy.
+        excuses = [find(clients=(node.me, actor_name(dot[0]), one)) for one in others]
+        excuse = excuses[0] if all(excuses) else None
         is_hasty = self.copies(dot) < 2 and waited < settings.push_ack_s
         if self._verdicts.judges("durability: second copy", excuse) and is_hasty:
             what = f"{dot} was acknowledged but is on one disk only"

@@ -23,10 +23,10 @@ from twisted_kvs.simulation.excuses.promises import (
     NO_ANSWER,
     NO_ORDER,
     NO_TURN,
-    POPPED_TWICE,
     REQUEUED_S,
     SETTLED_S,
     SILENT_S,
+    TWO_WINNERS,
 )
 from twisted_kvs.simulation.model.jobs import MOVED, Act, QueueCall
 from twisted_kvs.simulation.violation import Violation
@@ -37,9 +37,9 @@ QUEUED_S, QUEUED_TRIPS = 0.1, 3
 """The time and round trips in which a blocking pop must have its place in line."""
 SERVED_S, SERVED_TRIPS = 0.3, 5
 """The same for its reply, once an element is there or its timeout has passed."""
-_REPEATS = (*NO_ANSWER, *POPPED_TWICE, Cause.DUPLICATE)
+_REPEATS = (*NO_ANSWER, *TWO_WINNERS, Cause.FULL_OWING, Cause.DUPLICATE)
 _UNDOES = (*NO_TURN, *DELAYS, *HANDOVER, *_REPEATS)
-_REFUSES = (*POPPED_TWICE, Cause.KILL, Cause.FULL_DISK, Cause.NEW_REPLICAS)
+_REFUSES = (*TWO_WINNERS, Cause.KILL, Cause.FULL_DISK, Cause.NEW_REPLICAS)
 _ABSENT = Cause.DOWN, Cause.REMOVED
 _TAKES_COPIES = Cause.DEATH, Cause.LOST_DISK
 """These may wipe the record of a pop before an absent node has got it."""
@@ -117,7 +117,7 @@ class QueueChecks:
 
     def _has_removed(self, call: QueueCall) -> bool:
         """Return whether an LREM has certainly removed its finished job."""
-        unordered = self._faults.find(NO_ORDER, call.sent - SETTLED_S, call.ended)
+        unordered = self._find([call], NO_ORDER, call.sent - SETTLED_S, call.ended)
         return call.answered and not (call.missed and unordered)
 
     def _repeated(self, call: QueueCall) -> Cause | None:
@@ -202,14 +202,17 @@ class QueueChecks:
         :param later: those that have done so after the first pop. If one of them was
             absent, it gets the writes when it returns, so a fault counts then, too.
         """
-        faults = self._faults
-        yield faults.find(POPPED_TWICE, at - SETTLED_S, self._stored_by(at, nodes))
+        faults, until = self._faults, self._stored_by(at, nodes)
+        named = list(filter(None, nodes))
+        yield faults.find_for(named, TWO_WINNERS, at - SETTLED_S, until)
+        # The pop was answered early, and then its commit failed.
+        yield from (faults.find([Cause.FULL_OWING], at, until, n) for n in named)
         for node in later:
             since, until = at, self._stored_by(at, nodes)
             while (back := faults.end_of(_ABSENT, since, until, node)) > since:
                 yield faults.find(_TAKES_COPIES, since, back)
                 since, until = back + PERIOD_S, self._stored_by(back, nodes)
-                yield faults.find(POPPED_TWICE, back - SETTLED_S, until)
+                yield faults.find(TWO_WINNERS, back - SETTLED_S, until)
 
     def _stored_by(self, at: float, nodes: set[Name | None]) -> float:
         """
@@ -235,7 +238,8 @@ class QueueChecks:
                 and push.sent < one.ended + self._served_s
                 for one in unanswered
             )
-            excuse = self._faults.find(_UNDOES, push.sent - SETTLED_S, at)
+            pops = [one for one in self._of(Act.POP) if one.key == push.key]
+            excuse = self._find([push, *pops], _UNDOES, push.sent - SETTLED_S, at)
             told = f"element {number} was put back at {at:.3f} s", push
             self._demand("order", holds, excuse, *told)
 

@@ -11,8 +11,9 @@ A checker asks it for a cause, and tells ``Verdicts`` the answer::
     if verdicts.judges("answers", cause):
         assert not refused
 
-A node that is not the primary is a *bystander* to the clients of other nodes.  While
-only bystanders are sick, nothing is excused for these clients.
+A node is a *bystander* to the clients of other nodes, unless it is the primary of the
+cluster or of their site.  While only bystanders are sick, nothing is excused for these
+clients.
 
 Invariant: only an act of the simulator begins an excuse.  The state of a node may end
 one, so a faulty node cannot turn off its own check.  Of ``Cause.RETURN`` a node chooses
@@ -48,7 +49,8 @@ CATCH_UP_S = 1.0
 TAKEOVER_S = 5.0
 """Seconds after a fault or an operator action in which the primary may change."""
 PRIMARY = Name("")
-"""Faults are also noted under this name, unless their node is a bystander."""
+"""Faults of the primary are also noted under this name, and those of a site's primary
+under the name of the site."""
 
 
 class Event(StrEnum):
@@ -130,17 +132,6 @@ _DISPLACES = (*_CHANGES, Cause.SLOW_DISK, Cause.SLOW_NETWORK, Cause.BUSY)
 """The causes after which the primary may have to return to the first site (R39)."""
 
 
-def are_spared(
-    clients: Collection[Name], faults: Iterable[tuple[Cause, Name | None]]
-) -> bool:
-    """Return whether faults have hit only bystanders to the clients of some nodes."""
-    return not any(
-        not name or name in clients
-        for cause, name in faults
-        if cause not in (Cause.WRONG_CLOCK, Cause.DUPLICATE)
-    )
-
-
 class Verdicts:
     """Counts the cases that each checker has judged, and those that it has excused."""
 
@@ -197,6 +188,8 @@ class Timeline:
         """When each running replica had caught up.  Only those count that every view
         lists among its first K members."""
         self._primary_since: dict[Process, float] = {}
+        self._primaries: dict[str, list[Name]] = {}
+        """Those of each site, and of the cluster."""
         self._yielded_at: dict[Process, float] = {}
         self._cuts: set[tuple[Name, Name]] = set()
         self._lost = self._duplicated = 0
@@ -241,7 +234,7 @@ class Timeline:
         """
         self.look()
         lately = min(since, self.now - TAKEOVER_S)
-        if clients and are_spared(clients, self.all_since(lately)):
+        if clients and self.are_spared(clients, self.all_since(lately)):
             return None
         for cause in causes:
             for name, at in self._last[cause].items():
@@ -249,9 +242,20 @@ class Timeline:
                     return cause
         return None
 
-    def has_all_data(self, process: Process) -> bool:
+    def are_spared(
+        self, clients: Collection[Name], faults: Iterable[tuple[Cause, Name | None]]
+    ) -> bool:
+        """Return whether faults have hit only bystanders to some nodes' clients."""
+        near = {*clients, *map(self._cluster.sites.get, clients)}
+        return not any(
+            not name or name in near
+            for cause, name in faults
+            if cause not in (Cause.WRONG_CLOCK, Cause.DUPLICATE)
+        )
+
+    def has_all_data(self, process: Process, *, since: float = math.inf) -> bool:
         """Return whether a process has caught up, and is among every view's first K."""
-        return process in self._replica_since
+        return process in self._replica_since and self._replica_since[process] <= since
 
     def steady_primary(self, *, since: float) -> Name | None:
         """
@@ -293,7 +297,8 @@ class Timeline:
         Return the nodes that a cause has affected since then.  Unlike ``find``, this
         does not first look for active faults.
         """
-        return [name for name, at in self._last[cause].items() if name and at >= since]
+        names = [name for name, at in self._last[cause].items() if name and at >= since]
+        return names and [n for n in names if n not in self._cluster.sites.values()]
 
     def all_since(self, since: float) -> list[tuple[Cause, Name | None]]:
         """Return each cause recorded since then, with its node; None: all nodes."""
@@ -312,18 +317,11 @@ class Timeline:
         """Record that a cause affects a node now; None: all nodes."""
         times = self._last[cause]
         times[node] = self._cluster.clock.rightNow
-        if node and not self._is_bystander(node):
-            times[PRIMARY] = times[node]
-
-    def _is_bystander(self, node: Name) -> bool:
-        """
-        Return whether another node is the only primary.  A takeover asks all members.
-        With sites, any replica may be or become the primary of one.
-        """
-        if self.has_sites or self._cluster.settings.redis_local:
-            return False
-        primaries = list(self._primary_since)
-        return len(primaries) == 1 and primaries[0].name != node
+        for site in {PRIMARY, self._cluster.sites.get(node, PRIMARY)} if node else ():
+            # A takeover asks all members, so any may count while there is no primary.
+            primaries = self._primaries.get(site, [])
+            if len(primaries) != 1 or node in primaries:
+                times[Name(site)] = times[node]
 
     def destroy(self, cause: Cause) -> None:
         """End the strict part of the history, if it has not ended."""
@@ -393,6 +391,11 @@ class Timeline:
             for process in self._cluster.processes
             if process.node.primary_order._has_taken_over
         }
+        self._primaries = {PRIMARY: [process.name for process in self._primary_since]}
+        for process in self._cluster.processes if self._cluster.sites else ():
+            for site, order in process.node.primary_order._of_sites.items():
+                if order._has_taken_over:
+                    self._primaries.setdefault(site, []).append(process.name)
 
     def _look_at_return(self, process: Process) -> None:
         """Excuse a handover if it is the first, or a fault has followed the last."""

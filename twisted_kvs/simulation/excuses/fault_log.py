@@ -8,7 +8,7 @@ from itertools import chain
 
 from twisted_kvs.core.causality import Name
 
-from .events import TAKEOVER_S, Cause, Timeline, are_spared
+from .events import TAKEOVER_S, Cause, Timeline
 
 PERIOD_S = 0.05
 """The resolution of the log."""
@@ -57,7 +57,8 @@ class FaultLog:
         """Do the same, but find none if only bystanders to these nodes were sick."""
         first = bisect_left(self._ends, min(start, end - TAKEOVER_S))
         faults = chain(*self._causes[first : bisect_left(self._ends, end) + 1])
-        return None if are_spared(clients, faults) else self.find(causes, start, end)
+        is_spared = self._timeline.are_spared(clients, faults)
+        return None if is_spared else self.find(causes, start, end)
 
     def after(
         self,

@@ -142,10 +142,6 @@ REQUEUED_S = 2.0
 """Seconds after a planned change of the primary by which the new one knows all blocked
 clients, in their order (R44)."""
 
-POPPED_TWICE = (*TWO_WINNERS, Cause.FULL_OWING)
-"""The faults that, near the time of a pop from a list, excuse handing its elements out
-a second time.  A kill of the client's node counts, too."""
-
 DELAYS = (Cause.PAUSE, Cause.SLOW_NETWORK, Cause.SLOW_DISK, Cause.BUSY)
 """The faults that only slow down pops, their replies and their confirmations."""
 

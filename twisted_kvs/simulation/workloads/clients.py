@@ -9,14 +9,14 @@ Rules: R3, write; R21, batches; R22, repeated requests.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Iterable
 from random import Random
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from twisted.python.failure import Failure
 
-from twisted_kvs.core.causality import Name
+from twisted_kvs.core.causality import Name, actor_name, covers
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.gc.bulk_seals import BULK_KEYS_MIN
 from twisted_kvs.core.messages.requests import (
@@ -63,10 +63,20 @@ class Clients:
         self.serial = 0
         self._ids = 0
 
-    def may_be_stale(self, since: float) -> Cause | None:
-        """Return the excuse, if any, for a stale answer to a request sent then."""
-        since = max(since - CONVERGE_S, math.nextafter(self.converged_at, math.inf))
-        return self.testbed.timeline.find(STALE, since=since)
+    def may_be_stale(
+        self, sent: float, at: Process, writers: Iterable[Name]
+    ) -> Cause | None:
+        """
+        Return the excuse, if any, for a stale answer.  Any fault may make a proxy stand
+        in as a replica, and so catch up.
+
+        :param writers: the nodes whose writes the answer needs.
+        """
+        timeline = self.testbed.timeline
+        since = max(sent - CONVERGE_S, math.nextafter(self.converged_at, math.inf))
+        is_replica = timeline.has_all_data(at, since=since)
+        clients = [at.name, *writers] if is_replica else []
+        return timeline.find(STALE, since=since, clients=clients)
 
     def _tell(self, line: str) -> None:
         if self.observe is not None:
@@ -421,7 +431,9 @@ class Clients:
             what=asking.operation,
         )
         if not isinstance(result, Failure):
-            asking.may_be_stale = self.may_be_stale(asking.sent)
+            needed = asking.given.vector.items()
+            new = [actor_name(dot[0]) for dot in needed if not covers(asking.had, dot)]
+            asking.may_be_stale = self.may_be_stale(asking.sent, asking.process, new)
             self.monitor.answered(asking, result)
 
     def _runs(self, node: Node) -> bool:

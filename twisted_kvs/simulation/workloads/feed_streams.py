@@ -7,6 +7,7 @@ Rule: R26, feed.
 from __future__ import annotations
 
 from contextlib import closing, suppress
+from functools import partial
 
 from twisted.internet.defer import CancelledError, ensureDeferred
 
@@ -49,10 +50,9 @@ class FeedStreams:
             values = {one and one.value for one in shown}
             return all(copy.get(name) in values for copy in copies)
 
-        cluster.advance(
-            0.3 if clients.may_be_stale(began) else DELIVERY_S, until=have_it
-        )
-        if testbed.monitor.is_strict and not clients.may_be_stale(began):
+        excuse = partial(clients.may_be_stale, began, process, [testbed.at(writer)])
+        cluster.advance(0.3 if excuse() else DELIVERY_S, until=have_it)
+        if testbed.monitor.is_strict and not excuse():
             testbed.verdicts.count("feed: streams")
             with checking("feed"):
                 assert have_it(), f"the readers at {process.name} have {copies}"

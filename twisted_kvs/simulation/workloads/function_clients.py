@@ -77,8 +77,9 @@ class FunctionClients(ScriptedClients):
             if one.answered and ended < one.sent and one.ended < call.sent
         ]
         converged_at = math.nextafter(self._http.converged_at, math.inf)
+        nodes = [one.node for one in (call, *changes) if one.node]
         excuse = self._testbed.timeline.find(
-            NO_ORDER, since=max(call.sent - CONVERGE_S, converged_at)
+            NO_ORDER, since=max(call.sent - CONVERGE_S, converged_at), clients=nodes
         ) or self._testbed.monitor.journal.loss(CATALOG, call.key)
         if self._testbed.verdicts.judges("functions", excuse) and missed:
             raise Violation("functions", f"{call} shows {shown} after {missed[-1]}")

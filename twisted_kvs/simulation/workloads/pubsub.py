@@ -8,12 +8,14 @@ Rule: R36, pub/sub and keyspace notifications.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from itertools import count
 from random import Random
 
 from twisted_kvs.simulation.checks.deliveries import Message, demand_once_in_order
 from twisted_kvs.simulation.checks.refusals import Requires
+from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.excuses.promises import NO_DELIVERY, SETTLED_S, STALE
 from twisted_kvs.simulation.excuses.reply_limits import TRIPS
 from twisted_kvs.simulation.model.linearizability import RaceCall, Words
@@ -62,7 +64,7 @@ class PubSubClients:
         self._readers: dict[Process, RacingClient] = {}
         """The client of each process that reads a key as soon as a message announces
         it."""
-        self._reads: list[tuple[Message, RaceCall]] = []
+        self._reads: list[tuple[Message, RaceCall, Process]] = []
 
     @operation
     def publish(self, draw: int) -> None:
@@ -150,39 +152,64 @@ class PubSubClients:
                     self._readers.get(one.process),
                 )
                 if message and message.note and reader:
-                    self._reads.append((message, RaceCall((("GET", message.note),))))
-                    reader.pipelines.append([self._reads[-1][1]])
+                    read = RaceCall((("GET", message.note),))
+                    self._reads.append((message, read, one.process))
+                    reader.pipelines.append([read])
 
     def _check_round(self, messages: list[Message], began: float) -> None:
         """
-        Check what holds without faults: every subscriber gets every message, and can
-        then read what the publisher wrote before.
+        Check what holds between healthy nodes: every subscriber gets every message, and
+        can then read what the publisher wrote before.
         """
         testbed, since = self._testbed, began - SETTLED_S
+        self._check_reads(began)
+        self._readers.clear()
+        sent = [message for message in messages if not message.has_failed]
+
+        def missed() -> list[tuple[str, str]]:
+            self._listen()
+            healthy = self._healthy(NO_DELIVERY, since)
+            return [
+                (one.process.name, message.text)
+                for one in self._listening()
+                for message in sent
+                if {one.process.boot_id, message.origin} <= healthy
+                and message.text not in one.heard
+            ]
+
+        if missed():
+            travel_s = TRIPS * testbed.cluster.network.round_trip_s
+            testbed.cluster.advance(ARRIVAL_S + travel_s, until=lambda: not missed())
+        excuse = testbed.timeline.find(NO_DELIVERY, since=since)
+        with checking("messages"):
+            assert not (testbed.monitor.is_strict and missed()), f"missed: {missed()}"
+            if testbed.verdicts.judges("messages: delivery", excuse):
+                for message in sent:
+                    self._demand_counted(message)
+
+    def _healthy(self, causes: Iterable[Cause], since: float) -> set[int]:
+        """Return the boot ids of the processes whose clients have no excuse."""
+        find = self._testbed.timeline.find
+        return {
+            process.boot_id
+            for process in self._testbed.cluster.processes
+            if not find(causes, since=since, clients=[process.name])
+        }
+
+    def _check_reads(self, began: float) -> None:
+        testbed, since = self._testbed, began - SETTLED_S
         excuse = testbed.timeline.find(STALE, since=since)
-        if testbed.verdicts.judges("messages: writes first", excuse):
-            for message, read in self._reads:
-                if testbed.monitor.evictions.any_since(began, [message.note or ""]):
-                    continue
+        healthy = self._healthy(STALE, since)
+        for message, read, process in self._reads:
+            is_replica = testbed.timeline.has_all_data(process, since=since)
+            is_due = is_replica and {process.boot_id, message.origin} <= healthy
+            if testbed.verdicts.judges(
+                "messages: writes first", None if is_due else excuse
+            ) and not testbed.monitor.evictions.any_since(began, [message.note or ""]):
                 with checking("messages"):
                     assert read.reply == message.text.encode(), (
                         f"after {message.text!r}: {read}"
                     )
-        sent = [message for message in messages if not message.has_failed]
-
-        def have_arrived() -> bool:
-            self._listen()
-            return all(m.text in one.heard for one in self._listening() for m in sent)
-
-        self._readers.clear()
-        if not (testbed.timeline.find(NO_DELIVERY, since=since) or have_arrived()):
-            travel_s = TRIPS * testbed.cluster.network.round_trip_s
-            testbed.cluster.advance(ARRIVAL_S + travel_s, until=have_arrived)
-        excuse = testbed.timeline.find(NO_DELIVERY, since=since)
-        if testbed.verdicts.judges("messages: delivery", excuse):
-            for message in sent:
-                with checking("messages"):
-                    self._demand_delivered(message)
 
     def _listening(self) -> list[_Subscription]:
         processes = self._testbed.cluster.processes
@@ -192,12 +219,8 @@ class PubSubClients:
             if one.process in processes and not one.line.closed
         ]
 
-    def _demand_delivered(self, message: Message) -> None:
+    def _demand_counted(self, message: Message) -> None:
         counted = listening = self._listening()
-        missed = [
-            one.process.name for one in listening if message.text not in one.heard
-        ]
-        assert not missed, f"subscribers at {missed} have missed {message.call}"
         if message.call.commands[0][0] == "EVAL":
             return  # PUBLISH returns 0 in a script.
         cluster = self._testbed.cluster

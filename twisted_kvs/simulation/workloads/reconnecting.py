@@ -47,7 +47,7 @@ class ReconnectingClients:
         first = self._connect(self._testbed.at(node))
         if first is None:
             return
-        wrote = list(self._ask([first], "SET", key, value))
+        wrote = [reply for _, reply in self._ask([first], "SET", key, value)]
         self._monitor.note()
         if wrote != ["OK"]:
             return
@@ -55,14 +55,14 @@ class ReconnectingClients:
         is_remote = self._monitor.sites.is_remote
         names = [n for n in self._testbed.names if not is_remote(n, first[0].name)]
         lines = list(filter(None, map(self._connect, names)))
-        for found in self._ask(lines, "GET", key):
-            excuse = clients.may_be_stale(began)
+        for at, found in self._ask(lines, "GET", key):
+            excuse = clients.may_be_stale(began, at, [first[0].name])
             if self._testbed.verdicts.judges("sessions: Redis clients", excuse):
                 self._check(key, self._dots(value.encode()), found)
 
     def _ask(
         self, lines: Sequence[tuple[Process, SimulatedRedisClient]], *words: str
-    ) -> Iterator[object]:
+    ) -> Iterator[tuple[Process, object]]:
         """Send a GET or SET over each connection; check and yield the replies."""
         now = self._cluster.clock.seconds
         sent, needs = now(), Requires.NOTHING if words[0] == "GET" else Requires.DISK
@@ -93,7 +93,7 @@ class ReconnectingClients:
             refusals.check(process.name, reply, sent=sent, needs=needs, what=words)
             self._monitor.sites.check_local(process.name, words, sent=sent, plain=True)
             line.hang_up()
-            yield reply
+            yield process, reply
 
     def _connect(self, name: Name) -> tuple[Process, SimulatedRedisClient] | None:
         """Connect to a node; None if it does not run."""
