@@ -14,7 +14,7 @@ from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.errors import BadCheckpoint, NotServing
 from twisted_kvs.core.messages.requests import NOW, WatchOptions
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
-from twisted_kvs.requests.feed.watching import PAGES_BYTES_MAX, SharedPage
+from twisted_kvs.requests.feed.watching import CATCH_UP_S, PAGES_BYTES_MAX, SharedPage
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.api import Stream
 
@@ -38,7 +38,7 @@ class Reader:
         opening = answers_of(case.node(node)).watch(
             WatchOptions(**watch_options), payload, ends=ends
         )
-        stream = case.cluster.wait(opening)
+        stream = case.cluster.wait(opening, limit_s=2 * CATCH_UP_S)
         assert isinstance(stream, Stream)
         self.pieces = stream.pieces
         self.waiting: Deferred[bytes | None] | None = None
@@ -215,6 +215,22 @@ class WatchTests(ClusterCase):
             kinds = [line["type"] for line in reader.lines]
             self.assertNotIn("reset", kinds)
             self.assertEqual(reader.copy, {"b": 2})
+
+    def test_checkpoint_with_a_lost_write(self) -> None:
+        """The reader starts over, also at a proxy."""
+        self.start()
+        injector = self.simulation.injector
+        injector.partition(0b0001)
+        self.put(0, "lost", b"1")
+        checkpoint = Reader(self, 0, ends=True).checkpoint
+        injector.replace(0)
+        injector.heal()
+        self.put(1, "kept", b"1")
+        for node in (1, PROXY):
+            reader = Reader(self, node, since=checkpoint, ends=True)
+            reader.read(1)
+            self.assertEqual(reader.lines[0]["type"], "reset")
+            self.assertEqual(reader.copy, {"kept": 1})
 
     def test_isolated_proxy_refuses(self) -> None:
         """A proxy that reaches no replica refuses readers."""

@@ -173,11 +173,11 @@ class Watches:
         """
         replica, now = self.replica_set.replica, self.runtime.now
         while feed.lacks(replica.durable.vv):
-            if now() >= until:
-                return False
             assert feed.checkpoint is not None
             await self._fetch.for_read("", feed.checkpoint.seen, until)
             if feed.lacks(replica.durable.vv):
+                if now() + RETRY_S >= until:
+                    return False
                 await deferLater(self.runtime.clock, RETRY_S)
         return True
 
