@@ -131,4 +131,12 @@ MUTATIONS = (
         "if False:",
         "tests.protocol.test_one_sick_node.WitnessTests.test_deaf_primary",
     ),
+    Mutation(
+        "R53",
+        "a member is never asked again",
+        "            del self._latest[name]",
+        "            pass",
+        "tests.resp.test_majority_keys.PrimaryTests."
+        "test_many_rounds_while_a_replica_is_paused",
+    ),
 )

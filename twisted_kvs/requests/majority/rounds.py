@@ -10,13 +10,12 @@ Rule: R53, majority keys.
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import KW_ONLY, dataclass, field
 
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred, DeferredList, DeferredLock, ensureDeferred
+from twisted.internet.defer import Deferred, DeferredList, ensureDeferred
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
@@ -88,7 +87,8 @@ class Rounds:
         self._term, self._began, self._ended = -1, 0.0, 0.0
         """The term, start and end of the last round that gave this primary a
         majority."""
-        self._lines: defaultdict[Name, DeferredLock] = defaultdict(DeferredLock)
+        self._latest: dict[Name, _Poll] = {}
+        """The newest poll for each member that is being asked."""
         self._behind: set[Name] = set()
         """The replicas whose last vote was missing; no round waits for them."""
 
@@ -229,19 +229,26 @@ class Rounds:
     async def _poll(self, poll: _Poll, names: list[Name]) -> None:
         if poll.awaited:
             for name in names:
-                ensureDeferred(self._ask(name, poll))
+                is_asked, self._latest[name] = name in self._latest, poll
+                if not is_asked:
+                    ensureDeferred(self._keep_asking(name))
             await poll.ended
         else:
             self._behind.clear()
 
+    async def _keep_asking(self, name: Name) -> None:
+        """Ask one question at a time, or fast rounds would swamp a far member."""
+        asked = None
+        try:
+            while (poll := self._latest[name]) is not asked and not poll.ended.called:
+                await self._ask(name, asked := poll)
+        finally:
+            del self._latest[name]
+
     async def _ask(self, name: Name, poll: _Poll) -> None:
         vote: object = None
-        # One question at a time, or those of fast rounds would pile up at a far member.
-        async with self._lines[name]:
-            if poll.ended.called:
-                return
-            with suppress(KVSError):
-                vote = await self._send(name, poll.asked)
+        with suppress(KVSError):
+            vote = await self._send(name, poll.asked)
         is_granted = isinstance(vote, Vote) and vote.granted
         if is_granted:
             poll.granted.add(name)
