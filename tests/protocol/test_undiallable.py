@@ -7,6 +7,7 @@ from functools import partial
 from itertools import product
 
 import msgspec
+from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.internet.task import deferLater
 from twisted.logger import capturedLogs, formatEvent
 
@@ -16,6 +17,8 @@ from tests.selection import slow
 from tests.web.test_metrics_api import MetricsCase
 from twisted_kvs.cli.admin.status_table import status_table
 from twisted_kvs.cluster.members import Members
+from twisted_kvs.core.errors import PeerTimedOut
+from twisted_kvs.core.messages.peer import NextPart
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.node import Node
 from twisted_kvs.replication import polls
@@ -202,6 +205,18 @@ class BacklogTests(PrimaryCase):
         hide(self.simulation, 1, seconds=0)
         self.cluster.advance(30, until=lambda: self.shown() > 0)
         self.assertEqual(self.shown(), len(self.keys))
+
+    def test_no_poll(self) -> None:
+        """A call that nobody fetches ends soon, so other members can send instead."""
+        self.spread("aa", 0)
+        self.patch(polls.Polls, "poll", lambda *_: Deferred())
+        hide(self.simulation, 1)
+        asking = self.node(0).exchanges.polls.ask(
+            self.names[1], NextPart(session=0, index=1), connect_s=1, total_s=30
+        )
+        self.assertRaises(
+            PeerTimedOut, self.cluster.wait, ensureDeferred(asking), limit_s=3
+        )
 
     def test_it_arrives(self) -> None:
         """It does so within a site and between sites."""

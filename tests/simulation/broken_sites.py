@@ -243,8 +243,8 @@ MUTATIONS = (
     Mutation(
         "R23",
         "a call waits for the poll of a dead member",
-        " and now() < until and self.expects(peer):",
-        " and now() < until:",
+        " is call and self.expects(peer):",
+        " is call:",
         "tests.protocol.test_undiallable.BacklogTests.test_a_cut",
     ),
     Mutation(

@@ -52,6 +52,8 @@ class Polls:
         """The call to each peer, or the poll that has just brought its answer."""
         self._waits: dict[Name, Deferred[None]] = {}
         """Either a peer's poll waits for a call, or the call for its answer."""
+        self._fetched: dict[Name, Call] = {}
+        """The last call that a poll of each peer has fetched."""
         self._polled = set[Name]()
 
     def expects(self, peer: Name) -> bool:
@@ -70,10 +72,14 @@ class Polls:
             )
         # Random, so that a late answer fits no call of this node after a restart.
         calls[peer] = call = Call(self._runtime.rng.getrandbits(48), asked)
-        # Unlike a connection, a poll does not show that a large answer is on its way.
-        until = now() + max(total_s, self._runtime.settings.gossip_total_s)
+        began, settings = now(), self._runtime.settings
+        short_s, long_s = settings.gossip_progress_s, settings.gossip_total_s
         self._wake(peer)
-        while calls[peer] is call and now() < until and self.expects(peer):
+        while calls[peer] is call and self.expects(peer):
+            # Unlike a connection, a poll does not show that a large answer is coming.
+            is_fetched = self._fetched.get(peer) is call
+            if now() - began >= (max(total_s, long_s) if is_fetched else short_s):
+                break
             await self._wait(peer)
         if isinstance(poll := calls.pop(peer), Poll) and poll.carried:
             return messenger.read(poll.carried)
@@ -88,7 +94,10 @@ class Polls:
             await self._wait(peer)
         if not self.expects(peer):
             return Refused(400, "this node needs no more polls")
-        return call if isinstance(call := self._calls.get(peer), Call) else Call()
+        if not isinstance(call := self._calls.get(peer), Call):
+            return Call()
+        self._fetched[peer] = call
+        return call
 
     async def poll(self, peer: Name) -> None:
         """Poll a peer until that fails or is refused; gossip may then start it anew."""
