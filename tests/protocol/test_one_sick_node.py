@@ -32,8 +32,7 @@ def limits_s(case: Case) -> dict[str, float]:
     if case.sick == PRIMARY and case.early:
         limits |= {"read": 4.0, "write": 4.0}
     if case.sick == PRIMARY and case.fault == "stalled":
-        limits |= {"write": 7.0, "decision": 10.0, "majority": 10.0}
-        limits["read"] = 7.0 if case.early else 1.0
+        limits |= {"write": 5.0, "read": 5.0 if case.early else 1.0}
     return limits
 
 

@@ -131,7 +131,7 @@ class StalledReplicaTests(SpeculationCase):
         self.slow_down(2, seconds=0.001)
         self.slow_down(1, seconds=STALL_S)
         self.assertEqual(self.lines[2].ask("SET", "k", "new"), "OK")
-        self.cluster.advance(4)
+        self.cluster.advance(8)
         self.simulation.testbed.timeline.stops(self.process(0))
         self.cluster.stop(self.process(0))
         self.cluster.advance(0.1)
@@ -189,9 +189,9 @@ class StallFailoverTests(SpeculationCase):
 
     def test_one_winner(self) -> None:
         """The next primary grants the lock, so the first client does not get it."""
-        self.cluster.advance(3.5)
+        self.cluster.advance(2.9)
         self.assertEqual(self.primaries(), [0])
-        self.cluster.advance(3)
+        self.cluster.advance(1.6)
         self.assertEqual(reply_within(1, self.lines[1], "SETNX", "mutex", "second"), 1)
         self.slow_down(0, seconds=0.001)
         self.assert_refused(self.lines[0].answer(limit_s=10), "UNKNOWN")
@@ -201,10 +201,45 @@ class StallFailoverTests(SpeculationCase):
 
     def test_a_refusal_that_waits_for_the_commit(self) -> None:
         """The client's node stops waiting, and asks the next primary."""
-        self.cluster.advance(3.5)
+        self.cluster.advance(1.5)
         self.assertNotEqual(
-            reply_within(6, self.lines[1], "SETNX", "mutex", 2), "no reply"
+            reply_within(5.5, self.lines[1], "SETNX", "mutex", 2), "no reply"
         )
+
+    def test_a_stall_that_ends_just_after_the_failover(self) -> None:
+        """Requests do not stay at the old primary through its next stall."""
+        forwarded = self.node(0)._forwarded
+        self.lines[1].send("SETNX", "mutex", 2)
+        self.cluster.advance(1)
+        ids = list(forwarded._unanswered)
+        self.assertEqual(len(forwarded.works_on(ids)), 1)
+        self.node(0).primary_order.give_way()
+        self.assertFalse(self.node(0).primary_order.has_given_way)
+        self.assertEqual(forwarded.works_on(ids), [])
+
+    def test_before_the_timeout_of_redis_py(self) -> None:
+        """That client would send its command again after five seconds."""
+        self.begin()
+        self.slow_down(0, seconds=STALL_S)
+        for line in self.lines[1:]:
+            line.send("INCR", "counter")
+        self.cluster.advance(4.8)
+        self.assertEqual([len(line.received()) for line in self.lines[1:]], [1] * 3)
+
+    def test_a_member_of_the_last_release(self) -> None:
+        """Only the primary and its successor need this release."""
+        self.older = True
+        self.begin()
+        injector = self.simulation.injector
+        for change, at in (
+            (injector.update, 0),
+            (injector.update, 1),
+            (injector.restart, 2),
+        ):
+            change(at)
+            self.cluster.advance(4)
+        self.slow_down(0, seconds=STALL_S)
+        self.assertEqual(reply_within(5, self.connect(1), "SET", "k", 1), "OK")
 
     def test_early_answers(self) -> None:
         """The next primary stops waiting for a journal that cannot be replayed."""
@@ -212,14 +247,14 @@ class StallFailoverTests(SpeculationCase):
         self.slow_down(0, seconds=STALL_S)
         self.assertEqual(self.lines[0].ask("SET", "k", "early"), "OK")
         self.simulation.injector.restart(0)
-        self.assertEqual(reply_within(4, self.lines[1], "SETNX", "other", 1), 1)
+        self.assertEqual(reply_within(5, self.lines[1], "SETNX", "other", 1), 1)
 
     def test_stop(self) -> None:
-        """A primary that is told to stop gives way sooner."""
+        """A primary that is told to stop gives way, too."""
         self.cluster.advance(0.1)
         self.simulation.testbed.timeline.stops(self.process(0))
         self.cluster.stop(self.process(0))
-        self.assertEqual(reply_within(3.2, self.lines[1], "SETNX", "other", 1), 1)
+        self.assertEqual(reply_within(4.2, self.lines[1], "SETNX", "other", 1), 1)
 
     def test_all_disks_stall(self) -> None:
         """No replica could do better, so the client waits, and gets its lock."""
@@ -231,7 +266,7 @@ class StallFailoverTests(SpeculationCase):
     def test_quick_gossip(self) -> None:
         """The time that a commit may take does not shrink with the interval."""
         self.begin(gossip_interval_s=0.05)
-        self.slow_down(0, seconds=3)
+        self.slow_down(0, seconds=2.5)
         self.assertEqual(reply_within(7, self.lines[0], "SETNX", "other", 1), 1)
         self.assertEqual(self.primaries(), [0])
 
@@ -274,7 +309,7 @@ class SiteTests(SitesCase):
 
     def test_no_read_goes_back(self) -> None:
         """A peer has shown the other site's write, which takes a further commit."""
-        self.patch(handover, "GIVE_WAY_S", STALL_S)
+        self.patch(handover, "GIVE_WAY_PROTOCOL", 1000)
         self.check_reads()
 
     def test_after_a_failover(self) -> None:

@@ -21,7 +21,7 @@ class ConfirmationTests(EarlyCase):
 
     def test_stop_behind_a_slow_disk(self) -> None:
         """The worker's node stays until the primary has the confirmation."""
-        self.patch(handover, "GIVE_WAY_S", 1000)
+        self.patch(handover, "GIVE_WAY_PROTOCOL", 1000)
         self.pop(3)
         self.disk.delay_s = 12, 12
         self.cluster.wait(self.cluster.stop(self.cluster.processes[3]), limit_s=40)

@@ -199,7 +199,7 @@ class SlownessTests(FailoverCase):
 
     def test_a_disk_that_hangs(self) -> None:
         """The wait has a limit, even without a failover."""
-        self.patch(handover, "GIVE_WAY_S", 1000)
+        self.patch(handover, "GIVE_WAY_PROTOCOL", 1000)
         self.begin(redis_wait_s=3.0)
         self.cluster.disks[self.names[self.first]].delay_s = 100, 100
         for at in self.first, 3:

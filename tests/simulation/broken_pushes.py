@@ -163,7 +163,7 @@ MUTATIONS = (
     Mutation(
         "R38",
         "a stalled primary acknowledges after its failover",
-        "self.on_giving_way()",
+        "self.primary_order.on_giving_way.append(self._abandon_decisions)",
         "pass",
         "tests.protocol.test_sick_disks.StallFailoverTests.test_one_winner",
     ),
@@ -177,10 +177,26 @@ MUTATIONS = (
     ),
     Mutation(
         "R38",
-        "a stalled primary that stops waits as long as one that runs",
-        " in led) and not order.is_handing_over",
-        " in led)",
-        "tests.protocol.test_sick_disks.StallFailoverTests.test_stop",
+        "requests stay at a primary whose stall ends just after its failover",
+        "self.primary_order.on_giving_way.append(self._abandon)\n",
+        "pass\n",
+        "tests.protocol.test_sick_disks.StallFailoverTests."
+        "test_a_stall_that_ends_just_after_the_failover",
+    ),
+    Mutation(
+        "R38",
+        "a stalled primary fails over only if all members are updated",
+        "self.members.peer(name).speaks < GIVE_WAY_PROTOCOL",
+        "self.replica_set.replica.membership.durable.protocol < GIVE_WAY_PROTOCOL",
+        "tests.protocol.test_sick_disks.StallFailoverTests."
+        "test_a_member_of_the_last_release",
+    ),
+    Mutation(
+        "R23",
+        "a call that no poll has fetched waits as long as a large answer",
+        "is_fetched = self._fetched.get(peer) is call",
+        "is_fetched = True",
+        "tests.protocol.test_undiallable.BacklogTests.test_no_poll",
     ),
     Mutation(
         "R38",
@@ -199,7 +215,7 @@ MUTATIONS = (
     Mutation(
         "R23",
         "a call gives up on a large answer that a poll is bringing",
-        "max(total_s, self._runtime.settings.gossip_total_s)",
+        "max(total_s, long_s)",
         "total_s",
         "tests.protocol.test_undiallable.BacklogTests.test_a_slow_answer",
     ),

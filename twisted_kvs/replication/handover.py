@@ -29,7 +29,6 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector, leq, meet
 from twisted_kvs.core.errors import PeerError
@@ -42,9 +41,8 @@ from .takeover import Takeover
 
 STALLED_S = 20.0
 """A handover fails if it makes no progress for this long."""
-GIVE_WAY_S, GIVE_WAY_PROTOCOL = 5.0, 10
-"""How long a commit may last before a primary gives way, unless it is handing over
-anyway; and the protocol version that this needs."""
+GIVE_WAY_PROTOCOL = 10
+"""What a successor must speak, to show that its disk works."""
 QUICK_S = 0.1
 """A successor that catches up within this time and two round trips is close enough."""
 RETURN_S, RETURN_MAX_S = 15.0, 960.0
@@ -65,7 +63,6 @@ class Handover:
     members: Members
     replica_set: ReplicaSet
     _: KW_ONLY
-    protocol: CommonProtocol
     takeover: Takeover
     exchanges: Exchanges
 
@@ -116,15 +113,11 @@ class Handover:
         self._heir, self._yielded_at = (None, 0.0), self.runtime.now()
 
     async def _give_way(self) -> None:
-        me, committer = self.members.me, self.replica_set.committer
-        order, durable = self._order, self.replica_set.replica.durable_commit
+        me, order = self.members.me, self._order
+        durable = self.replica_set.replica.durable_commit
         led = [
             o for o in order.with_sites() if o.first == me or o.last_decision > durable
         ]
-        stays = any(one.first == me for one in led) and not order.is_handing_over
-        is_early = stays and committer.waited_s < GIVE_WAY_S
-        if is_early or self.protocol.agreed < GIVE_WAY_PROTOCOL:
-            return
         heirs = sorted({n for o in led for n in [n for n in o.queue() if n != me][:1]})
         is_sound = heirs and all([await self._can_commit(name) for name in heirs])
         if is_sound and self.replica_set.replica.durable_commit == durable:
@@ -138,6 +131,9 @@ class Handover:
 
     async def _can_commit(self, name: Name) -> bool:
         settings = self.runtime.settings
+        # Not the cluster's version: that may still wait for the stalled disk.
+        if self.members.peer(name).speaks < GIVE_WAY_PROTOCOL:
+            return False
         try:
             answer = await self.takeover.messenger.ask(
                 name,

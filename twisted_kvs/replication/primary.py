@@ -75,7 +75,7 @@ class PrimaryOrder:
         """The replicas that may have been the primary of another side."""
         self._catching_up: dict[Name, tuple[int, VersionVector]] = {}
         """For each that is back: how often it has caught up, and what it needs next."""
-        self.on_giving_way: Callable[[], None] = lambda: None
+        self.on_giving_way: list[Callable[[], None]] = []
 
     def of(self, site: str) -> PrimaryOrder:
         """Return the failover order of a site; that of the cluster for no name."""
@@ -114,7 +114,8 @@ class PrimaryOrder:
         """Leave the order until the commit ends; the next primary does not await it."""
         self.go_last()
         self.reconsider()
-        self.on_giving_way()
+        for tell in self.on_giving_way:
+            tell()
         for order in self.with_sites():
             order.last_decision = min(
                 order.last_decision, self._replica_set.replica.durable_commit

@@ -53,8 +53,9 @@ with the reactor for the GIL."""
 DELTA_PAUSE_S = 5.0
 """How long a node that is short of room takes no delta after one that did not fit.
 Each such failure keeps it from deleting and compacting for a second."""
-STALLED_S = 2.0
-"""A disk stalls if a commit lasts this long."""
+STALLED_S = 3.0
+"""A disk stalls if a commit lasts this long.  The failover that follows ends before
+redis-py's timeout of 5 s, after which that would send its command again."""
 BEHIND_S = 60.0
 """How long such a node counts as behind at most, if the delta does not come again."""
 

@@ -61,6 +61,11 @@ class ForwardedRequests:
         self._unanswered: Counter[str] = Counter()
         """How many forwarded requests with each id have no answer yet; a retry may
         arrive while its first copy waits."""
+        self.primary_order.on_giving_way.append(self._abandon)
+
+    def _abandon(self) -> None:
+        """Never confirm the waiting requests again: the next commit may stall, too."""
+        self._unanswered = Counter()
 
     def answer_gets(self, message: ForwardGets) -> Forwarded:
         """
@@ -118,16 +123,17 @@ class ForwardedRequests:
             request = replace(request, deadline=now + fetch_s)
         if waits:
             request = request.with_time_for_size(settings)
-        self._unanswered[options.id] += 1
+        unanswered = self._unanswered
+        unanswered[options.id] += 1
         try:
             if self.standing.searches:
                 # The sender knows no serving replica, and this node may become one.
                 await self.standing.search_ended()
             result = self.door.refusal(request) or await self._run(request, sender)
         finally:
-            self._unanswered[options.id] -= 1
-            if not self._unanswered[options.id]:
-                del self._unanswered[options.id]
+            unanswered[options.id] -= 1
+            if not unanswered[options.id]:
+                del unanswered[options.id]
         if isinstance(result, Refused):
             return result
         if isinstance(result, Read):

@@ -42,8 +42,8 @@ STALL_S = 1.0
 """A process pause or a message delay above this many seconds counts as a partition."""
 SLOW_S = 0.05
 """A disk or network is slow if a commit or message may take longer than this."""
-STALLED_S, GIVE_WAY_S = 2.0, 5.0
-"""A commit of so many seconds is a node failure: during a handover, and otherwise."""
+STALLED_S = 3.0
+"""A commit of so many seconds at the primary is a node failure."""
 CATCH_UP_S = 1.0
 """Seconds that a new replica of a healthy cluster may need to get all data."""
 TAKEOVER_S = 5.0
@@ -479,13 +479,10 @@ class Timeline:
 
     def _look_at_commit(self, process: Process) -> None:
         """Record a stall of the primary for as long as its disk stays slow."""
-        disk, order = process.disk, process.node.primary_order
-        if disk.waiting and _decides(process):
-            stays = process in self._primary_since and not order.is_handing_over
-            if disk.clock.seconds() - disk.began_at >= (
-                GIVE_WAY_S if stays else STALLED_S
-            ):
-                self._stalled.add(process)
+        disk = process.disk
+        is_long = disk.waiting and disk.clock.seconds() - disk.began_at >= STALLED_S
+        if is_long and _decides(process):
+            self._stalled.add(process)
         if process in self._stalled:
             self.note(Cause.STALLED_DISK, process.name)
 
