@@ -7,6 +7,8 @@ from twisted.logger import capturedLogs, formatEvent
 
 from tests.selection import slow
 from twisted_kvs.commands import meter
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.replication import handover
 from twisted_kvs.requests.write import long_writes
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
@@ -129,6 +131,25 @@ class HandoverTests(LongStepCase):
                 self.simulation.injector.full(at, True)
             self.cluster.wait(stopped, limit_s=10)
         self.assertIn("this stop is a node failure", " ".join(map(formatEvent, logs)))
+
+    def test_successor_without_room(self) -> None:
+        """It can still commit, but not the primary's last write; the log says so."""
+        self.start(2, 2)
+        disk, committing = self.cluster.disks[self.names[1]], self.cluster.committing
+
+        def refuse_the_key(name: Name, commit: Commit) -> None:
+            committing(name, commit)
+            versions = *commit.insert, *(commit.stage.versions if commit.stage else ())
+            disk.full = name == self.names[1] and any(v.key == "k" for v in versions)
+
+        self.cluster.committing, disk.short = refuse_the_key, True
+        self.cluster.advance(2)
+        self.client().put(self.names[0], "k", "x" * 1_500_000)
+        self.cluster.advance(4)
+        with capturedLogs() as logs:
+            self.stop(0, 10)
+        cause = f"node failure: the disk of {self.names[1]} is full"
+        self.assertIn(cause, " ".join(map(formatEvent, logs)))
 
     def test_pop_with_a_late_reply(self) -> None:
         """It is not undone, although the primary cannot ask the stopping node."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from itertools import product
 
 from twisted.logger import capturedLogs, formatEvent
 
@@ -285,6 +286,20 @@ class LaneTests(LongStepCase):
         self.assertIn("a long INCR has worked", "".join(map(formatEvent, events)))
         self.cluster.advance(20)
         self.assert_everywhere("MGET a b c", [b"1"] * 3)
+
+    @slow
+    def test_two_stages_at_once(self) -> None:
+        """Every replica gets all writes of both, whichever step ends first."""
+        self.start(2, 2)
+        self.cluster.advance(2)
+        sizes = {"a": 2600, "b": 1200}
+        keys = {self.connect(0): [f"{a}{n}" for n in range(sizes[a])] for a in sizes}
+        for line, own in keys.items():
+            line.send("MSET", *[word for key in own for word in (key, "new")])
+        self.assertEqual([line.answer(limit_s=20) for line in keys], ["OK"] * 2)
+        self.cluster.advance(10, until=self.cluster.converged)
+        for node, own in product(self.nodes(), keys.values()):
+            self.assertTrue(all(map(node.replica.antichains.durable, own)))
 
     def test_long_writer_waits(self) -> None:
         """The locks of a long step hold for another one, too."""

@@ -337,6 +337,18 @@ class SummaryTests(PagesCase):
         self.assertEqual(self.line.received(), [])
         self.assertEqual(self.line.answer(limit_s=30), 300)
 
+    def test_beside_a_write_that_waits_for_the_disk(self) -> None:
+        """A read neither waits for that write, nor sees it."""
+        for write in "DEL k", "SET k text", "ZADD k 1 new":
+            self.begin()
+            self.fill()
+            self.cluster.advance(1)
+            self.node(0).replica.antichains.summaries.clear()
+            self.simulation.injector.stall(0, 20_000)
+            self.connect().send(*write.split())
+            self.cluster.advance(0.01)
+            self.assertEqual(self.connect().ask("ZCARD", "k", limit_s=10), 300)
+
     def test_pages_keep_changing(self) -> None:
         """A command is answered although more pages change than a first try reads."""
         self.begin()

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import gc
-from functools import lru_cache
+from functools import lru_cache, partial
+from random import Random
 from typing import Any
 
 import msgspec
@@ -14,6 +15,7 @@ from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.errors import BadCheckpoint, NotServing
 from twisted_kvs.core.messages.requests import NOW, WatchOptions
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
+from twisted_kvs.requests.feed import watching
 from twisted_kvs.requests.feed.watching import CATCH_UP_S, PAGES_BYTES_MAX, SharedPage
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.api import Stream
@@ -147,6 +149,27 @@ class WatchTests(ClusterCase):
         new = [Reader(self, 0) for _ in range(2)]
         self.assertIs(new[0].texts[0], new[1].texts[0])
         self.assertEqual(self.node(0).watches.resets, 2)
+
+    def test_readers_at_different_paces(self) -> None:
+        """Each gets all keys, however their pages and the writes are interleaved."""
+        self.patch(watching, "PIECE_BYTES", 1)
+        self.start(1, k=1)
+        keys = [f"k{n}" for n in range(5)]
+        for key in keys:
+            self.put(0, key, b"0")
+        for seed in range(20):
+            rng, node = Random(seed), self.node(0)
+            opening = partial(node.watch, WatchOptions(), EMPTY_PAYLOAD, ends=True)
+            found = {self.cluster.wait(opening()): set[str]() for _ in range(3)}
+            while found:
+                if rng.random() < 0.2:
+                    self.put(0, "other", b"0")
+                watch = rng.choice(list(found))
+                if page := self.cluster.wait(ensureDeferred(watch.next())):
+                    found[watch].update(entry.key for entry in page.entries)
+                else:
+                    self.assertLessEqual(set(keys), found.pop(watch), seed)
+                    watch.close()
 
     def test_shared_pages_have_a_limit(self) -> None:
         """Readers of different keys do not fill the memory."""
