@@ -77,6 +77,20 @@ class _ImageCase(WayOutCase):
         self.assert_recovers()
         self.assertNotIn("holds no space", node.tail())
 
+    def test_a_program_that_keeps_writing(self) -> None:
+        """It also takes what a checkpoint frees; deletes can use the rest."""
+        self.begin_with_keys()
+        [node] = self.nodes
+        self.fill()
+        self.wait_for(is_full=True)
+        [ballast], [log] = self.disk.rglob(BALLAST_FILE), self.disk.rglob("*-wal")
+        wait_until("a checkpoint", lambda: log.stat().st_size < 2**20, within_s=60)
+        node.pause()
+        os.truncate(ballast, ballast.stat().st_size * 2 // 5)
+        self.fill()
+        node.resume()
+        self.assert_deletes(range(KEYS))
+
     def test_ballast_in_one_piece(self) -> None:
         """Release 0.7.0 has left such a file."""
         self.begin_with_keys()

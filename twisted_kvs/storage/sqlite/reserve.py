@@ -95,8 +95,10 @@ class Reserve:
         """By how much the room must grow; above 0 while the store is short."""
         self.write_bytes_max = math.inf
         """Larger values may not fit while the store is short, even to replace some."""
-        self._size = self._room = self._had = 0
+        self._size = self._room = self._most = 0
         """The ballast's full size, the room, and the most room while short."""
+        self._used = self._least_used = 0
+        """The bytes of the pages in use: now, and the fewest while short."""
         self._growth = self._spare = 0
         """What the next checkpoint adds to the database, and what is left after it."""
         self._looks_at = 0
@@ -106,6 +108,11 @@ class Reserve:
         self._copies = bool(groups) and copies_on_write(database)
         self._has_warned = False
         self._show_freed()
+
+    @property
+    def _had(self) -> int:
+        """The most room while short, less what other programs have taken since."""
+        return min(self._most, self._room + max(0, self._used - self._least_used))
 
     def tend(self) -> MaintenanceTask:
         """Measure the room, and restore the ballast; return what is due."""
@@ -189,8 +196,10 @@ class Reserve:
         limit = RECOVERED if self.missing_bytes else SHORT
         is_short = self.is_near and self._room < limit * self._size
         missing = max(1, int(RECOVERED * self._size) - self._room)
-        had = min(self._room, int(SHORT * self._size))
-        self._had = max(had, self._had) if self.missing_bytes else had
+        if not self.missing_bytes:
+            self._most, self._least_used = 0, self._used
+        self._most = max(self._most, min(self._room, int(SHORT * self._size)))
+        self._least_used = min(self._least_used, self._used)
         self.missing_bytes = missing if is_short else 0
         fitting = min(WRITE_SHARE * self._size, self._room - VALUES_LEAVE * self._had)
         fitting /= 1 + self._copies  # The old values may keep their blocks.
@@ -210,7 +219,7 @@ class Reserve:
         rewritten = file_bytes(self._log) if self._copies else 0
         self._growth = max(rewritten, used + unused - stored)
         self._spare = free + file_bytes(self._ballast) - self._growth
-        self._room = self._spare + self._growth + stored - used
+        self._room, self._used = self._spare + self._growth + stored - used, used
         # Some file systems report no size.
         self.is_near = bool(total) and free < self.near_bytes * (1 + self.is_near)
         held_since = self._space.held_since
