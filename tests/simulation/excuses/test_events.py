@@ -65,6 +65,22 @@ class RefusalTests(ExcuseCase):
         with self.caught("answers", f"{self.names[0]} refused"):
             self.clients.put(0, 0, 0)
 
+    def test_a_failed_commit_of_the_primary(self) -> None:
+        """Its result is unknown only if the answers of the replicas are lost, too."""
+        check = partial(
+            self.simulation.monitor.refusals.check,
+            self.names[1],
+            SlowDisk("unknown"),
+            sent=self.cluster.clock.seconds(),
+            needs=Requires.DISK,
+            what="DEL",
+        )
+        self.injector.full(0, True)
+        with self.caught("answers", "unknown"):
+            check()
+        self.injector.cut(0, 2)
+        self.assertIs(check(), Cause.NEW_CUT)
+
     def test_the_removal_of_another_node(self) -> None:
         """Only the removed node may say that it was removed."""
         self.change_view(0, "remove", self.names[3])

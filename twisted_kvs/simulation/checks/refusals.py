@@ -162,7 +162,8 @@ class RefusalChecks:
             handover = find(HANDOVER, since=sent - SETTLED_S)
             again, unknown = again or handover, unknown or handover
         removed = find((Cause.REMOVED,), since=sent, node=node)
-        if Requires.DISK in needs and (full or again or removed):
+        fails = full or find((Cause.FULL_DISK,), since=sent)
+        if Requires.DISK in needs and (fails or again or removed):
             # The last try was refused, but a silent replica may have written.
             unknown = unknown or find(NO_ANSWER, since=sent - SILENT_S)
         return {
