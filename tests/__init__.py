@@ -8,6 +8,7 @@ fail.  ``long`` draws five times as many, ``quick`` a few, ``soak`` new ones for
 
 from __future__ import annotations
 
+import gc
 import os
 
 from hypothesis import HealthCheck, settings
@@ -19,6 +20,8 @@ from .selection import load_package
 # Trial has no hook by which a package chooses its tests.
 TestLoader.loadPackage = load_package  # type: ignore[method-assign] # see above
 ignore_abandoned_coroutines()
+# With the usual thresholds, a tenth of the time goes into the collector.
+gc.set_threshold(10_000)
 
 # No deadlines and no check for slowness: both time examples by the wall clock, and a
 # busy machine is not a bug.

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from twisted_kvs.client import Unanswered, backup
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
@@ -37,6 +38,7 @@ class OlderNodeTests(SynchronousTestCase):
         self.assertIn("lacks concurrent versions", warning)
 
 
+@slow
 class EarlyAnswerTests(SynchronousTestCase):
     """Redis writes that are acknowledged, but only in the journal (R55)."""
 

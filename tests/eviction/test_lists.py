@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from tests.selection import slow
 from twisted_kvs.core.rows import RECEIPTS
 
 from .capped import CAP, VALUE, CappedCase
 
 
+@slow
 class ListTests(CappedCase):
     """One of three replicas is away, so nothing becomes stable."""
 

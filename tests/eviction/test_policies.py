@@ -15,6 +15,7 @@ from .capped import CAP, VALUE, CappedCase
 OOM = "OOM command not allowed when used memory > 'maxmemory'"
 
 
+@slow
 class RefusalTests(CappedCase):
     """Under ``noeviction``, a full cluster takes no more data."""
 
@@ -139,6 +140,7 @@ class PolicyTests(CappedCase):
         self.assertEqual(self.held(), [f"k{n:04}" for n in range(81, 90)])
 
 
+@slow
 class ReportTests(CappedCase):
     """What clients and operators see of it."""
 

@@ -11,6 +11,7 @@ from twisted_kvs.core.versions import visible
 from .capped import CAP, VALUE, CappedCase
 
 
+@slow
 class SharedReadTests(CappedCase):
     """LRU counts the reads at all nodes."""
 
@@ -203,6 +204,7 @@ class PartitionTests(CappedCase):
         self.assertEqual(self.ask("GET", "key"), b"third")
 
 
+@slow
 class SlowClockTests(CappedCase):
     """Nodes 0 and 1 have a value that node 2 lacks; node 1 is an hour behind."""
 

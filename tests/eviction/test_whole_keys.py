@@ -107,6 +107,7 @@ class WholeKeyTests(CappedCase):
         self.assertLess(len(jobs), 150)
 
 
+@slow
 class RestartTests(CappedCase):
     """A replica that catches up evicts nothing."""
 

@@ -7,6 +7,7 @@ from itertools import product
 from typing import Any
 from urllib.parse import quote
 
+from tests.selection import slow
 from twisted_kvs.core.messages.requests import Selection
 from twisted_kvs.core.messages.results import Listed
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
@@ -47,6 +48,7 @@ def content(machine: Machine, query: str = "") -> tuple[list[Any], list[str]]:
     )
 
 
+@slow
 class ListTests(MachinesCase):
     """``GET /v1/keys``."""
 
@@ -100,6 +102,7 @@ class ListTests(MachinesCase):
         self.assertIn("kvs-stale", other.get(key_in(1, 2), found[1].payload).headers)
 
 
+@slow
 class LoadTests(MachinesCase):
     """``POST /v1/bulk``."""
 

@@ -7,6 +7,7 @@ from typing import Any
 from prometheus_client.openmetrics import parser as openmetrics
 from prometheus_client.parser import text_string_to_metric_families
 
+from tests.selection import slow
 from twisted_kvs.web.activity_api import STEP_S
 
 from .machines import Machine, MachinesCase, key_in
@@ -39,6 +40,7 @@ def shape_of(fields: Any) -> Any:
     return [{name: type(value) for name, value in part.items()} for part in parts]
 
 
+@slow
 class StatusTests(MachinesCase):
     """``GET /kvs/status``."""
 

@@ -14,6 +14,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.certificates import EXPIRED, write_certificate
+from tests.selection import slow
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.peers.certificates import Certificates, TlsFiles, shake_hands
 
@@ -37,6 +38,7 @@ def copy_of(ca: trustme.CA, until: datetime) -> bytes:
     return new.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
 
 
+@slow
 class ChainTests(SynchronousTestCase):
     """When the chain of a root, an intermediate and a node's certificate expires."""
 

@@ -163,6 +163,7 @@ class SecondAbsenceTests(CappedCase):
         self.assertEqual(self.held("new", at=1), [])
 
 
+@slow
 class HealTests(CappedCase):
     """The tombstones of an absence are sealed and dropped after it."""
 

@@ -154,6 +154,7 @@ class FarCatchUpTests(SynchronousTestCase):
         play_at_sites(history, Sites("aab", 300, named=False), k=3)
 
 
+@slow
 class CatchUpTests(ClusterCase):
     """A catch-up ends only when the replica has what the replica set has."""
 

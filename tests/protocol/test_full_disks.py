@@ -13,6 +13,7 @@ from twisted_kvs.simulation.world.disk import SimulatedDisk
 from twisted_kvs.web.answers import Answers
 
 
+@slow
 class ShortTests(FailoverCase):
     """Three replicas and a proxy."""
 
@@ -122,7 +123,6 @@ class ShortTests(FailoverCase):
         self.cluster.advance(40)
         return [self.lines[0].ask("EXISTS", key) for key in expiring]
 
-    @slow
     def test_no_eviction_in_vain(self) -> None:
         """Keys stay if only those that the policy spares would free enough."""
         self.begin(data_bytes_max=2**30, eviction_policy="volatile-lru")
@@ -130,14 +130,12 @@ class ShortTests(FailoverCase):
         self.lines[0].ask("RPUSH", "jobs", *["x" * 100] * 500)
         self.assertEqual(self.lack(20_000, "a", "b"), [1, 1])
 
-    @slow
     def test_the_rows_of_a_list_count(self) -> None:
         """A long list is evicted, although its own key is small."""
         self.begin(data_bytes_max=2**30, eviction_policy="volatile-lru")
         self.lines[0].ask("RPUSH", "jobs", *["x" * 100] * 500)
         self.assertEqual(self.lack(20_000, "jobs"), [0])
 
-    @slow
     def test_many_small_keys(self) -> None:
         """They count with what they take on the disk, also over several rounds."""
         self.patch(evictor, "SURVEY_QUERIES", 1)
@@ -145,7 +143,6 @@ class ShortTests(FailoverCase):
         self.lines[0].ask("MSET", *[word for n in range(300) for word in (n, 1)])
         self.assertEqual(self.lack(30_000, "a"), [0])
 
-    @slow
     def test_a_rewrite_that_does_not_fit(self) -> None:
         """It is refused before its commit, whose failure would stop the deletes."""
         self.begin()

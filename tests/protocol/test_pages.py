@@ -241,6 +241,7 @@ class MissingPageTests(PagesCase):
         self.assert_members(*[one for one in MANY if one not in seen])
 
 
+@slow
 class TwoTreesTests(PagesCase):
     """The set outgrows its key twice; the last node knows only the younger tree."""
 

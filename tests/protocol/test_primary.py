@@ -32,6 +32,7 @@ class FarRestartTests(SynchronousTestCase):
         play_at_sites("restart_site 1 0", Sites("abbb", 20), k=1)
 
 
+@slow
 class QueueTests(FailoverCase):
     """All nodes agree on the first replica of the failover order (R23)."""
 

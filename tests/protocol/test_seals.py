@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from tests.eviction.capped import CappedCase
 from tests.resp.test_notifications import PATTERN, told
+from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.requests.feed import events
@@ -11,6 +12,7 @@ from twisted_kvs.requests.feed import events
 KEYS = [f"k{number}" for number in range(60)]
 
 
+@slow
 class ManySealsTests(ClusterCase):
     """Three replicas have the tombstones of ``KEYS``; the first one seals them."""
 

@@ -29,10 +29,10 @@ def reply_within(
         return "no reply"
 
 
+@slow
 class FailingTests(SpeculationCase):
     """Commits fail."""
 
-    @slow
     def test_no_read_misses_the_write(self) -> None:
         """Whichever disk it is, and wherever the clients are."""
         for sick, writer, reader in product(range(3), range(3), range(4)):

@@ -8,6 +8,7 @@ from typing import Any
 from twisted.internet.defer import Deferred, ensureDeferred
 
 from tests.resp.test_failover import FailoverCase
+from tests.selection import slow
 from twisted_kvs.core.messages.peer import Push, SpeculativePush
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.simulation.world import disk
@@ -60,6 +61,7 @@ class SpeculationCase(FailoverCase):
         self.cluster.wait(ensureDeferred(answering))
 
 
+@slow
 class HealthyTests(SpeculationCase):
     """No commit fails."""
 
@@ -167,6 +169,7 @@ class CrashTests(SpeculationCase):
         self.assertEqual(self.process(1).disk.rows(), [])
 
 
+@slow
 class FullDiskTests(SpeculationCase):
     """The sender's commit fails."""
 

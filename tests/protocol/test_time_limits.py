@@ -39,6 +39,7 @@ class RoundTripTests(SynchronousTestCase):
         play_at_sites("reconnect_and_read 2 0", sites, k=1, settings=LOCAL)
 
 
+@slow
 class ReplyTimeTests(FailoverCase):
     """The waits on the way of a command do not add up (R58)."""
 

@@ -124,6 +124,7 @@ class OneNodeTests(OneNodeCase):
         self.assert_refused(self.ask(*creates, "more"), "with pending entries is 10")
 
 
+@slow
 class BlockingTests(RedisCase):
     """Consumers wait at a replica and at a proxy."""
 
@@ -174,6 +175,7 @@ class BlockingTests(RedisCase):
             self.assert_refused(line.answer(), "NOGROUP")
 
 
+@slow
 class OvertakenWriteTests(RedisCase):
     """A node has got the push of a write, and cannot pull those of a third node."""
 

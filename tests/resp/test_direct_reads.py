@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any
 
+from tests.selection import slow
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.requests.shortcuts import direct_reads
 
@@ -37,6 +38,7 @@ class DirectCase(RedisCase):
         self.sent.clear()
 
 
+@slow
 class AnswerTests(DirectCase):
     """The primary answers."""
 
@@ -93,6 +95,7 @@ class AnswerTests(DirectCase):
             self.assertEqual(self.lines[2].ask(*read), b"new")
 
 
+@slow
 class DeclineTests(DirectCase):
     """The read is routed instead."""
 

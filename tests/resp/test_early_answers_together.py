@@ -32,6 +32,7 @@ class TogetherCase(EarlyCase):
         return replies[0]
 
 
+@slow
 class CommandTests(TogetherCase):
     """Commands that follow a write which is not durable yet."""
 
@@ -128,6 +129,7 @@ class CommandTests(TogetherCase):
         self.assertTrue(self.node(0).replica.antichains.durable("a"))
 
 
+@slow
 class NoLossTests(TogetherCase):
     """Connections stay open while the writes can be had."""
 
@@ -140,7 +142,6 @@ class NoLossTests(TogetherCase):
             self.assertEqual(self.reply(at, "GET n"), b"%d" % number)
             self.cluster.advance(0.05)
 
-    @slow
     def test_heal(self) -> None:
         """The primary of the other side fetches the last writes of this one."""
         for at in 2, 3:
@@ -155,13 +156,11 @@ class NoLossTests(TogetherCase):
                 self.cluster.advance(0.004)
             self.reply(at, "INCR n")
 
-    @slow
     def test_removal(self) -> None:
         """A removed primary hands over."""
         self.begin()
         self.count_during(lambda: self.injector.view(1, 0), 3)
 
-    @slow
     def test_return(self) -> None:
         """So does one that becomes a proxy again."""
         self.start(3, 1, redis_commit_ms=400)
@@ -171,7 +170,6 @@ class NoLossTests(TogetherCase):
         self.lines = [self.connect(2)]
         self.count_during(lambda: self.simulation.injector.start(0), 0)
 
-    @slow
     def test_stop_at_a_site(self) -> None:
         """So does the primary of a site."""
         self.begin(sites="aabb")
@@ -214,7 +212,6 @@ class NoLossTests(TogetherCase):
         self.write_early(3, "SET a 1")
         self.assertEqual(self.reply(3, "GET k"), b"old")
 
-    @slow
     def test_retired_actors(self) -> None:
         """A proxy with an empty disk can name what it has seen."""
         self.begin()
@@ -228,7 +225,6 @@ class NoLossTests(TogetherCase):
         self.reply(3, "SET k new")
         self.assertEqual(self.reply(3, "WAITAOF 1 2 0"), [1, 2])
 
-    @slow
     def test_direct_reads_with_retired_actors(self) -> None:
         """The primary answers them, and their node can take over."""
         self.begin(3)
@@ -246,6 +242,7 @@ class NoLossTests(TogetherCase):
         self.count_during(lambda: self.injector.view(1, 0), 1)
 
 
+@slow
 class DiskTests(TogetherCase):
     """The commit of an early write is slow, or fails."""
 
@@ -304,7 +301,6 @@ class DiskTests(TogetherCase):
         for command in "READONLY", "GET a", "GET a", "READWRITE", "SET a 1":
             self.reply(0, command)
 
-    @slow
     def test_push_in_the_journal(self) -> None:
         """A write that has waited for the commit is not run again elsewhere."""
         self.begin()
@@ -320,7 +316,6 @@ class DiskTests(TogetherCase):
         self.cluster.advance(8)
         self.assertEqual(self.connect(1).ask("LRANGE", "q", 0, -1), [b"a"])
 
-    @slow
     def test_renewal(self) -> None:
         """The others do not compact a value that was renewed in the journal."""
         self.begin(3)
@@ -332,7 +327,6 @@ class DiskTests(TogetherCase):
         self.injector.full(0, False)
         self.assert_everywhere(b"new")
 
-    @slow
     def test_later_delete(self) -> None:
         """Nor a delete that wins against a write in the journal."""
         self.begin(3)

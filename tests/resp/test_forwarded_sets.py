@@ -6,6 +6,7 @@ from typing import Any
 
 from twisted.internet.defer import Deferred, fail
 
+from tests.selection import slow
 from twisted_kvs.core.errors import PeerTimedOut
 from twisted_kvs.core.messages.forwards import Forward
 from twisted_kvs.core.messages.peer import PeerRequest
@@ -15,6 +16,7 @@ from twisted_kvs.requests.write import executor
 from .test_long_steps import LongStepCase
 
 
+@slow
 class ForwardedSetTests(LongStepCase):
     """It has the effect that its step would have."""
 

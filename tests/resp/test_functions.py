@@ -6,6 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.eviction.capped import VALUE, CappedCase
+from tests.selection import slow
 from twisted_kvs.commands.scripts import catalog
 
 from .redis_case import OneNodeCase, RedisCase
@@ -79,6 +80,7 @@ class FunctionTests(OneNodeCase):
             self.assertEqual(self.ask("FUNCTION", "DELETE", name), "OK")
 
 
+@slow
 class ClusterTests(RedisCase):
     """Three replicas and a proxy (R61)."""
 

@@ -78,6 +78,7 @@ class LargeValueTests(test_backups.BackupCase):
             self.assertGreater(len(self.http(PROXY, "GET", path).body), MIB)
 
 
+@slow
 class PreloadTests(RedisCase):
     """Three replicas get a large value before its version."""
 

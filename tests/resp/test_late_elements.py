@@ -367,6 +367,7 @@ class RepeatTests(SitesCase):
         self.assertEqual(consumer.ask("LRANGE", "log", 0, -1), [b"unread", b"b"])
 
 
+@slow
 class OneWriterTests(SitesCase):
     """Without concurrent writes no element is late, wherever the list was read."""
 

@@ -79,6 +79,7 @@ class LongStepCase(RedisCase):
             self.assertEqual(line.ask(*command.split()), reply)
 
 
+@slow
 class LockTests(LongStepCase):
     """Only writers of a long step's keys wait."""
 
@@ -181,6 +182,7 @@ class LockTests(LongStepCase):
         self.assert_everywhere("EXISTS mine", 0)
 
 
+@slow
 class SnapshotTests(LongStepCase):
     """Writes that wait for no lock."""
 
@@ -263,6 +265,7 @@ class SnapshotTests(LongStepCase):
         self.assertEqual(outcome(self.long), [b"http", None])
 
 
+@slow
 class LaneTests(LongStepCase):
     """Several long steps."""
 
@@ -287,7 +290,6 @@ class LaneTests(LongStepCase):
         self.cluster.advance(20)
         self.assert_everywhere("MGET a b c", [b"1"] * 3)
 
-    @slow
     def test_two_stages_at_once(self) -> None:
         """Every replica gets all writes of both, whichever step ends first."""
         self.start(2, 2)
@@ -326,6 +328,7 @@ class LaneTests(LongStepCase):
         self.assert_everywhere("MGET a b", [b"12", b"12"])
 
 
+@slow
 class EndTests(LongStepCase):
     """A step that does not come to its end writes nothing, and frees its keys."""
 

@@ -55,6 +55,7 @@ class MasterCase(RedisCase):
         return b":".join(named).decode() if isinstance(named, list) else None
 
 
+@slow
 class QuestionTests(MasterCase):
     """Which node is named."""
 

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from tests.selection import slow
+
 from .redis_case import RedisCase
 
 
+@slow
 class ObjectTests(RedisCase):
     """Tools can describe values, also through a proxy."""
 

@@ -189,6 +189,7 @@ class HealthyTests(OrderCase):
         self.assertEqual(self.forwarded() - before, 1)
 
 
+@slow
 class FailureTests(OrderCase):
     """Plain commands go on when the primary does not answer."""
 

@@ -26,6 +26,7 @@ from twisted_kvs.simulation.world.cluster import SimulatedCluster
 from twisted_kvs.simulation.world.placement import Placement
 
 
+@slow
 class SplitTests(ExcuseCase):
     """What a split does to a running cluster (G8)."""
 

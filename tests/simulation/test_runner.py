@@ -99,6 +99,7 @@ class SuccessionTests(SynchronousTestCase):
         Simulation(nodes=2, k=1, keys=1).run(history)
 
 
+@slow
 class DrawTests(SynchronousTestCase):
     """What a seed decides."""
 

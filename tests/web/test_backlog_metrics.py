@@ -5,6 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import cast
 
+from tests.selection import slow
 from tests.web.fakes import RawClient
 from tests.web.test_access import NOW_S, SECRET, bearer
 from tests.web.test_metrics_api import MetricsCase
@@ -19,6 +20,7 @@ from twisted_kvs.web import backlog_metrics
 LAG, PENDING = "kvs_consumer_group_lag_entries", "kvs_consumer_group_pending_entries"
 
 
+@slow
 class BacklogTests(MetricsCase):
     """A stream of three entries; the group g has got one, the group h none."""
 

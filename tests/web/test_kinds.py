@@ -52,10 +52,10 @@ class KindCase(test_backups.BackupCase):
         self.cluster.advance(10, until=self.cluster.converged)
 
 
+@slow
 class ReadTests(KindCase):
     """What reads show."""
 
-    @slow
     def test_everywhere_the_same(self) -> None:
         """Reads, lists, the feed and versions have the same JSON and kind."""
         for (command, *words), kind, value in SHOWN:

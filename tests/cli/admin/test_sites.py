@@ -52,6 +52,7 @@ class PlanTests(SynchronousTestCase):
             self.assertLessEqual(max(load) - min(load), 1)
 
 
+@slow
 class CommandTests(CommandsCase):
     """Machines at several sites."""
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tests.protocol.written import play
+from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.simulation.violation import Violation
@@ -11,6 +12,7 @@ STANDS_IN = "partition 1; put 0 1 0; advance 6000; heal"
 RESTARTS_APART = "partition 8; put 0 1 0; advance 100; restart 3; advance 9000"
 
 
+@slow
 class ResumeTests(ClusterCase):
     """The fourth node stands in for a replica, and later restarts in a partition."""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.messages.requests import Operation, Write
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
@@ -41,6 +42,7 @@ class UnseenCase(ClusterCase):
         return self.versions(key)
 
 
+@slow
 class ProxyTests(UnseenCase):
     """A proxy that reaches no replica and has not stored the basket."""
 
@@ -162,6 +164,7 @@ class ProxyTests(UnseenCase):
         self.assertEqual(self.node(3).committer.commits, before)
 
 
+@slow
 class ReplicaTests(UnseenCase):
     """Nodes that answer clients themselves."""
 

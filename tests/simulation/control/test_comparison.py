@@ -31,6 +31,7 @@ DELETE = ComparisonPlan(
 )
 
 
+@slow
 class ComparisonTests(SynchronousTestCase):
     """What is compared, and how a difference is reported."""
 
@@ -42,7 +43,6 @@ class ComparisonTests(SynchronousTestCase):
                 self.assertEqual(one.cluster.disks[name].usage.tombstones > 0, kept)
         self.assertEqual({event for _, event in done.verdicts}, {None})
 
-    @slow
     def test_report(self) -> None:
         """It has the faults, only the commands of the wrong key, and the replay."""
         hasty = property(lambda self: self._replica_set.replica.durable.vv)
@@ -53,7 +53,6 @@ class ComparisonTests(SynchronousTestCase):
             self.assertIn(words, text)
         self.assertNotIn("text-2", text)
 
-    @slow
     def test_evicted_list_returns_in_two_steps(self) -> None:
         """Rows that the first returning version lacks wait for the second one."""
         key = "growing-list-1"

@@ -107,6 +107,7 @@ class RefusalTests(ExcuseCase):
             self.simulation.crdt_clients.ask(2, "INCRBY key power", COUNTER)
 
 
+@slow
 class PrimaryTests(ExcuseCase):
     """Two primaries are noticed after a fault, too."""
 

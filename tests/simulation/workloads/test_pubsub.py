@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from twisted_kvs.simulation.checks.deliveries import Message, demand_once_in_order
 from twisted_kvs.simulation.histories import LOCAL, ORDINARY
 from twisted_kvs.simulation.model.linearizability import RaceCall
@@ -11,6 +12,7 @@ from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.workloads.concurrent_clients import ConcurrentClients
 
 
+@slow
 class HealthyTests(SynchronousTestCase):
     """Three replicas and a proxy."""
 
