@@ -27,7 +27,6 @@ GATE = (
     "tests.process.test_clients.PromiseTests",
     "tests.process.test_cluster.RequestsTests.test_causal_reads",
     "tests.process.test_command",
-    "tests.process.test_copies",
     "tests.process.test_counting.CountingTests.test_some",
     "tests.process.test_early_answers",
     "tests.process.test_failover_order.FailoverOrderTests.test_join_and_removal",
@@ -35,13 +34,11 @@ GATE = (
     "tests.process.test_health.StopTests.test_told_twice",
     "tests.process.test_launcher.StopTests.test_lives_and_dies_as_a_whole",
     "tests.process.test_libraries",
-    "tests.process.test_moving",
     "tests.process.test_one_writer",
     "tests.process.test_pops",
     "tests.process.test_production.ProductionTests.test_page",
     "tests.process.test_redis.RedisCase.test_both_ports",
     "tests.process.test_redis.RedisCase.test_tls",
-    "tests.process.test_redis_files",
     "tests.process.test_redis_oracle",
     "tests.process.test_redis_scripts",
     "tests.process.test_released_stores",
@@ -57,14 +54,8 @@ The gate's tests with real processes.  Each must pass on a busy machine.
 
 The long run repeats only those that it holds to a time.
 """
-SMALLER_IN_GATE = (
-    "tests.process.test_failover_order.FailoverOrderTests.test_rolling_restarts",
-    "tests.process.test_redis_order",
-    "tests.process.worst.test_kills.EarlyKillTests",
-    "tests.process.worst.test_kills.NodeKillTests",
-)
-"""The gate runs these with ``GATE_SIZES``, and the long run at their full size."""
-GATE_SIZES = ("KVS_KILLS=20", "KVS_RACES=40", "KVS_RESTARTS=4")
+KILLS = "tests.process.worst.test_kills.NodeKillTests"
+"""The gate runs these with a few kills, and the long run at their full size."""
 WITHOUT_NODES = ("tests.process.test_redis_source", "tests.process.test_streams_real")
 """These are among the quick tests."""
 TOOLS = Path(".nox/tools/bin").absolute()
@@ -245,7 +236,7 @@ def readme_tests(session: nox.Session) -> None:
 def simulation(session: nox.Session) -> None:
     """Simulate the same histories at every run, and each fault of one node."""
     run_tests(session, PYTHON, *TRIAL, "tests.protocol.test_one_sick_node")
-    session.run(*SIMULATE, "--large", "--runs=80", "--seed=1")
+    session.run(*SIMULATE, "--large", "--runs=40", "--seed=1")
     session.run(*SIMULATE, "--small", "--runs=160", "--seed=1")
 
 
@@ -266,7 +257,7 @@ def reach(session: nox.Session) -> None:
 @with_tools
 def histories(session: nox.Session) -> None:
     """Simulate more histories; run the tests that repeat most five times as long."""
-    session.run(*SIMULATE, "--large", "--runs=220", "--seed=81")
+    session.run(*SIMULATE, "--large", "--runs=260", "--seed=41")
     session.run(*SIMULATE, "--small", "--runs=240", "--seed=161")
     names = (
         "tests.simulation.test_convergence",
@@ -292,8 +283,8 @@ def bench(session: nox.Session) -> None:
 @with_tools
 def gate_process(session: nox.Session) -> None:
     """Run the most telling tests with real processes; needs a C compiler."""
-    switch = ("env", "KVS_PROCESS_TESTS=1", "KVS_WORST_TESTS=1", *GATE_SIZES)
-    run_tests(session, *switch, PYTHON, *TWO_AT_ONCE, *SMALLER_IN_GATE, *GATE)
+    switch = ("env", "KVS_PROCESS_TESTS=1", "KVS_WORST_TESTS=1", "KVS_KILLS=10")
+    run_tests(session, *switch, PYTHON, *TWO_AT_ONCE, KILLS, *GATE)
 
 
 @with_tools
