@@ -19,6 +19,7 @@ from twisted_kvs.core.versions import Version
 from twisted_kvs.replication.causal_delivery import _count_ready
 from twisted_kvs.requests.local import long_steps
 from twisted_kvs.requests.write import long_writes
+from twisted_kvs.simulation.checks.errors import no_failures
 from twisted_kvs.simulation.model.linearizability import LUA
 from twisted_kvs.simulation.world.redis_client import (
     SimulatedRedisClient,
@@ -302,6 +303,16 @@ class LaneTests(LongStepCase):
         self.cluster.advance(10, until=self.cluster.converged)
         for node, own in product(self.nodes(), keys.values()):
             self.assertTrue(all(map(node.replica.antichains.durable, own)))
+
+    def test_end_while_the_disk_stalls(self) -> None:
+        """The failed answer of a step that still has its lane is no unhandled error."""
+        with no_failures():
+            self.simulation.injector.stall(0, 20_000)
+            self.lines[0].send("SET", "other", 1)
+            send_together(self.connect(0), "SLEEP 0.25", "DEL missing")
+            self.cluster.advance(1)
+            self.assertTrue(self.node(0).long_steps.running)
+            self.simulation.injector.kill(0)
 
     def test_long_writer_waits(self) -> None:
         """The locks of a long step hold for another one, too."""

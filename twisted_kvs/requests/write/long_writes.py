@@ -12,7 +12,7 @@ from functools import partial
 from itertools import filterfalse
 
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred, ensureDeferred
+from twisted.internet.defer import Deferred, DeferredList, ensureDeferred
 from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.members import Members
@@ -139,8 +139,11 @@ class LongWrites:
             versions.drop()
             self.replica_set.committer.kick()
         step.view.unlock()
+        # A failure would count as unhandled if the node ended during the wait.
+        outcome = DeferredList([answer], consumeErrors=True)
         # The report stays held back until the writes are on disk.
         await self.replica_set.committer.drained()
+        answer = outcome.addCallback(lambda results: results[0][1])
         return self._copied(answer, batch) if is_staged else answer
 
     def _watch(self, request: KeyRequest, step: LongStep) -> None:
