@@ -191,6 +191,19 @@ class Monitor:
         self.evictions.watch(process)
         self.trims.watch(process)
         self.journal.watch(process)
+        committer = process.node.committer
+        wait = committer.before_rollback
+        committer.before_rollback = lambda: wait().addCallback(
+            self._rolls_back, process
+        )
+
+    def _rolls_back(self, _: None, process: Process) -> None:
+        """Record the last writes: those that were promised stay, but not as new."""
+        try:
+            for version in process.node.replica.uncommitted():
+                self._mint(version)
+        except Violation as violation:
+            self.cluster.deaths.append(violation)
 
     def ends(self, process: Process, keep_disk: bool) -> None:
         """Take note of a process that is about to end."""
