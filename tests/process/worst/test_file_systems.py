@@ -89,7 +89,9 @@ class _ImageCase(WayOutCase):
         os.truncate(ballast, ballast.stat().st_size * 2 // 5)
         self.fill()
         node.resume()
-        self.assert_deletes(range(KEYS))
+        # On btrfs the node takes a second or two to get its room back.
+        wait_until("a delete", lambda: self.redis("DEL k0") == 1, within_s=20)
+        self.assert_deletes(range(1, KEYS))
 
     def test_ballast_in_one_piece(self) -> None:
         """Release 0.7.0 has left such a file."""
