@@ -72,3 +72,19 @@ class DroppedWriteTests(SynchronousTestCase):
         standing.heard_dropped(B, wanted)
         cluster.advance(3)
         self.assertTrue(standing.serves)
+
+
+class StandInTests(SynchronousTestCase):
+    """A proxy that is cut off from all replicas."""
+
+    def test_a_proxy_again_at_once(self) -> None:
+        """It has only its own writes, so it need not go on pulling after the heal."""
+        simulation = Simulation(nodes=4, k=3)
+        cluster, proxy = simulation.cluster, simulation.names[3]
+        simulation.injector.partition(0b1000)
+        cluster.advance(8)
+        cluster.client().put(proxy, "k0", "own")
+        self.assertTrue(cluster.nodes[proxy].replica.holds_all)
+        simulation.injector.heal()
+        cluster.advance(5)
+        self.assertFalse(cluster.nodes[proxy].replica.holds_all)
