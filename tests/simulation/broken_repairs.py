@@ -263,6 +263,14 @@ MUTATIONS = (
     ),
     Mutation(
         "R58",
+        "each step of a command waits again for a silent replica",
+        "request.conditional or name not in silent",
+        "True",
+        "tests.requests.freshness.test_staleness.SilentReplicaTests."
+        "test_only_a_condition_waits_again",
+    ),
+    Mutation(
+        "R58",
         "the search of a starting node is no part of a command's second",
         "await send(payload, began)",
         "await send(payload, self._runtime.now())",

@@ -10,6 +10,8 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.cluster.runtime import Moment
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.settings import Settings
 from twisted_kvs.requests.freshness.staleness import StalenessBound
 
 Fake: Any = SimpleNamespace
@@ -41,3 +43,29 @@ class SlowPullTests(SynchronousTestCase):
         self.assertEqual([call.getTime() for call in clock.getDelayedCalls()], [2])
         clock.advance(0)
         self.successResultOf(caught_up)
+
+
+class SilentReplicaTests(SynchronousTestCase):
+    """A replica has answered neither a request, nor the pull after it."""
+
+    def test_only_a_condition_waits_again(self) -> None:
+        """The further steps of a plain command would take more than its second."""
+        clock, silent = Clock(), Name("silent")
+        runtime = Fake(clock=clock, now=clock.seconds, settings=Settings())
+        members = Fake(peers={silent}, sites=Fake(longest_delay_s=lambda _: 0))
+        pulls = Fake(pull=lambda *_, **__: Deferred())
+        bound = StalenessBound(runtime, members, Fake(), pulls=pulls)
+
+        def waits(*, conditional: bool) -> bool:
+            options = Fake(tried=(silent,))
+            request = Fake(options=options, conditional=conditional, deadline=10)
+            pulling = Deferred.fromCoroutine(bound.pull_from([silent], request))
+            has_ended = pulling.called
+            clock.advance(0.2)
+            self.successResultOf(pulling)
+            return not has_ended
+
+        found = [waits(conditional=one) for one in (False, False, True)]
+        self.assertEqual(found, [True, False, True])
+        clock.advance(1)
+        self.assertTrue(waits(conditional=False))

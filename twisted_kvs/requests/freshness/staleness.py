@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from attrs import define
+from attrs import define, field
 from msgspec.structs import replace
 from twisted.internet.defer import DeferredList
 from twisted.internet.task import deferLater
@@ -36,6 +36,9 @@ class StalenessBound:
     _members: Members
     _replica_set: ReplicaSet
     _pulls: Pulls
+    _silent_until: dict[Name, float] = field(init=False, factory=dict)
+    """The replicas that have answered neither a request nor the pull after it.  A plain
+    command has no time to wait for them again in each of its steps."""
 
     async def catch_up(self, request: KeyRequest) -> Moment:
         """
@@ -101,13 +104,17 @@ class StalenessBound:
         on their way, or were lost.
         """
         runtime, settings = self._runtime, self._runtime.settings
-        pulls = [
-            self._pulls.pull(name, connect_s=settings.connect_s)
+        tried, now = request.options.tried, runtime.now()
+        silent = [n for n in tried if now < self._silent_until.get(n, now)]
+        asked = [
+            name
             for name in names
             if name in self._members.peers
+            and (request.conditional or name not in silent)
         ]
-        if not pulls:
+        if not asked:
             return
+        pulls = [self._pulls.pull(name, connect_s=settings.connect_s) for name in asked]
         delay_s = self._members.sites.longest_delay_s(names)
         limit_s = settings.ask_tried_s + delay_s
         # A far client's condition has no time for a further round trip (R40).
@@ -115,7 +122,11 @@ class StalenessBound:
             left_s = request.deadline - settings.answer_reserve_s - runtime.now()
             limit_s = min(limit_s, max(left_s, 0))
         # Fires without an error, also when time is up.
-        await DeferredList(pulls, consumeErrors=True).addTimeout(limit_s, runtime.clock)
+        pulled = DeferredList(pulls, consumeErrors=True)
+        results = await pulled.addTimeout(limit_s, runtime.clock)
+        for name, (is_answered, _) in zip(asked, results, strict=True):
+            if name in tried and not is_answered:
+                self._silent_until[name] = now + settings.request_s
 
     def _left_out(self, request: KeyRequest) -> set[Name]:
         """Return the members at other sites, if a request must not wait for them."""
