@@ -7,13 +7,14 @@ from dataclasses import replace
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
-from tests.simulation.killing_histories import parse
 from tests.simulation.test_runner import ask
+from twisted_kvs.simulation.checks.monitor import Monitor
 from twisted_kvs.simulation.fault_kinds import FAULTS
 from twisted_kvs.simulation.histories import BRISK, SMALL_HISTORY, Plan, run
 from twisted_kvs.simulation.runner import LARGE_EVERY, LARGE_HISTORY, Order, plan_of
 from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.small_histories import SMALL_FORMS, STRIKES, draw_small
+from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
 
 class AmbushTests(SynchronousTestCase):
@@ -46,19 +47,17 @@ class AmbushTests(SynchronousTestCase):
         self.simulation.run([("recover", 0), ("put", 0, 1, 0), ("advance", 100)])
         self.assertEqual(self.simulation.events["ambush"], 0)
 
-    @slow
     def test_a_rollback_in_the_step_of_an_early_answer(self) -> None:
-        """The oracle knows that write, which no commit lists as new."""
-        history = parse(
-            "watch 0 2 True; watch 1 3 True; watch 2 0 True; work_stream 2 509;"
-            "advance 50; ambush 'journal' 2 'full-disk' 2500 0; work_stream 2 687;"
-            "recover 3000"
-        )
-        cluster = Plan(seed=117200116, nodes=3, k=2, settings="brisk", history=())
-        plan = replace(cluster, commit_ms=500, modes=(SMALL_HISTORY,), history=history)
-        simulation = run(plan)
-        for dot in simulation.cluster.processes[0].node.replica.durable.vv.items():
-            self.assertIn(dot, simulation.oracle.writes)
+        """The oracle learns of that write, although nothing else has shown it."""
+        for method in "_batch_made", "_committing", "_sends", "look", "note":
+            self.patch(Monitor, method, lambda *_: None)
+        simulation = Simulation(replace(BRISK, redis_commit_ms=500), nodes=1, k=1)
+        [process] = simulation.cluster.processes
+        line = SimulatedRedisClient(simulation.cluster, process.ports.redis)
+        self.assertEqual(line.ask("SET", "k", 1), "OK")
+        self.assertNotIn("k", simulation.oracle.by_key)
+        process.node.committer.before_rollback()
+        self.assertIn("k", simulation.oracle.by_key)
 
     def test_a_jam_holds_a_message_until_after_compaction(self) -> None:
         """The push has left before the jam, and arrives when its key is gone."""
