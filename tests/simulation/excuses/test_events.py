@@ -330,7 +330,8 @@ class DistanceTests(ExcuseCase):
 
     def test_a_start_that_leaves_the_primary_alone(self) -> None:
         """A conditional write may get 504 far from the primary, but not near it."""
-        self.timeline.note(Cause.START, self.names[3])
+        for name in self.names[1:3]:
+            self.timeline.note(Cause.START, name)
         check = partial(
             self.simulation.monitor.refusals.check,
             result=Unanswered("too late"),
