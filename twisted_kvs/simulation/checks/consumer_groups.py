@@ -92,7 +92,8 @@ class ConsumerGroupChecks(QueueChecks):
         nodes = {read.node, *later}
         until = self._stored_by(read.ended, nodes)
         killed = self._faults.find((Cause.KILL,), read.ended, until, read.node)
-        return next(filter(None, self._splits(read.ended, nodes, later)), killed)
+        splits = self._splits(read.sent, read.ended, nodes, later)
+        return next(filter(None, splits), killed)
 
 
 def _has_ended_all(ack: QueueCall) -> bool:

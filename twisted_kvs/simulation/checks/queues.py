@@ -183,21 +183,22 @@ class QueueChecks:
         primaries = self._log.primaries.get(number, [])
         nodes = {*primaries, *[pop.node for pop in pops[:1]]}
         for pop in pops[:1]:
-            yield from self._splits(pop.ended, nodes, primaries[1:])
+            yield from self._splits(pop.sent, pop.ended, nodes, primaries[1:])
             until = self._stored_by(pop.ended, nodes)
             yield find((Cause.KILL,), pop.ended, until, pop.node)
         # Both sides of a partition may undo a pop that no client has got.
         for at in self._log.put_back.get(number, ()):
             if not pops or at < pops[0].ended:
-                yield from self._splits(at, nodes, primaries[1:])
+                yield from self._splits(at, at, nodes, primaries[1:])
 
     def _splits(
-        self, at: float, nodes: set[Name | None], later: list[Name]
+        self, sent: float, at: float, nodes: set[Name | None], later: list[Name]
     ) -> Iterator[Cause | None]:
         """
         Yield the faults that may keep a later primary from learning that a job was
         popped, or put back, at the time ``at``; None stands for no fault.
 
+        :param sent: when the pop was sent; it may have run long before its reply.
         :param nodes: the client's node, and all that have popped or put back the job.
         :param later: those that have done so after the first pop. If one of them was
             absent, it gets the writes when it returns, so a fault counts then, too.
@@ -206,7 +207,7 @@ class QueueChecks:
         named = list(filter(None, nodes))
         yield faults.find_for(named, TWO_WINNERS, at - SETTLED_S, until)
         # The pop was answered early, and then its commit failed.
-        yield from (faults.find([Cause.FULL_OWING], at, until, n) for n in named)
+        yield from (faults.find([Cause.FULL_OWING], sent, until, n) for n in named)
         for node in later:
             since, until = at, self._stored_by(at, nodes)
             while (back := faults.end_of(_ABSENT, since, until, node)) > since:

@@ -68,6 +68,7 @@ written twice shows no repeated request here."""
 LOCAL_KEY = "near"
 """Never ordered.  One client uses it during each race for ordered keys."""
 _OUTSIDERS = Cause.REMOVED, Cause.NOT_ADDED, Cause.PAUSE
+_SICK_DISKS = Cause.FULL_DISK, Cause.SLOW_DISK
 _INTERRUPTIONS = (*NO_ANSWER, *NO_REPLICA, Cause.STOP, Cause.REMOVED)
 """The faults that may leave a Redis client without a result; ``checks/refusals.py``
 checks each error."""
@@ -366,6 +367,10 @@ class RedisRaces:
         self._testbed.events["Redis command"] += 1
         if self._monitor.is_strict:
             self._monitor.renewals.answered(call.commands, call.reply)
+        find = self._testbed.timeline.find
+        if call.sent == -math.inf and find(_SICK_DISKS, since=one.sent, node=name):
+            # The node of this READONLY read may lack even the opening of the race.
+            one.racer.calls[:] = [c for c in one.racer.calls if c is not call]
         needs = _needs(call)
         # From its first write on, a pipeline may be one request.
         shared = [*dropwhile(only_reads, one.racer.sent)]
