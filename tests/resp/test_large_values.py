@@ -5,6 +5,7 @@ from __future__ import annotations
 from base64 import b64encode
 from collections import Counter
 from random import Random
+from types import SimpleNamespace
 
 from twisted.internet.defer import Deferred
 from twisted.logger import capturedLogs, formatEvent
@@ -13,10 +14,13 @@ from tests.selection import slow
 from tests.web import test_backups
 from tests.web.test_backups import JSON, PROXY, REPLICA
 from twisted_kvs.core.causality import Name
+from twisted_kvs.core.errors import Overloaded
+from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.settings import MIB
 from twisted_kvs.core.values import from_stored
 from twisted_kvs.limits.refused_writes import LOG_INTERVAL_S
 from twisted_kvs.replication import large_values
+from twisted_kvs.web.answers import Answers
 
 from .redis_case import RedisCase
 
@@ -139,6 +143,16 @@ class PreloadTests(RedisCase):
         self.assertEqual(self.line.ask("SET", "k", NOISE), "OK")
         self.assert_everywhere(NOISE)
         self.assertEqual(self.sent["Push"], 6)
+
+    def test_stop_while_a_peer_is_silent(self) -> None:
+        """The node refuses the write, and does not end without an answer."""
+        silent = SimpleNamespace(ask=lambda *_, **__: Deferred())
+        self.patch(self.node(1)._large_values, "messenger", silent)
+        value = b'"%b"' % (b"x" * 3 * MIB)
+        answer = Answers(self.node(1)).put("k", value, EMPTY_PAYLOAD)
+        self.cluster.advance(0.05)
+        self.simulation.injector.stop(1)
+        self.failureResultOf(answer, Overloaded)
 
 
 class RefusalTests(RedisCase):

@@ -20,7 +20,12 @@ from contextlib import ExitStack, asynccontextmanager
 from dataclasses import KW_ONLY, dataclass
 
 from msgspec.structs import asdict, replace
-from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred
+from twisted.internet.defer import (
+    CancelledError,
+    Deferred,
+    DeferredLock,
+    ensureDeferred,
+)
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
@@ -75,6 +80,8 @@ class LargeValues:
         self._storage = self.replica_set.storage
         self._one_at_a_time = DeferredLock()
         self._stopped = False
+        self._sending: list[Deferred[None]] = []
+        """The transfers of the write that preloads now."""
         self._sent: dict[int, dict[Name, int]] = {}
         """For the ``id`` of each value: the peers that have it, with its ticket."""
         self._received: dict[tuple[Name, int], _Received] = {}
@@ -86,6 +93,8 @@ class LargeValues:
     def stop(self) -> None:
         """Refuse the writes whose values are not preloaded yet."""
         self._stopped = True
+        for sent in list(self._sending):
+            sent.cancel()  # Its peer may be silent for longer than a stop waits.
 
     def _check_running(self) -> None:
         if self._stopped:
@@ -112,9 +121,9 @@ class LargeValues:
         :param writes: keys with their new values.
         :raises Overloaded: if the node stops meanwhile.
         """
-        sending: list[Deferred[None]] = []
         with ExitStack() as ending:
             async with self._one_at_a_time:
+                self._sending = sending = []
                 async for key, value in writes:
                     self._check_running()
                     ending.callback(self._storage.end_preload, value)
@@ -122,6 +131,7 @@ class LargeValues:
                     self._sent[id(value)] = {}
                     for peer in self._near_replicas():
                         sending.append(ensureDeferred(self._send(peer, key, value)))
+                        sending[-1].addErrback(lambda end: end.trap(CancelledError))
                     await self._store(key, value)
                 for sent in sending:
                     await sent
