@@ -217,6 +217,13 @@ class StallFailoverTests(SpeculationCase):
         self.assertFalse(self.node(0).primary_order.has_given_way)
         self.assertEqual(forwarded.works_on(ids), [])
 
+    def test_a_request_after_the_failover(self) -> None:
+        """The old primary does not keep its sender waiting for the stalled disk."""
+        self.cluster.advance(4.5)
+        forwarded = self.node(0)._forwarded
+        forwarded._unanswered["later"] = 1
+        self.assertEqual(forwarded.works_on(["later"]), [])
+
     def test_before_the_timeout_of_redis_py(self) -> None:
         """That client would send its command again after five seconds."""
         self.begin()

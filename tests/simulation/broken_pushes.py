@@ -173,7 +173,7 @@ MUTATIONS = (
         "if self.primary_order.has_given_way:\n            return []",
         "if False:\n            return []",
         "tests.protocol.test_sick_disks.StallFailoverTests."
-        "test_a_refusal_that_waits_for_the_commit",
+        "test_a_request_after_the_failover",
     ),
     Mutation(
         "R38",
