@@ -207,7 +207,7 @@ class BacklogTests(PrimaryCase):
         self.assertEqual(self.shown(), len(self.keys))
 
     def test_no_poll(self) -> None:
-        """A call that nobody fetches ends soon, so other members can send instead."""
+        """A call times out soon if no poll fetches it, so other members can send."""
         self.spread("aa", 0)
         self.patch(polls.Polls, "poll", lambda *_: Deferred())
         hide(self.simulation, 1)

@@ -34,7 +34,7 @@ class FounderTests(SynchronousTestCase):
     """The scenario ``return_empty_founder``."""
 
     def test_seeds_are_members(self) -> None:
-        """A node that nobody has added is no seed: it would found a second cluster."""
+        """A standalone node is not used as a seed: it would found a second cluster."""
         history = "kill 0; add_new_node 0; repair_nodes; return_empty_founder 1 0"
         simulation = play(history, nodes=3, k=3)
         never_added = simulation.testbed.new_nodes[0]

@@ -77,7 +77,7 @@ class Joins:
             return
         # The number of a node wraps around, and a new name changes where.
         node, side = self.names.index(name), [name]
-        seeds = [one for one in self.names if not self._is_own_store(one)]
+        seeds = [one for one in self.names if not self._is_standalone(one)]
         if new := injector.new_name():
             side.append(new)
             cluster.seeds[new] = tuple(seeds)
@@ -91,10 +91,10 @@ class Joins:
         self.clients.put(node, node, key)
         injector.heal()
 
-    def _is_own_store(self, name: Name) -> bool:
+    def _is_standalone(self, name: Name) -> bool:
         """
-        Tell whether a new node has no seeds, and nobody has added it.  As a seed it
-        would found a second cluster.
+        Return whether a new node has no seeds, and is in no running node's view.  As a
+        seed it would found a second cluster.
         """
         if name not in self.testbed.new_nodes or name in self.cluster.seeds:
             return False
