@@ -54,8 +54,8 @@ DELTA_PAUSE_S = 5.0
 """How long a node that is short of room takes no delta after one that did not fit.
 Each such failure keeps it from deleting and compacting for a second."""
 STALLED_S = 3.0
-"""A disk stalls if a commit lasts this long.  The failover that follows ends before
-redis-py's timeout of 5 s, after which that would send its command again."""
+"""A disk stalls if a commit lasts this long.  It is short because redis-py sends a
+command again after 5 s; most commands get their reply from the failover by then."""
 BEHIND_S = 60.0
 """How long such a node counts as behind at most, if the delta does not come again."""
 
