@@ -81,6 +81,24 @@ class RefusalTests(ExcuseCase):
         self.injector.cut(0, 2)
         self.assertIs(check(), Cause.NEW_CUT)
 
+    def test_a_failed_commit_of_a_primary_that_stops(self) -> None:
+        """Its result may be unknown; the stop of another node does not excuse that."""
+        monitor = self.simulation.monitor
+        check = partial(
+            monitor.refusals.check,
+            self.names[1],
+            SlowDisk("unknown"),
+            sent=self.cluster.clock.seconds(),
+            needs=Requires.DISK,
+            what="SET",
+        )
+        self.injector.full(0, True)
+        monitor.timeline.note(Cause.STOP, self.names[2])
+        with self.caught("answers", "unknown"):
+            check()
+        monitor.timeline.note(Cause.STOP, self.names[0])
+        self.assertIs(check(), Cause.FULL_DISK)
+
     def test_the_removal_of_another_node(self) -> None:
         """Only the removed node may say that it was removed."""
         self.change_view(0, "remove", self.names[3])

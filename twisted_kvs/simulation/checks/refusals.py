@@ -166,6 +166,9 @@ class RefusalChecks:
         if Requires.DISK in needs and (fails or again or removed):
             # The last try was refused, but a silent replica may have written.
             unknown = unknown or find(NO_ANSWER, since=sent - SILENT_S)
+            # A primary that stops cannot tell if its successor has its failed commit.
+            for stops in self._timeline.touched(Cause.STOP, since=sent):
+                unknown = unknown or find((Cause.FULL_DISK,), since=sent, node=stops)
         return {
             ErrorKind.REMOVED: removed,
             ErrorKind.FULL: full,
