@@ -3,7 +3,8 @@ Checks that an eviction removes the value that its node showed, and nothing else
 
 * It replaces no write that its node has neither received nor replaced.
 * A key shows what it would without evictions, or nothing if that value was evicted.  So
-  no eviction wins against a concurrent write, or brings an older value back.
+  no eviction wins against a concurrent write, or brings an older value back.  The
+  exception is a write that a forgotten eviction has left *outdated* (R46).
 * It removes no item from a concurrent version of a CRDT: see ``crdts.py``.
 * With any clocks, an eviction hides no write that has replaced all that it removed.
 * No majority key is evicted or freed.
@@ -20,11 +21,12 @@ from functools import partial
 from attrs import define
 
 from twisted_kvs.commands.key_patterns import compiled
-from twisted_kvs.core.causality import VersionVector
+from twisted_kvs.core.causality import Name, VersionVector, actor_name
+from twisted_kvs.core.messages.peer import DroppedEvictions
 from twisted_kvs.core.versions import Antichain, Version, has_crdt, visible
 from twisted_kvs.simulation.excuses.events import Cause
-from twisted_kvs.simulation.excuses.promises import CONVERGE_S
-from twisted_kvs.simulation.model.oracle import after, covered
+from twisted_kvs.simulation.excuses.promises import APART, CONVERGE_S
+from twisted_kvs.simulation.model.oracle import Write, after, covered
 from twisted_kvs.simulation.violation import Violation, checking
 from twisted_kvs.simulation.world.cluster import Process
 
@@ -47,6 +49,10 @@ class EvictionChecks:
         self._events = self._facts.events
         self.last_at: dict[str, float] = {}
         """When each key was last evicted."""
+        self._records: list[DroppedEvictions] = []
+        """Each record of forgotten evictions that a replica has had."""
+        self._latest: dict[Name, Process] = {}
+        """The last process of each node; a node that is down keeps its record."""
 
     def watch(self, process: Process) -> None:
         """Begin to see the evictions of a new process."""
@@ -57,6 +63,16 @@ class EvictionChecks:
         vars(absences)["free"] = partial(
             self._watched, process, absences.free, self._freed
         )
+        replica = process.node.replica
+        vars(replica)["set_bypass"] = partial(self._recorded, replica.set_bypass)
+        self._latest[process.name] = process
+
+    def _recorded(
+        self, store: Callable[..., None], record: DroppedEvictions | None, *more: bytes
+    ) -> None:
+        store(record, *more)
+        if record:
+            self._records.append(record)
 
     def any_since(self, since: float, keys: Iterable[str]) -> bool:
         """Return whether an eviction of a key may have reached a node since then."""
@@ -162,6 +178,26 @@ class EvictionChecks:
             is_evicted = any(after(one, wanted) for one in evictions)
             assert is_evicted or oracle.may_hide(wanted), f"an eviction hides {wanted}"
             # Writes within a microsecond count as simultaneous.
-            assert shown is None or shown.ts >= wanted.ts - 1, (
-                f"the eviction of {wanted} has brought {shown} back"
-            )
+            if shown is not None and shown.ts < wanted.ts - 1:
+                assert not self._verdicts.judges("eviction", self._excuse(shown)), (
+                    f"the eviction of {wanted} has brought {shown} back"
+                )
+
+    def _excuse(self, write: Write) -> Cause | None:
+        """
+        Return why an outdated write need not have been evicted: its member has not
+        been back for long, or the policy protects the value.
+        """
+        policy = self._cluster.settings.eviction_policy
+        if policy.startswith("volatile") and not write.expires:
+            records, since = self._records, 0.0
+        else:
+            held = [one.node.replica.bypass for one in self._latest.values()]
+            records, since = list(filter(None, held)), self._timeline.now - CONVERGE_S
+        is_outdated = any(
+            actor_name(write.actor) in one.members
+            and not covered(write, one.had)
+            and write.ts <= one.until_us
+            for one in records
+        )
+        return self._timeline.find(APART, since=since) if is_outdated else None

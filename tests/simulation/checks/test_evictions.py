@@ -1,0 +1,63 @@
+"""The checker excuses an older value only as far as a forgotten eviction does (R46)."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from twisted.internet.defer import succeed
+
+from tests.selection import slow
+from tests.simulation.cluster_case import ClusterCase
+from twisted_kvs.eviction.outdated import OutdatedWrites
+from twisted_kvs.replication import outage_compaction
+from twisted_kvs.replication.outage_compaction import AbsenceCompaction
+from twisted_kvs.simulation.histories import SMALL
+from twisted_kvs.simulation.scenarios.evictions import CAP_BYTES
+from twisted_kvs.simulation.simulation import Simulation
+from twisted_kvs.simulation.violation import Violation
+
+
+@slow
+class ForgottenTests(ClusterCase):
+    """Both sides write a key; one evicts the newer value, and forgets that."""
+
+    def forget(self, policy: str) -> Simulation:
+        """Return the cluster, still in the partition; the older value has no TTL."""
+        self.patch(outage_compaction, "EVICTIONS_SHARE", 10_000)
+        settings = replace(SMALL, data_bytes_max=CAP_BYTES, eviction_policy=policy)
+        simulation = Simulation(settings, nodes=2)
+        for op in (
+            ("partition", 1),
+            ("put", 0, 0, 0),
+            ("advance", 1000),
+            ("put_with_ttl", 1, 1, 0, 3600),
+            ("advance", 1000),
+            ("evict", 1, 0),
+            ("advance", 6000),
+        ):
+            simulation.step(op)
+        self.assertIsNotNone(simulation.oracle.winner("k0", simulation.testbed.known()))
+        return simulation
+
+    def check(self, simulation: Simulation) -> None:
+        simulation.monitor.evictions.check_outcome("k0", simulation.testbed.known())
+
+    def test_until_the_member_returns(self) -> None:
+        simulation = self.forget("allkeys-lru")
+        self.check(simulation)
+        simulation.run([], brief=True)
+        self.assertIsNone(simulation.oracle.winner("k0", simulation.testbed.known()))
+
+    def test_a_value_that_the_policy_protects(self) -> None:
+        simulation = self.forget("volatile-lru").run([], brief=True)
+        self.assertIsNotNone(simulation.oracle.winner("k0", simulation.testbed.known()))
+
+    def test_a_value_that_stays_after_the_return(self) -> None:
+        self.patch(OutdatedWrites, "_evict_some", lambda *_: succeed(None))
+        with self.assertRaisesRegex(Violation, "has brought .* back"):
+            self.forget("allkeys-lru").run([], brief=True)
+
+    def test_without_a_record(self) -> None:
+        self.patch(AbsenceCompaction, "_record", lambda *_: None)
+        with self.assertRaisesRegex(Violation, "has brought .* back"):
+            self.check(self.forget("volatile-lru"))
