@@ -1,12 +1,16 @@
-"""R6: replicas whose disks have room for deletes only."""
+"""R6: replicas whose disks are full, or have room for deletes only."""
 
 from __future__ import annotations
 
+from twisted.internet.defer import Deferred
+
 from tests.resp.test_failover import FailoverCase
+from tests.resp.test_long_steps import KEYS, PAIRS, LongStepCase, send_together
 from tests.resp.test_sites import SitesCase
 from tests.selection import slow
 from twisted_kvs.core.errors import StorageFull
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.core.replica.state import Commit, CommitResult
 from twisted_kvs.eviction import evictor
 from twisted_kvs.replication import replica_set
 from twisted_kvs.simulation.world.disk import SimulatedDisk
@@ -162,6 +166,53 @@ class ShortTests(FailoverCase):
         self.simulation.injector.heal()
         self.cluster.advance(10)
         self.assertEqual(self.lines[1].ask("DBSIZE"), 5)
+
+
+@slow
+class StageTests(LongStepCase):
+    """The disk refuses the commit that would make a long step's stage visible (R52)."""
+
+    def refuse_last_commit(self) -> SimulatedDisk:
+        disk = self.cluster.disks[self.names[0]]
+        self.simulation.injector.slow(0, 50)
+        commit = disk.commit
+
+        def fill(one: Commit) -> Deferred[CommitResult]:
+            disk.full |= one.validate is not None and not disk.refused
+            return commit(one)
+
+        self.patch(disk, "commit", fill)
+        send_together(self.long, "SLEEP 0.25", f"MSET {PAIRS}")
+        self.assertTrue(self.cluster.advance(5, until=lambda: disk.refused > 0))
+        self.assertEqual(self.stored(disk), 40)
+        return disk
+
+    def stored(self, disk: SimulatedDisk) -> int:
+        return len(disk.stored_keys() & {*KEYS.split()})
+
+    def test_the_stage_is_dropped(self) -> None:
+        """Its space is free without a restart, even if the disk stays full a while."""
+        disk = self.refuse_last_commit()
+        before = {one.dot for one in disk.rows() if one.key in KEYS.split()}
+        self.assertEqual(len(before), 40)
+        self.cluster.advance(3)
+        disk.full = False
+        self.cluster.advance(10)
+        self.assertEqual(before & {one.dot for one in disk.rows()}, set())
+
+    def test_the_stage_has_filled_the_disk(self) -> None:
+        """The node drops it before it tests for room."""
+        disk = self.refuse_last_commit()
+        commit = disk.commit
+
+        def fill(one: Commit) -> Deferred[CommitResult]:
+            disk.full = one.stage is not None and self.stored(disk) == 40
+            return commit(one)
+
+        self.simulation.injector.partition(0b0001)
+        self.patch(disk, "commit", fill)
+        self.cluster.advance(5)
+        self.assertFalse(self.node(0).committer.full)
 
 
 class SiteTests(SitesCase):

@@ -82,4 +82,18 @@ MUTATIONS = (
         "return answer",
         "tests.resp.test_long_steps.FaultTests.test_reply_waits_for_a_copy",
     ),
+    Mutation(
+        "R52",
+        "a stage stays on the disk that has refused its last commit",
+        "self.staging.rolled_back()",
+        "pass",
+        "tests.protocol.test_full_disks.StageTests.test_the_stage_is_dropped",
+    ),
+    Mutation(
+        "R52",
+        "a stage that fills the disk is dropped only with a test for room",
+        "may make the room.\n        if self._commits.staging:",
+        "may make the room.\n        if self._commits.filling:",
+        "tests.core.replica.test_staging.FailedCommitTests.test_a_refused_stage_makes_room",
+    ),
 )

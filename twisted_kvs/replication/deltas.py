@@ -378,18 +378,14 @@ class DeltaReceiver:
         try:
             while not await self._fetch(peer, delta, stage):
                 delta = await self._resume(peer, stage)
-            commit = replica.finish_stage(stage)
+            commit, ended = replica.finish_stage(stage), True
             if commit is None:
-                ended = True
                 return False
             self.applied += stage.versions
             await committer.durable(commit)
-            ended = True
         finally:
             self.receiving = None
             if not ended:
-                # Also drop the staged parts if their final commit failed for a full
-                # disk.
                 replica.staging.drop(stage)
             committer.kick()
         self._log.info(

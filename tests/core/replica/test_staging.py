@@ -298,6 +298,19 @@ class FailedCommitTests(ReplicaCase):
         b.do(b.replica.staging.drop_leftovers)
         self.assertIsNone(b.give())
 
+    def test_a_refused_stage_makes_room(self) -> None:
+        """If its last commit fails, it is dropped before the next try for room."""
+        a, b = self.stations(2)
+        x = a.put("x").version
+        b.do(b.replica.finish_stage, b.stage(a.delta(session=1), [x]))
+        self.assertIsNotNone(b.replica.take_commit())
+        b.do(b.replica.reload, b.stored, random.Random(5))
+        b.do(b.replica.staging.try_space, b.actor, 100)
+        given = b.give()
+        assert given is not None
+        b.land(given)
+        self.assertEqual(b.storage.size_bytes, 0)
+
     def test_a_try_for_room_leaves_nothing(self) -> None:
         """What was stored to see whether there is room is dropped at once."""
         (a,) = self.stations(1)

@@ -307,6 +307,7 @@ class AppliedState:
         self.durable_commit = self._commits.drop_all()
         self._load(stored)
         replay()
+        self.staging.rolled_back()
         self.executed.keep(self._vv)
         if self.writers.used:
             self.take_incarnation(rng)

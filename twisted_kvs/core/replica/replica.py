@@ -468,6 +468,7 @@ class Replica(AppliedState):
         if stage.fence is not None:
             self._graveyard.lose()
         self.executed.add_known(stage.executed, self._vv)
+        self.staging.finish(stage)
         return self._commits.close(
             ValidateStage(stage.number, dict(covered), fence=stage.fence)
         )

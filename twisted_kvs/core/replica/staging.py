@@ -55,6 +55,8 @@ class Staging:
         self._commits, self._views = commits, views
         self._last = rng.getrandbits(STAGE_BITS)
         self._receiving: set[int] = set()
+        self._finished: set[int] = set()
+        """Those of ``_receiving`` that a pending commit makes valid."""
         self._stored: set[int] = set()
         """The stages that have parts on disk and are not valid; to find abandoned
         ones."""
@@ -175,6 +177,17 @@ class Staging:
         for view in self._views:
             view.end_stage(stage.number, is_valid=False)
 
+    def finish(self, stage: Stage) -> None:
+        """Record that a pending commit makes a stage valid."""
+        self._finished.add(stage.number)
+
+    def rolled_back(self) -> None:
+        """Drop the stages that the failed commits would have made valid (R6)."""
+        for number in sorted(self._finished):
+            self._drop(number)
+        self._receiving -= self._finished
+        self._finished.clear()
+
     def drop_leftovers(self) -> None:
         """
         Drop the abandoned stages that a full disk has kept from being dropped (R6).
@@ -198,7 +211,8 @@ class Staging:
         value = bytes(max(value_bytes, 1))
         version = Version(actor, COUNTER_PROBE, "space", value, 0, {})
         self._last += 1
-        if self._commits.filling:
+        # A pending drop is committed first, since it may make the room.
+        if self._commits.staging:
             self._commits.close()
         self._commits.stage(StagePart(self._last, (version,)))
         self._commits.close()
@@ -215,6 +229,7 @@ class Staging:
         if commit.validate is not None:
             self._stored.discard(commit.validate.stage)
             self._receiving.discard(commit.validate.stage)
+            self._finished.discard(commit.validate.stage)
         if commit.drop_stage is not None:
             self._stored.discard(commit.drop_stage)
         if commit.forget_all:
