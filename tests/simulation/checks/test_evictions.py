@@ -43,21 +43,25 @@ class ForgottenTests(ClusterCase):
         simulation.monitor.evictions.check_outcome("k0", simulation.testbed.known())
 
     def test_until_the_member_returns(self) -> None:
+        """An outdated value may show while its member is away, but not afterwards."""
         simulation = self.forget("allkeys-lru")
         self.check(simulation)
         simulation.run([], brief=True)
         self.assertIsNone(simulation.oracle.winner("k0", simulation.testbed.known()))
 
     def test_a_value_that_the_policy_protects(self) -> None:
+        """A value without a TTL may stay for good under a volatile policy."""
         simulation = self.forget("volatile-lru").run([], brief=True)
         self.assertIsNotNone(simulation.oracle.winner("k0", simulation.testbed.known()))
 
     def test_a_value_that_stays_after_the_return(self) -> None:
+        """The checker notices if a member keeps an outdated value."""
         self.patch(OutdatedWrites, "_evict_some", lambda *_: succeed(None))
         with self.assertRaisesRegex(Violation, "has brought .* back"):
             self.forget("allkeys-lru").run([], brief=True)
 
     def test_without_a_record(self) -> None:
+        """Nothing is excused if no replica has recorded what it has forgotten."""
         self.patch(AbsenceCompaction, "_record", lambda *_: None)
         with self.assertRaisesRegex(Violation, "has brought .* back"):
             self.check(self.forget("volatile-lru"))
