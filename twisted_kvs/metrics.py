@@ -78,6 +78,8 @@ class Kind(StrEnum):
     METRICS = "metrics"
     STATUS = "status"
     """A request for an operator's report other than health or metrics."""
+    LINK = "link"
+    """A request of a shop; a stream is counted when it ends."""
     PEER = "peer"
     """A signed message from another node."""
     OTHER = "other"

@@ -36,6 +36,7 @@ COMMANDS = {
     "balance": "cluster",
     "token": "token",
     "revoke": "token",
+    "link": "link",
     "init": "init",
     "serve": "serve",
     "demo": "local",

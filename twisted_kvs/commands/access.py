@@ -16,6 +16,8 @@ from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.databases import in_words
 from twisted_kvs.core.errors import MAYBE_EXECUTED, BadRequest, NotServing, Unanswered
 from twisted_kvs.core.gc.usage import readable_bytes, value_bytes
+from twisted_kvs.core.link_rules import is_record
+from twisted_kvs.core.rows import head_of
 from twisted_kvs.core.values import EMPTIED
 from twisted_kvs.core.versions import Version
 
@@ -34,6 +36,8 @@ class Access(Struct, gc=False):
     _store_view: StoreView
     token: AccessToken | None
     """That of the client; None allows all keys."""
+    _is_owner: bool
+    """Whether the step may write the keys that belong to a link."""
     needs_room: bool = False
     """Whether a command has run that may add data, although the node is at its cap."""
     has_written: bool | None = None
@@ -57,6 +61,8 @@ class Access(Struct, gc=False):
         if not (self.needs_room and view.writes.refusal):
             return
         for key, edit in edits.items():
+            if self._is_owner and is_record(head_of(key)):
+                continue
             growth += _size(key, edit)
             if key in earlier:
                 growth -= _size(key, earlier[key])
@@ -67,7 +73,7 @@ class Access(Struct, gc=False):
 
     def check_key(self, key: str, right: str) -> None:
         """
-        Check that the token allows a key, and that it belongs to this group.
+        Check that the token and the links allow a key, and that this group has it.
 
         :raises MustLeaveSite: for an ordered key that a script has not declared (R48).
         :raises NeedsMajority: the same for a majority key.
@@ -75,6 +81,10 @@ class Access(Struct, gc=False):
         if self.token is not None:
             self.token.check_right(right)
             self.token.check_key(key)
+        linked = self._store_view.node.linked
+        is_guarded = linked.any and right == "write" and not self._is_owner
+        if is_guarded and (refusal := linked.refusal(key)):
+            raise refusal
         majority = self._store_view.majority_keys
         if majority is not None and key in majority:
             raise NeedsMajority

@@ -78,6 +78,12 @@ class Forbidden(KVSError):
     status = 403
 
 
+class OwnedByLink(Forbidden):
+    """The key is a mirror of another cluster's, or holds the state of a link."""
+
+    code = "owned_by_link"
+
+
 class NotFound(KVSError):
     """There is no such key, or no such path."""
 
@@ -134,6 +140,16 @@ class ConditionFailed(KVSError):
 
     code = "condition_failed"
     status = 412
+
+
+class WritesMissing(KVSError):
+    """
+    One end of a link lacks writes that the other has got from it.  It was restored or
+    replaced, or the node that has them is away.
+    """
+
+    code = "writes_missing"
+    status = 409
 
 
 class IdempotencyMismatch(KVSError):

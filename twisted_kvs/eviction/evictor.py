@@ -28,6 +28,7 @@ from twisted_kvs.core.crdt.contents import content_of, is_paged, kind_of
 from twisted_kvs.core.crdt.lanes import lanes_of
 from twisted_kvs.core.errors import CapReached, Overloaded, StorageFull
 from twisted_kvs.core.messages.peer import Cap
+from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.core.replica.eviction import evict, has_deferred_delete, is_evicting
 from twisted_kvs.core.settings import MIB
 from twisted_kvs.core.values import EMPTIED, merges
@@ -85,11 +86,12 @@ class Evictor:
     standing: OwnStanding
     compactor: Compactor
     messenger: Messenger
+    linked: LinkedKeys
 
     def __post_init__(self) -> None:
         self._settings, self._replica = self.runtime.settings, self.replica_set.replica
         self._cap = self._settings.data_bytes_max or 0
-        self._victims = Victims(self.runtime, self.replica_set)
+        self._victims = Victims(self.runtime, self.replica_set, self.linked)
         self._sharing = ReadSharing(
             self.runtime, self.members, self.replica_set, messenger=self.messenger
         )
@@ -156,9 +158,9 @@ class Evictor:
             self._schedule()
             if self.compactor.rows.hurry() or not self.refuses:
                 return None
-        spared = (
-            " (majority keys are never evicted)" if self._settings.majority_keys else ""
-        )
+        kept = ["majority keys"] * bool(self._settings.majority_keys)
+        kept += ["the keys of links"] * self.linked.any
+        spared = f" ({' and '.join(kept)} are never evicted)" if kept else ""
         return CapReached(
             f"{_REFUSED}the data exceeds the cap of {self._cap} bytes, and the policy "
             f"{self._settings.eviction_policy} has no key to evict{spared}; delete "
@@ -313,6 +315,7 @@ class Evictor:
         if not (keys and self._able):
             return []
         replica, committer = self._replica, self.replica_set.committer
+        self.linked.refresh(replica.antichains)
         shown = [
             version
             for key, ts in keys.items()

@@ -15,6 +15,7 @@ from collections.abc import Iterator
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Actor
+from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.core.replica.recent_reads import RecentReads
 from twisted_kvs.core.rows import RECEIPTS, ROWS, head_of, is_internal, outside
 from twisted_kvs.core.versions import visible
@@ -41,7 +42,10 @@ version for this many evictions; otherwise one for each."""
 class Victims:
     """Proposes versions to evict; a proposed version may have been replaced since."""
 
-    def __init__(self, runtime: Runtime, replica_set: ReplicaSet) -> None:
+    def __init__(
+        self, runtime: Runtime, replica_set: ReplicaSet, linked: LinkedKeys
+    ) -> None:
+        self._linked = linked
         self._replica, self._storage = replica_set.replica, replica_set.storage
         self._policy, self._rng = runtime.settings.eviction_policy, runtime.rng
         self._wall_us = runtime.wall_us
@@ -82,7 +86,7 @@ class Victims:
         if is_internal(key) or (self._volatile and not expires):
             return False
         # An eviction asks for no votes, and this node may be cut off unawares (R53).
-        return key not in self._majority_keys
+        return key not in self._majority_keys and key not in self._linked
 
     def disk_bytes(self) -> Iterator[int]:
         """Yield about how much disk all candidates take, a query at a time."""

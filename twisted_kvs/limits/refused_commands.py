@@ -45,7 +45,7 @@ _UNSUPPORTED = re.compile(
 )
 _REASONS = {
     UNSUPPORTED: "this store does not support these arguments",
-    "forbidden": "the access token does not allow it",
+    "forbidden": "the access token or a link does not allow it",
     "unavailable": "the node was overloaded, reached no primary, or had just run it",
     "full": "the cap is reached, or the disk is full",
 }

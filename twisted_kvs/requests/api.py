@@ -14,6 +14,7 @@ from typing import Protocol
 from twisted.internet.defer import Deferred
 
 from twisted_kvs.clock import Stalls
+from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import Sites
 from twisted_kvs.commands.command import RedisCall
@@ -22,11 +23,12 @@ from twisted_kvs.core.cluster.view import View
 from twisted_kvs.core.messages.peer import PeerAnswer, PeerRequest
 from twisted_kvs.core.messages.requests import WatchOptions
 from twisted_kvs.core.payload import Payload, PayloadCodec
+from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.wire import WireVector
 from twisted_kvs.lua.process import LuaProcess
 
-from .feed.watching import Watch
+from .feed.watching import CHECKPOINT_S, Watch
 from .freshness.session_past import SessionPast
 from .local.consumer_lag import ConsumerLag
 from .pubsub import PubSub
@@ -106,7 +108,10 @@ class DoorApi(Protocol):
     has_shortcuts: bool
 
     def is_plain(self, key: str) -> bool:
-        """Whether a GET or SET of this key may take a shortcut."""
+        """Whether a GET of this key may take a shortcut."""
+
+    def is_settable(self, key: str) -> bool:
+        """Whether a SET of this key may take a shortcut."""
 
     def may_get(self, session: SessionPast, *, readonly: bool = False) -> bool:
         """Whether a session's GETs may be answered from the store in this turn."""
@@ -142,6 +147,8 @@ class NodeApi(Protocol):
     lua: LuaProcess
     peers: Peers
     reports: Reports
+    linked: LinkedKeys
+    protocol: CommonProtocol
 
     @property
     def settings(self) -> Settings:
@@ -166,7 +173,12 @@ class NodeApi(Protocol):
         """Return why clients should use another node; None if this one is ready."""
 
     def watch(
-        self, options: WatchOptions, payload: Payload, *, ends: bool
+        self,
+        options: WatchOptions,
+        payload: Payload,
+        *,
+        ends: bool,
+        checkpoint_s: float = CHECKPOINT_S,
     ) -> Deferred[Watch]:
         """Open the change feed for one reader."""
 

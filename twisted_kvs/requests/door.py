@@ -37,6 +37,7 @@ from twisted_kvs.core.messages.results import (
     VersionsResult,
 )
 from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.core.rows import CATALOG
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import visible
@@ -75,6 +76,7 @@ class Door:
     unsettled: UnsettledWrites
     long_writes: LongSteps
     site_rules: SiteRules
+    linked: LinkedKeys
 
     def __post_init__(self) -> None:
         self.has_shortcuts = SHORTCUTS
@@ -129,6 +131,10 @@ class Door:
         return (
             key not in self._ordered_keys and key not in RESERVED and self.may_use(key)
         )
+
+    def is_settable(self, key: str) -> bool:
+        """Whether a key is plain, and no link forbids clients to write it."""
+        return self.is_plain(key) and not (self.linked.any and self.linked.refusal(key))
 
     def may_get(self, session: SessionPast, *, readonly: bool = False) -> bool:
         """

@@ -152,7 +152,9 @@ class FastPath:
         return True
 
     def _set(self, write: Write) -> bool:
-        if len(self._writes) == self._writes_max or not self._door.is_plain(write.key):
+        if len(self._writes) == self._writes_max or not self._door.is_settable(
+            write.key
+        ):
             return False
         self._writes[write.key] = write
         self.size += len(write.value or b"")

@@ -24,6 +24,7 @@ from twisted_kvs.core.errors import Unanswered
 from twisted_kvs.core.keys import stored_key
 from twisted_kvs.core.messages.requests import WRITES_MAX
 from twisted_kvs.core.messages.results import Entry
+from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.requests.request import ClientLeft
 
 from .client import RedisClient
@@ -60,9 +61,9 @@ class Flush:
             for one in entries
         }
 
-    async def delete_page(self, entries: list[Entry]) -> None:
-        """Delete all keys of one page of a listing."""
-        await self.delete(self.marks(entries))
+    async def delete_page(self, entries: list[Entry], spared: LinkedKeys) -> None:
+        """Delete the keys of one page of a listing."""
+        await self.delete(self.marks([one for one in entries if one.key not in spared]))
 
     async def delete(self, marks: Marks) -> None:
         """Delete keys; after an error, the keys that were deleted stay deleted."""

@@ -24,9 +24,11 @@ from twisted_kvs.cluster.runtime import NO_AUTH_FILE
 from twisted_kvs.core.auth.access_tokens import (
     AccessToken,
     AuthSecrets,
+    bearer,
     decode_header,
     parse_auth_file,
 )
+from twisted_kvs.core.auth.link_tokens import LinkToken, decode_link_token
 from twisted_kvs.core.auth.secret_lines import ESCAPE_ADVICE
 from twisted_kvs.core.errors import BadConfiguration
 
@@ -39,6 +41,8 @@ directory."""
 TOKENS_MAX = 1024
 """Size of the cache of verified access tokens.  Verifying one takes longer than the
 rest of the check."""
+LINKS_MAX = 8192
+"""The same for the tokens of links, which each of their streams checks every 5 s."""
 DAY_S = 86400
 EXPIRY_WARNING_S = 14 * DAY_S
 """How long before a token expires the node warns, once a day.  It does not on the last
@@ -130,6 +134,20 @@ class AuthFile(Service):
         """
         return None if self._is_open else self._decode(header)
 
+    def decode_link(self, header: bytes) -> LinkToken | None:
+        """Return the token of a link in that header, as ``decode`` does."""
+        return None if self._is_open else self._decode_link(header)
+
+    def sign_link(self, token: LinkToken) -> str:
+        """Sign the token of a link with the first secret; empty if there is none."""
+        lines = self._used.signing
+        return token.encode(self._used.by_line[lines[0]]) if lines else ""
+
+    @property
+    def revoked(self) -> frozenset[str]:
+        """The names and ids of the tokens that are revoked."""
+        return self._used.revoked
+
     def marks(self) -> tuple[bytes, ...]:
         """
         Return keyed hashes of the secrets, by which nodes compare their auth files.
@@ -142,6 +160,11 @@ class AuthFile(Service):
         self._marks = self._mark([*content.secrets, *revoked])
         # lru_cache does not cache errors, so invalid tokens cannot displace valid ones.
         self._decode = lru_cache(TOKENS_MAX)(self._verify)
+        self._decode_link = lru_cache(LINKS_MAX)(
+            lambda header: decode_link_token(
+                bearer(header), content.secrets, content.revoked
+            )
+        )
 
     def _verify(self, header: bytes) -> AccessToken:
         token = decode_header(header, self._used.secrets, self._used.revoked)

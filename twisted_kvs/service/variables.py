@@ -191,6 +191,12 @@ AUTH_FILE = Variable(
     "file with the secrets that sign access tokens, one per line; clients then need a "
     'token, see "kvs token --help" (default: clients need none)',
 )
+LINK = Variable(
+    "link",
+    "KVS_LINK",
+    'file from "kvs link add", the same on all nodes: makes this cluster a shop of a '
+    "head office (default: no link)",
+)
 OPEN_UNTIL_AUTH = Variable(
     "open-until-auth",
     "KVS_OPEN_UNTIL_AUTH",
@@ -238,7 +244,7 @@ LOG_REQUESTS = Variable(
 SECRET = "KVS_SECRET"  # noqa: S105 - the name of the variable
 VARIABLES = (
     *(K, VIEW, JOIN, IPPORT, LISTEN, DATA_DIR, SECRET_FILE, AUTH_FILE, DRAIN),
-    *(REDIS_LISTEN, REDIS_ANNOUNCE, CORS_ORIGINS, GROUPS, SITE, OLD_SITE),
+    *(REDIS_LISTEN, REDIS_ANNOUNCE, CORS_ORIGINS, GROUPS, SITE, OLD_SITE, LINK),
     *(ID_KEYS, ORDERED_KEYS, MAJORITY_KEYS),
     *(TLS_CERT, TLS_KEY, TLS_CA, TLS),
     *(DATA_BYTES_MAX, EVICTION_POLICY),

@@ -316,7 +316,7 @@ def line_of(entry: Entry) -> KeyState:
         line = replace(line, group_count=groups)
     if not (entry.hidden or entry.omitted):
         return line
-    hidden = [_of_value(one.value, one.expires) for one in entry.hidden]
+    hidden = [value_fields(one.value, one.expires) for one in entry.hidden]
     return replace(line, hidden=hidden or UNSET, omitted=entry.omitted or UNSET)
 
 
@@ -330,7 +330,7 @@ def state_of(entry: Entry, body: type[KeyState] = KeyState) -> KeyState:
         timestamp=stamp(entry.ts),
         node_id=entry.node,
         siblings=entry.siblings if entry.siblings > 1 else UNSET,
-        **_of_value(entry.value, entry.expires),
+        **value_fields(entry.value, entry.expires),
     )
 
 
@@ -356,7 +356,7 @@ def versions_of(found: VersionsResult, token: str, dot: Dot | None) -> Versions:
     if found.merged:
         decided_by, merged = (
             "merge",
-            _of_value(found.merged.value, found.merged.expires),
+            value_fields(found.merged.value, found.merged.expires),
         )
     elif len(siblings) > 1:
         decided_by = "address" if siblings[0].ts == siblings[1].ts else "timestamp"
@@ -371,7 +371,7 @@ def versions_of(found: VersionsResult, token: str, dot: Dot | None) -> Versions:
             shown=bool(found.etag)
             and (one.joined if found.merged else one is siblings[0])
             and one.value is not None,
-            **_of_value(one.value, one.expires),
+            **value_fields(one.value, one.expires),
         )
         for one in siblings
     ]
@@ -385,7 +385,8 @@ def versions_of(found: VersionsResult, token: str, dot: Dot | None) -> Versions:
     )
 
 
-def _of_value(value: bytes | None, expires: int) -> ValueFields:
+def value_fields(value: bytes | None, expires: int) -> ValueFields:
+    """Return the JSON fields for a stored value; None: the key is deleted."""
     fields: ValueFields = {"expires": stamp(expires)} if expires else {}
     if value is None:
         fields["deleted"] = True

@@ -33,7 +33,7 @@ from .port.answering import refusal
 from .port.request import HttpRequest, Right, Route
 from .rendering import render
 
-HOT = frozenset({Kind.GET, Kind.PUT, Kind.DELETE, Kind.BATCH, Kind.PEER})
+HOT = frozenset({Kind.GET, Kind.PUT, Kind.DELETE, Kind.BATCH, Kind.LINK, Kind.PEER})
 _KEY_METHODS = b"GET", b"HEAD", b"PUT", b"DELETE"
 _PEERS = PEER_PREFIX.encode()
 _NO_PATH = "no such path; a key is at /kv-store/KEY, the page for browsers at /ui"

@@ -41,6 +41,7 @@ from .conflicts_api import LostWrites
 from .console_api import ConsoleCommand, ConsoleReply
 from .health_api import NotReady
 from .kinds import KindName
+from .link_api import GZIP, Resume
 from .port.answering import DETAILED
 from .port.request import Right, Route
 
@@ -275,6 +276,14 @@ BY_KIND: Mapping[Kind, KindFacts] = {
     Kind.BULK: _BULK,
     Kind.LIST: _READ,
     Kind.WATCH: _WATCH,
+    Kind.LINK: KindFacts(
+        errors=(
+            *_OF_GROUPS,
+            errors.ConditionFailed,
+            errors.WritesMissing,
+            errors.CapReached,
+        )
+    ),
     Kind.VIEW: KindFacts(errors=(*_OF_GROUPS, errors.UnsupportedBody)),
     Kind.STATUS: KindFacts(errors=_OF_GROUPS),
     Kind.HEALTH: KindFacts(errors=(NotReady,)),
@@ -361,6 +370,11 @@ BY_ROUTE: Mapping[str, RouteFacts] = {
     "GET /v1/raw/{key}": RouteFacts({200: f"{BINARY} */*", 304: ""}, ("db",)),
     "PUT /v1/raw/{key}": RouteFacts(
         {200: bodies.Stored, 201: bodies.Stored}, ("db",), {BINARY: None, "*/*": None}
+    ),
+    "POST /v1/link": RouteFacts({200: GZIP}, bodies={GZIP: None}),
+    "GET /kvs/links": RouteFacts({200: JSON}),
+    "POST /kvs/links/resume": RouteFacts(
+        {200: bodies.Success, 412: bodies.Error}, bodies={JSON: Resume}
     ),
     "GET /v1/openapi.json": RouteFacts({200: JSON}),
     "GET /ui": RouteFacts({200: "text/html"}),

@@ -20,6 +20,7 @@ from .client_api import ClientApi
 from .console_api import RunCommand
 from .dispatch import Dispatcher
 from .health_api import HealthApi
+from .link_api import LinkApi, LinksApi
 from .metrics_api import MetricsApi, NodeCollector
 from .operator_api import OperatorApi
 from .other_groups import OtherGroups, TokenParts
@@ -44,6 +45,7 @@ def make_port(
     parts: TokenParts | None = None,
     other_groups: OtherGroups | None = None,
     run_command: RunCommand | None = None,
+    links: LinksApi | None = None,
 ) -> Site:
     """
     Return the site that listens on a node's port.
@@ -61,6 +63,7 @@ def make_port(
     :param auth_file: verifies the access tokens of clients; None: they need none.
     :param parts: with ``other_groups``, as for ``ClientApi``.
     :param run_command: serves ``/kvs/console``; None: the node has no Redis port.
+    :param links: None: the cluster has groups, and so no links.
     """
     state = PortState(node.settings, node.runtime.clock)
 
@@ -86,9 +89,12 @@ def make_port(
     )
     client_gate = None
     if auth_file is not None:
-        client_gate = ClientGate(auth_file.decode, wall_us=node.runtime.wall_us)
+        client_gate = ClientGate(
+            auth_file.decode, node.runtime.wall_us, auth_file.decode_link
+        )
     backlogs = BacklogCollector(node.backlogs)
-    metrics = MetricsApi(collector, backlogs, slot_range=counts.slot_range)
+    link_api = LinkApi(links)
+    metrics = MetricsApi(collector, backlogs, link_api, slot_range=counts.slot_range)
     dispatcher = Dispatcher(
         ClientApi(
             node,
@@ -101,6 +107,7 @@ def make_port(
         ),
         PeerApi(node, gate=gate),
         HealthApi(obstacle, is_primary),
+        link_api,
         OperatorApi(
             node, state, counts, activity, metrics, backlogs, client_gate, run_command
         ),

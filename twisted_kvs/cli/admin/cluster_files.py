@@ -280,6 +280,10 @@ class ClusterFiles:
         # Celery verifies the certificate only with ssl_cert_reqs.
         return f"rediss://:{token}@{address}/0?ssl_cert_reqs=required&ssl_ca_certs={ca}"
 
+    def nodes(self) -> list[Name]:
+        """Return the nodes that have settings here."""
+        return [*self._read_nodes()]
+
     def copies_of(self, name: str) -> list[Path]:
         """Return the files with this name in the directories of the nodes."""
         paths = (self.path_of(node).with_name(name) for node in self._read_nodes())

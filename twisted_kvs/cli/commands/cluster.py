@@ -11,11 +11,12 @@ import click
 
 from twisted_kvs import clock
 from twisted_kvs.cli.admin.balancer import Balanced, Balancer, update_view
+from twisted_kvs.cli.admin.link_table import link_lines
 from twisted_kvs.cli.admin.status_table import site_warnings, status_table
 from twisted_kvs.cli.client_options import asks
 from twisted_kvs.cli.terminal import echo, warn
 from twisted_kvs.client import Client, KVSError, Value
-from twisted_kvs.core.errors import BadRequest
+from twisted_kvs.core.errors import BadRequest, NotFound
 from twisted_kvs.core.names import parse_name
 
 
@@ -28,10 +29,25 @@ from twisted_kvs.core.names import parse_name
 )
 @asks
 def status(client: Client, group: int | None, as_json: bool) -> None:
-    """Show a node, its view, and how far its peers are behind."""
+    """Show a node, its view, and how far its peers are behind, and its links."""
     only = "" if group is None else f"?group={group}"
     answer = client.ask("GET", f"/kvs/status{only}")
-    echo(json.dumps(answer, indent=2) if as_json else status_table(answer))
+    links = _links(client)
+    if as_json:
+        echo(json.dumps(answer | ({"links": links} if links else {}), indent=2))
+    else:
+        echo("\n".join([status_table(answer), *link_lines(links, time.time())]))
+
+
+def _links(client: Client) -> list[Value]:
+    """Return the links of a cluster; the rest of the status does not depend on them."""
+    try:
+        return list(client.ask("GET", "/kvs/links")["links"])
+    except NotFound:  # The node runs an earlier release.
+        return []
+    except KVSError as error:
+        warn(f"cannot tell whether the cluster has links: {error}")
+        return []
 
 
 @click.command()

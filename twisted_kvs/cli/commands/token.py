@@ -24,6 +24,7 @@ from twisted_kvs.core.auth.access_tokens import (
     parse_auth_file,
     token_id,
 )
+from twisted_kvs.core.auth.link_tokens import decode_link_token
 from twisted_kvs.core.auth.secret_lines import secret_lines
 from twisted_kvs.core.errors import BadConfiguration, Unauthorized
 from twisted_kvs.text import decode
@@ -46,7 +47,7 @@ def _parse_rights(
     return rights
 
 
-_auth_file = click.option(
+auth_file_option = click.option(
     "--auth-file",
     envvar="KVS_AUTH_FILE",
     show_envvar=True,
@@ -59,7 +60,7 @@ _auth_file = click.option(
 
 
 @click.command()
-@_auth_file
+@auth_file_option
 @click.option(
     "--name", required=True, help="The name of the client; appears in the request log."
 )
@@ -151,10 +152,10 @@ def token(
 
 @click.command()
 @click.argument("which", metavar="TOKEN|URL|NAME")
-@_auth_file
+@auth_file_option
 def revoke(which: str, auth_file: str) -> None:
     """
-    Revoke one access token, or all tokens with a name.
+    Revoke one access token, or all tokens with a name, such as that of a shop.
 
     This adds a line to the auth file, and to the copies that kvs init has made beside
     it.  No node is contacted.  A node refuses the token within seconds after its own
@@ -198,6 +199,9 @@ def _identify(given: str, auth: AuthSecrets) -> tuple[str, str]:
     """Return the word that revokes a token or a name, and a description."""
     if found := _TOKEN.search(given):
         text = found[0].encode()
+        with suppress(Unauthorized):
+            link = decode_link_token(text, auth.secrets)
+            return link.id, f"the link of {link.sub} from {_moment(link.iat)}"
         try:
             one = decode_token(text, auth.secrets)
         except Unauthorized:

@@ -16,8 +16,8 @@ import hashlib
 import hmac
 import re
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Container, Sequence
-from typing import Annotated, Literal, NamedTuple
+from collections.abc import Callable, Container, Sequence
+from typing import Annotated, Literal, NamedTuple, TypeVar
 
 import msgspec
 
@@ -50,6 +50,7 @@ _CLEAR_SLIP = re.compile(rf"(?i:revoked?)[-_:=,]({_ENTRY}(?:,{_ENTRY})*),?")
 _HOW_TO_REVOKE = "'revoked NAME', in lower case and with one name, as from: kvs revoke"
 _RIGHT = f"(?:{'|'.join(RIGHTS)})"
 _HEADER = b'{"alg":"HS256","typ":"JWT"}'
+_T = TypeVar("_T")
 
 
 class AccessToken(NamedTuple):
@@ -161,11 +162,19 @@ def encode_token(token: AccessToken, secret: bytes) -> str:
     """
     check_name(token.name)
     scope = " ".join(right for right in RIGHTS if right in token.rights)
-    claims = _Claims(token.name, scope, token.prefix, token.expires_s)
+    return sign_claims(
+        _Claims(token.name, scope, token.prefix, token.expires_s), secret
+    )
+
+
+def sign_claims(claims: msgspec.Struct, secret: bytes) -> str:
+    """Return a JSON Web Token; raise ``BadConfiguration`` if it is too long."""
     signed = b".".join(map(_to_base64, (_HEADER, msgspec.json.encode(claims))))
     text = b"%b.%b" % (signed, _signature(signed, secret))
     if len(text) > TOKEN_BYTES_MAX:
-        raise BadConfiguration("the prefix is too long")
+        raise BadConfiguration(
+            f"the prefix is too long: a token has at most {TOKEN_BYTES_MAX} bytes"
+        )
     return text.decode()
 
 
@@ -191,9 +200,28 @@ def decode_token(
     :param secrets: those of the auth file; one of them must have signed the token.
     :raises Unauthorized: if the token is invalid or revoked.
     """
+    claims = read_claims(text, secrets, _read_claims)
+    if claims.sub in revoked or token_id(claims.sub, text) in revoked:
+        raise Unauthorized(f"the token of {claims.sub} is revoked")
+    rights = frozenset(claims.scope.split(" "))
+    return AccessToken(claims.sub, rights, claims.prefix, claims.exp)
+
+
+def read_claims(
+    text: bytes, secrets: Sequence[bytes] | None, decode: Callable[[bytes], _T]
+) -> _T:
+    """
+    Verify a JSON Web Token and decode its claims, or raise ``Unauthorized``.
+
+    :param secrets: None at a node that needs no tokens.
+    """
     signed, _, signature = text.rpartition(b".")
-    if len(text) > TOKEN_BYTES_MAX or not any(
-        hmac.compare_digest(signature, _signature(signed, secret)) for secret in secrets
+    if len(text) > TOKEN_BYTES_MAX or not (
+        secrets is None
+        or any(
+            hmac.compare_digest(signature, _signature(signed, secret))
+            for secret in secrets
+        )
     ):
         raise Unauthorized(
             "the token is invalid: no line of this node's auth file has signed it"
@@ -201,14 +229,10 @@ def decode_token(
     header, _, payload = signed.partition(b".")
     try:
         _read_header(_from_base64(header))
-        claims = _read_claims(_from_base64(payload))
+        return decode(_from_base64(payload))
     # Errors of older releases of msgspec are no ValueError.
     except (ValueError, msgspec.MsgspecError) as error:
         raise Unauthorized(f"the token is signed, but invalid: {error}") from None
-    if claims.sub in revoked or token_id(claims.sub, text) in revoked:
-        raise Unauthorized(f"the token of {claims.sub} is revoked")
-    rights = frozenset(claims.scope.split(" "))
-    return AccessToken(claims.sub, rights, claims.prefix, claims.exp)
 
 
 def decode_header(
@@ -219,12 +243,17 @@ def decode_header(
 
     :raises Unauthorized: if there is none, or as ``decode_token`` does.
     """
+    return decode_token(bearer(header), secrets, revoked)
+
+
+def bearer(header: bytes) -> bytes:
+    """Return the text of the token in ``Authorization``, or raise ``Unauthorized``."""
     scheme, _, text = header.partition(b" ")
     if scheme.lower() != b"bearer":
         raise Unauthorized(
             "a token is needed; send the header Authorization: Bearer TOKEN"
         )
-    return decode_token(text.strip(b" "), secrets, revoked)
+    return text.strip(b" ")
 
 
 def parse_auth_file(text: str) -> AuthSecrets:

@@ -144,6 +144,9 @@ class Watched(
     place: ExpiryPlace | None = None
     """The cursor for ``expired`` events, to send as ``WatchOptions.events`` for the
     next page."""
+    lacks_writes: bool = False
+    """Whether the cause of ``reset`` is that the node lacks writes which the reader has
+    received, as after a restore."""
 
 
 class Replied(_Result, frozen=True, kw_only=True, tag="Replied"):

@@ -2,18 +2,19 @@
 Wakes the readers of the change feed when keys that they follow change, and schedules
 their reads.
 
-A reader that has received everything waits here, and costs nothing meanwhile.  Changes
-are collected for ``WAKE_S``.  Then the readers with a matching prefix are woken.  The
-others skip the changes, so that they need not look through them later.
+A reader that has received everything is *idle*.  It waits in an index of prefixes, so
+it costs a commit nothing unless the commit has one of its keys.  When it leaves the
+index, it skips the commits that have passed.  Readers with changes are *due*; they are
+collected for ``WAKE_S``, and then woken.
 
 Woken readers take turns, so that many of them do not slow down a busy node.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
 
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred
 from twisted.internet.defer import TimeoutError as DeferredTimeoutError
@@ -37,8 +38,13 @@ PAUSE_MAX_S = 1.0
 must not hold up the changes that others wait for."""
 TURNS_S = 0.01
 """How long readers may keep the event loop before other requests are answered."""
-KEYS_MAX = 10_000
-"""If more keys change at once, all readers are woken, whatever their prefix."""
+
+
+class _Idle(NamedTuple):
+    prefixes: Sequence[str]
+    feed: Feed | None
+    commits: int
+    """How many commits had passed when the reader began to wait."""
 
 
 class FeedWaiters:
@@ -51,21 +57,26 @@ class FeedWaiters:
     ) -> None:
         self._clock = clock
         self._replica = replica
-        self._waiting: dict[Deferred[None], tuple[str | None, Feed | None]] = {}
-        """The prefix and cursor of each waiting reader; prefix None: always wake it."""
-        self._keys: set[str] | None = set()
-        """The keys that have changed since readers were last woken; None: maybe any."""
+        self._idle: dict[Deferred[None], _Idle] = {}
+        self._idle_feeds: set[Feed | None] = set()
+        self._index: dict[int, dict[str, dict[Deferred[None], None]]] = {}
+        """The idle readers, by the length of a prefix and that prefix."""
+        self._commits, self._passed = 0, replica.durable.vv
+        """How many commits have passed the idle readers, and the vector after them."""
+        self._due: dict[Deferred[None], None] = {}
         self._turns: deque[Deferred[None]] = deque()
         self._throttle = throttle
-        self._due = False
-        """Whether any waiting feed reader may have something to receive."""
         self._woken_at = self._took_s = 0.0
         """When feed readers were last woken, and how long the event loop has worked for
         them since."""
         self._working: Deferred[None] | None = None
 
     def __len__(self) -> int:
-        return len(self._waiting)
+        return len(self._idle) + len(self._due)
+
+    def is_idle(self, feed: Feed) -> bool:
+        """Whether a reader has all changes, although its cursor may be behind."""
+        return feed in self._idle_feeds
 
     def wait(self, prefix: str, feed: Feed | None, limit_s: float) -> Deferred[None]:
         """
@@ -77,28 +88,48 @@ class FeedWaiters:
         waiting: Deferred[None] = Deferred(self._forget)
         if feed is not None and not feed.is_live(self._replica.durable.vv):
             # Keys have changed while the reader was sent its last page.
-            self._waiting[waiting] = None, feed
-            self._due = True
+            self._due[waiting] = None
             self._start()
         else:
-            self._waiting[waiting] = prefix, feed
+            prefixes = ranges_of(prefix) if feed is None else feed.prefixes
+            self._idle[waiting] = _Idle(prefixes, feed, self._commits)
+            self._idle_feeds.add(feed)
+            for one in prefixes:
+                self._index.setdefault(len(one), {}).setdefault(one, {})[waiting] = None
         return waiting.addTimeout(max(limit_s, 0), self._clock).addErrback(_time_is_up)
 
     def _forget(self, waiting: Deferred[None]) -> None:
-        self._waiting.pop(waiting, None)
+        self._due.pop(waiting, None)
+        if waiting in self._idle:
+            self._leave_index(waiting)
+
+    def _leave_index(self, waiting: Deferred[None]) -> None:
+        prefixes, feed, commits = self._idle.pop(waiting)
+        self._idle_feeds.discard(feed)
+        if feed is not None and commits < self._commits:
+            feed.skip(self._passed)
+        for one in prefixes:
+            same_length = self._index[len(one)]
+            del same_length[one][waiting]
+            if not same_length[one]:
+                del same_length[one]
+            if not same_length:
+                del self._index[len(one)]
 
     def changed(self, keys: Iterable[str] | None) -> None:
-        """Wake the readers of these keys soon; None: any key may have changed."""
-        if not self._waiting:
+        """Wake the readers of a commit's keys soon; None: any key may have changed."""
+        if not self._idle:
             return
-        if keys is None or self._keys is None:
-            self._keys = None
-        else:
-            self._keys.update(map(head_of, keys))
-            if len(self._keys) > KEYS_MAX:
-                self._keys = None
-        if self._keys != set():
-            self._due = True
+        due = dict.fromkeys(self._idle if keys is None else ())
+        heads = [*map(head_of, keys or ())]
+        for length, readers in self._index.items():
+            for prefix in sorted(readers.keys() & [key[:length] for key in heads]):
+                due |= readers[prefix]
+        for waiting in due:
+            self._leave_index(waiting)
+        self._commits, self._passed = self._commits + 1, self._replica.durable.vv
+        if due:
+            self._due |= due
             self._start()
 
     def turn(self) -> Deferred[None]:
@@ -142,24 +173,9 @@ class FeedWaiters:
         self._throttle.took(took_s)
 
     def _wake(self) -> None:
-        self._woken_at, self._took_s, self._due = self._clock.seconds(), 0.0, False
-        changed = None if self._keys is None else sorted(self._keys)
-        self._keys = set()
-        vv = self._replica.durable.vv
-        wake = []
-        for waiting, (prefix, feed) in self._waiting.items():
-            prefixes = ranges_of(prefix or "") if feed is None else feed.prefixes
-            if (
-                changed is None
-                or prefix is None
-                or any(_has_prefix(changed, one) for one in prefixes)
-            ):
-                wake.append(waiting)
-            elif feed is not None:
-                feed.skip(vv)
-        for waiting in wake:
-            del self._waiting[waiting]
-        self._turns.extend(wake)
+        self._woken_at, self._took_s = self._clock.seconds(), 0.0
+        self._turns.extend(self._due)
+        self._due = {}
 
     def stop(self) -> None:
         if self._working is not None:
@@ -168,8 +184,3 @@ class FeedWaiters:
 
 def _time_is_up(failure: Failure) -> None:
     failure.trap(DeferredTimeoutError)
-
-
-def _has_prefix(keys: list[str], prefix: str) -> bool:
-    at = bisect_left(keys, prefix)
-    return at < len(keys) and keys[at].startswith(prefix)

@@ -51,7 +51,7 @@ from .waiters import FeedWaiters
 
 PIECE_BYTES = 64 * 1024
 CHECKPOINT_S = 10.0
-"""A reader gets a checkpoint at least this often."""
+"""By default, a reader gets a checkpoint at least this often."""
 CATCH_UP_S = 5.0
 """How long a node tries to get the writes of a checkpoint; then it resets the
 reader."""
@@ -117,7 +117,12 @@ class Watches:
         """The cached pages of the change feed, by the position at which they begin."""
 
     async def open(
-        self, options: WatchOptions, payload: Payload, *, ends: bool
+        self,
+        options: WatchOptions,
+        payload: Payload,
+        *,
+        ends: bool,
+        checkpoint_s: float = CHECKPOINT_S,
     ) -> Watch:
         """
         Start a stream of the change feed for a new reader.
@@ -134,7 +139,7 @@ class Watches:
             deadline = self.runtime.now() + self.runtime.settings.request_s
             await self._fetch.for_read("", payload.vector, deadline)
             payload = self.replica_set.replica.durable.expand(payload)
-        watch = Watch(self, options, payload, ends=ends)
+        watch = Watch(self, options, payload, ends=ends, checkpoint_s=checkpoint_s)
         if not await watch.begin():
             raise NotServing("no replica has what this reader has received; try again")
         self.readers.add(watch)
@@ -185,7 +190,12 @@ class Watches:
         """Return a reader's next page."""
         if options.events is not None:
             return self._read_events(feed, options.events, all_changes=options.all)
+        lacks_writes = options.since and (
+            feed.checkpoint is None or feed.lacks(self.replica_set.replica.durable.vv)
+        )
         page = self._read_keys(feed, payload, options)
+        if lacks_writes:
+            page = msgspec.structs.replace(page, lacks_writes=True)
         committer = self.replica_set.committer
         # Acknowledged writes are then only in the journal, for any time (R55).
         is_stale = committer.full and committer.early.owed
@@ -367,13 +377,20 @@ class Watch:
     """The stream of one reader of the change feed."""
 
     def __init__(
-        self, owner: Watches, options: WatchOptions, payload: Payload, *, ends: bool
+        self,
+        owner: Watches,
+        options: WatchOptions,
+        payload: Payload,
+        *,
+        ends: bool,
+        checkpoint_s: float = CHECKPOINT_S,
     ) -> None:
         """
         :param ends: whether the stream ends when the reader has received everything.
+        :param checkpoint_s: the longest time between two pages.
         """
         self._owner = owner
-        self._ends = ends
+        self._ends, self._checkpoint_s = ends, checkpoint_s
         self._options = options
         self._payload = payload
         self._feed: Feed | None = None
@@ -412,13 +429,14 @@ class Watch:
         Return how long ago this feed reader was last up to date; 0.0 if it is now, or
         if its pages come from another node.
         """
-        if self._feed is None or self._feed.is_live(vv):
+        feed = self._feed
+        if feed is None or feed.is_live(vv) or self._owner.waiters.is_idle(feed):
             return 0.0
         return max(now - self._live_at, 0.0)
 
     def _idle_s(self) -> float:
         """Return the time until the next checkpoint, or check for expired keys."""
-        left_s = self._told_at + CHECKPOINT_S - self._owner.runtime.now()
+        left_s = self._told_at + self._checkpoint_s - self._owner.runtime.now()
         return left_s if self._options.events is None else min(left_s, EXPIRY_S)
 
     async def _read_here(self) -> Watched | None:
@@ -479,7 +497,7 @@ class Watch:
         )
         # Tracking must know that the feed is up to date (R51).
         tracks = self._options.all and self._options.events is not None
-        due = tracks or now >= self._told_at + CHECKPOINT_S
+        due = tracks or now >= self._told_at + self._checkpoint_s
         if self._is_live and page.live and not lines and not due:
             return None
         self._is_live, self._told_at = page.live, now

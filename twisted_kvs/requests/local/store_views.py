@@ -12,6 +12,7 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.meter import RunLater
 from twisted_kvs.commands.open_values import OpenValues
 from twisted_kvs.commands.store_view import Lua, NodeParts, StateReader
+from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.rows import head_of
 from twisted_kvs.core.versions import Antichain
@@ -27,6 +28,7 @@ def node_parts(
     site_rules: SiteRules,
     may_use: Callable[[str], bool],
     has_shortcuts: bool,
+    linked: LinkedKeys,
 ) -> NodeParts:
     """Return the parts that reads and writes have in common."""
     return NodeParts(
@@ -43,6 +45,7 @@ def node_parts(
         id_keys=site_rules.id_keys,
         id_offset=site_rules.id_offset,
         entry_offset=site_rules.entry_offset,
+        linked=linked,
     )
 
 

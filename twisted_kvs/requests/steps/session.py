@@ -177,7 +177,7 @@ class RedisSession(SessionPast):
 
     def sets_for(self, write: Write) -> SharedRequests[None, Write] | None:
         """Return the queue for a client's single SET; None if the SET needs a step."""
-        if not self._door.is_plain(write.key):
+        if not self._door.is_settable(write.key):
             return None
         if self._door.may_set(self):
             return self.sets

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 from twisted.internet.task import deferLater
 
@@ -25,6 +26,7 @@ from twisted_kvs.core.errors import Forbidden
 from twisted_kvs.core.gc.key_counts import KeyCount
 from twisted_kvs.core.messages.requests import COUNTS, LISTED_MAX, Selection, StepKind
 from twisted_kvs.core.messages.results import Entry
+from twisted_kvs.core.queries.linked_keys import SHOPS, LinkedKeys
 from twisted_kvs.resp.client import RedisClient
 from twisted_kvs.resp.flushes import Flush
 from twisted_kvs.resp.wire import encode
@@ -204,7 +206,7 @@ async def randomkey(client: RedisClient, args: Args) -> Reply:
 
 
 async def flush(client: RedisClient, args: Args, *, everywhere: bool = False) -> Reply:
-    """FLUSHDB and FLUSHALL: delete all keys that the client's token allows."""
+    """FLUSHDB and FLUSHALL: delete the keys that the token allows, if not linked."""
     if len(args) > 1:
         raise RedisError(SYNTAX)
     args.options({b"SYNC": 0, b"ASYNC": 0})
@@ -215,6 +217,22 @@ async def flush(client: RedisClient, args: Args, *, everywhere: bool = False) ->
     databases = range(DATABASES) if everywhere else [args.database]
     # All begin now, while the client still waits.
     flushes = {database: Flush(client, database) for database in databases}
+    linked = await _linked_keys(client)
     for database, one in flushes.items():
-        await _walk(client, _prefixes(client, database, begins), one.delete_page)
+        delete = partial(one.delete_page, spared=linked)
+        await _walk(client, _prefixes(client, database, begins), delete)
     return OK
+
+
+async def _linked_keys(client: RedisClient) -> LinkedKeys:
+    """Return the keys of links; a proxy must read the rules of the shops first."""
+    node, stored = client.shared.node, list[Entry]()
+    if node.members.is_replica and node.obstacle(draining=False) is None:
+        return node.linked
+    after: str | None = ""
+    while after is not None:
+        entries, after = await _page(client, [SHOPS], after, values=True)
+        stored += entries
+    linked = LinkedKeys(node.linked.own)
+    linked.set_shops([one.value for one in stored])
+    return linked

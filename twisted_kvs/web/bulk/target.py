@@ -26,6 +26,7 @@ from twisted_kvs.core.messages.requests import (
 )
 from twisted_kvs.core.messages.results import Listed, Rejected, Replied, WriteOutcome
 from twisted_kvs.core.payload import Payload, join_payloads
+from twisted_kvs.core.protocol import LINKS_PROTOCOL
 from twisted_kvs.requests.api import NodeApi
 
 
@@ -98,11 +99,13 @@ class NodeTarget:
         name: str,
     ) -> BatchResult:
         node = self._node
+        # Head office must be able to restore the keys of shops that are connected.
+        restores = node.protocol.version >= LINKS_PROTOCOL and not node.linked.own
         result = await node.writes.change(
             Operation.BATCH,
             writes,
             self._payload,
-            RequestOptions(id=name, hidden=dict(hidden) or None),
+            RequestOptions(id=name, hidden=dict(hidden) or None, is_owner=restores),
             # A load cannot repeat a part of a list after a timeout.
             waits=any(needs_rows(write.value) for write in writes),
             client_left=self._client_left,

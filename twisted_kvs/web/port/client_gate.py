@@ -13,13 +13,14 @@ from collections.abc import Callable, Sequence
 from attrs import define
 
 from twisted_kvs.core.auth.access_tokens import AccessToken
+from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.errors import Forbidden, Unauthorized
 from twisted_kvs.core.messages.requests import Write
 
 from .request import HttpRequest, Right
 
 # Attributes of an enum are slow before Python 3.12.
-_NONE, _KNOWN, _ADMIN = Right.NONE, Right.KNOWN, Right.ADMIN
+_NONE, _KNOWN, _ADMIN, _LINK = Right.NONE, Right.KNOWN, Right.ADMIN, Right.LINK
 
 
 @define(eq=False, repr=False, slots=False)
@@ -31,6 +32,8 @@ class ClientGate:
     raises ``Unauthorized``.  None: clients need no token."""
     _wall_us: Callable[[], int]
     """Wall clock in microseconds since the epoch."""
+    _decode_link: Callable[[bytes], LinkToken | None] = lambda _: None
+    """The same as ``_decode``, for the token of a link."""
 
     def check(self, request: HttpRequest) -> None:
         """
@@ -47,11 +50,15 @@ class ClientGate:
         right = route.right
         if right is _NONE:
             return
-        token = self._decode(request.headers.get(b"authorization", b""))
+        header = request.headers.get(b"authorization", b"")
+        if right is _LINK:
+            if link := self._decode_link(header):
+                self._check_expiry(link.sub, link.exp)
+            return
+        token = self._decode(header)
         if token is None:
             return
-        if token.expires_s * 1e6 <= self._wall_us():
-            raise Unauthorized(f"the token of {token.name} has expired")
+        self._check_expiry(token.name, token.expires_s)
         request.token = token
         if right is _KNOWN:
             return
@@ -61,6 +68,10 @@ class ClientGate:
         names = route.names
         for key in (request.key,) if names is None else names(request.query):
             token.check_key(key)
+
+    def _check_expiry(self, name: str, expires_s: float) -> None:
+        if expires_s * 1e6 <= self._wall_us():
+            raise Unauthorized(f"the token of {name} has expired")
 
     def reads_all(self, request: HttpRequest) -> bool:
         """Whether the client of a route that needs no token may read all keys."""

@@ -52,7 +52,7 @@ from .connections import Connections
 from .incoming import IncomingBody
 from .open_stream import TOKEN_CHECK_S, OpenStream
 from .readers import Bad, SimpleReader, WebReader
-from .request import AnswerFrame, HttpRequest, Reply
+from .request import AnswerFrame, HttpRequest, Reply, Right
 from .request_log import log_request
 
 READ_AHEAD_BYTES = 16 * 1024
@@ -508,7 +508,7 @@ class Connection(Protocol):
             if state.draining or site.closing:
                 raise NotServing(_STOPPING)
             state.connection_limit.check(self)
-            state.streams.take(1)
+            state.streams.take(_counted(request))
         except KVSError as error:
             stream.pieces.close()
             self._refuse(request, error)
@@ -550,7 +550,7 @@ class Connection(Protocol):
         assert self.request is not None
         self._count(self.request, stream.status)
         self.stream = None
-        self.site.state.streams.give_back(1)
+        self.site.state.streams.give_back(_counted(self.request))
         stream.close()
 
     def _reason_to_end(self, now: float) -> KVSError | None:
@@ -658,3 +658,8 @@ class Connection(Protocol):
 
     def abort(self) -> None:
         self.transport.abortConnection()
+
+
+def _counted(request: HttpRequest) -> int:
+    """Return what a stream counts towards ``KVS_STREAMS_MAX``."""
+    return 0 if request.route and request.route.right is Right.LINK else 1

@@ -46,6 +46,8 @@ class Right(enum.StrEnum):
     """Clients whose token has the right "write", and allows all keys of the request."""
     ADMIN = "admin"
     """Clients whose token has the right "admin", which allows no keys."""
+    LINK = "link"
+    """Shops, with the token of their link.  Their streams have a limit of their own."""
     PEER = "peer"
     """Nodes of the cluster, which sign their requests."""
 

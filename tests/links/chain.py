@@ -1,0 +1,353 @@
+"""
+A shop and its head office: simulated clusters of real nodes, with a line between them.
+
+The line carries the real bodies of ``POST /v1/link``, so tokens' rules and the encoding
+are tested, too.  Only treq and the HTTP port are left out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+from typing import Any
+from weakref import WeakKeyDictionary
+
+from twisted.internet.defer import CancelledError, Deferred, ensureDeferred
+from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_kvs.core.auth.link_tokens import LinkToken
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.errors import PeerUnreachable, error_of
+from twisted_kvs.core.link_rules import LinkRules
+from twisted_kvs.core.settings import Settings
+from twisted_kvs.limits.admission import PortState
+from twisted_kvs.links import frames
+from twisted_kvs.links.calls import ANSWERS, Call, Choice, Follow, Page
+from twisted_kvs.links.ends import LocalEnd, ReadAhead
+from twisted_kvs.links.link import Link
+from twisted_kvs.links.node_links import NodeLinks
+from twisted_kvs.links.reports import LinkStatus, Reports
+from twisted_kvs.links.service import world_of
+from twisted_kvs.links.store import Store, shielded
+from twisted_kvs.node import Node
+from twisted_kvs.resp.port import RedisPort
+from twisted_kvs.simulation.world.cluster import SimulatedCluster
+from twisted_kvs.simulation.world.disk import SimulatedDisk
+from twisted_kvs.simulation.world.redis_client import (
+    RefusedCommand,
+    SimulatedRedisClient,
+)
+from twisted_kvs.web.link_api import Resume
+
+RULES = LinkRules(
+    "shop7", pull=("price:",), push=("sale:",), send=("orders",), receive=("jobs",)
+)
+
+
+class _Machines(SimulatedCluster):
+    """The nodes of both ends, each with the settings of its end."""
+
+    own_settings: dict[Name, Settings]
+
+    def _settings_of(self, name: Name) -> Settings:
+        return self.own_settings[name]
+
+
+class Cluster:
+    """One end: its nodes, and a Redis client of each."""
+
+    def __init__(self, machines: _Machines, names: list[Name]) -> None:
+        self._machines, self.names = machines, names
+        self._clients: dict[Node, SimulatedRedisClient] = {}
+        self._links: dict[Node, NodeLinks] = {}
+        self.start()
+
+    def nodes(self) -> list[Node]:
+        """Return the running nodes, the primaries first."""
+        found = [self._machines.nodes.get(name) for name in self.names]
+        return sorted(filter(None, found), key=lambda n: not n.primary_order.is_primary)
+
+    def start(self) -> None:
+        """Start the nodes that do not run."""
+        stopped = [name for name in self.names if name not in self._machines.nodes]
+        self._machines.start(stopped, view=self.names)
+
+    def kill(self, *nodes: Node, keep_disk: bool = True) -> None:
+        """Kill some nodes, or all."""
+        for node in nodes or self.nodes():
+            self._machines.kill(node.me, keep_disk=keep_disk)
+
+    def snapshot(self) -> dict[Name, SimulatedDisk]:
+        """Return a copy of each disk."""
+        return {name: self._machines.disks[name].copied() for name in self.names}
+
+    def restore(self, disks: dict[Name, SimulatedDisk] | None = None) -> None:
+        """Replace all machines: by empty ones, or by ones with these disks."""
+        self.start()
+        self.kill(keep_disk=False)
+        self._machines.disks.update(disks or {})
+        self.start()
+
+    def client(self, node: Node | None = None) -> SimulatedRedisClient:
+        node = node or self.nodes()[0]
+        if node not in self._clients or self._clients[node].closed:
+            port = RedisPort(node, state=PortState(node.settings, node.runtime.clock))
+            self._clients[node] = SimulatedRedisClient(self._machines, port)
+        return self._clients[node]
+
+    def __call__(self, *words: str | bytes | int, at: Node | None = None) -> Any:
+        """Run a Redis command, by default at the primary; raise its error."""
+        reply = self.client(at).ask(*words, limit_s=70)
+        if isinstance(reply, RefusedCommand):
+            raise reply
+        return reply
+
+    def links(self, node: Node | None = None) -> NodeLinks:
+        node = node or self.nodes()[0]
+        return self._links.setdefault(node, NodeLinks(node, None))
+
+    def contents(self, prefix: str) -> dict[bytes, object]:
+        """Return type, value and expiry of the keys with a prefix, without it."""
+        reads: dict[str, Callable[[bytes], object]] = {
+            "string": lambda key: self("GET", key),
+            "hash": lambda key: dict(
+                zip(*[iter(self("HGETALL", key))] * 2, strict=True)
+            ),
+            "set": lambda key: sorted(self("SMEMBERS", key)),
+            "zset": lambda key: self("ZRANGE", key, 0, -1, "WITHSCORES"),
+            "list": lambda key: self("LRANGE", key, 0, -1),
+            "stream": lambda key: self("XRANGE", key, "-", "+"),
+        }
+        found = {}
+        for key in self("KEYS", f"{prefix}*"):
+            if (kind := self("TYPE", key)) != "none":
+                value = kind, reads[kind](key), self("PEXPIRETIME", key)
+                found[key[len(prefix) :]] = value
+        return dict(found)
+
+    def queue(self, name: str) -> list[bytes]:
+        """Return the elements of a list, the oldest first."""
+        return list(reversed(self("LRANGE", name, 0, -1)))
+
+
+@dataclass(eq=False)
+class Line:
+    """Head office, as the link of one node reaches it."""
+
+    chain: Chain
+    node: Node
+    """The shop's node."""
+    calls: list[Call[Any]] = field(default_factory=list)
+    bytes_down: int = 0
+
+    def _check(self, office: Node) -> None:
+        chain = self.chain
+        if chain.is_cut(self.node) or chain.machines.process(office) is None:
+            raise PeerUnreachable("the line is down")
+
+    async def _travel(self, office: Node) -> None:
+        await deferLater(self.node.runtime.clock, self.chain.delay_s)
+        self._check(office)
+
+    async def _send(self, call: Call[Any]) -> tuple[Node, Any]:
+        chain = self.chain
+        if not (nodes := chain.office.nodes()):
+            raise PeerUnreachable("head office is down")
+        office = nodes[chain.dials % len(nodes)]
+        await self._travel(office)
+        self.calls.append(call)
+        header = f"Bearer {chain.token.encode(b'')}".encode()
+
+        def arrive() -> Deferred[Any]:
+            if chain.machines.process(office) is None:
+                raise PeerUnreachable("head office is down")
+            links = chain.office.links(office)
+            return ensureDeferred(links.answer_shop(header, frames.encode(call)))
+
+        late_s = chain.loses(call)
+        if late_s is not None:
+            late = deferLater(chain.machines.clock, late_s, arrive)
+            late.addCallback(_discard).addErrback(lambda _: None)
+            await deferLater(self.node.runtime.clock, 0.05)
+            raise PeerUnreachable("the answer is lost")
+        answer = await self._wait(office, arrive())
+        return office, answer
+
+    async def _wait(self, office: Node, work: Any) -> Any:
+        """Await the work of a node, which never ends if that is killed."""
+        ended: list[Any] = []
+        shielded(work).addBoth(ended.append)
+        while not ended:
+            await self._travel(office)
+        self._check(office)
+        if isinstance(ended[0], Failure):
+            ended[0].raiseException()
+        return ended[0]
+
+    def _text(self, frame: bytes) -> bytes:
+        self.bytes_down += len(frame)
+        [text] = frames.Splitter().feed(frame)
+        if text.startswith(b'{"code":'):
+            refusal = frames.decode(text, frames.Refusal)
+            raise error_of(refusal.code)(refusal.msg)
+        return text
+
+    async def ask(self, call: Call[Any]) -> Any:
+        _, answer = await self._send(call)
+        return frames.decode(self._text(answer.body), ANSWERS[type(call)])
+
+    async def follow(self, call: Follow) -> ReadAhead:
+        office, stream = await self._send(call)
+
+        async def read() -> Page:
+            ended: Deferred[Any] = shielded(stream.pieces.next())
+            self.chain.streams[ended] = self.node, office
+            try:
+                frame = await ended
+            finally:
+                del self.chain.streams[ended]
+            await self._travel(office)
+            if frame is None:
+                raise PeerUnreachable("head office has ended the answer")
+            page: Page = frames.decode(self._text(frame), Page)
+            return page
+
+        return ReadAhead(read, stream.pieces.close, self.node.runtime.clock)
+
+
+def _discard(answer: Any) -> None:
+    if hasattr(answer, "pieces"):
+        answer.pieces.close()
+
+
+class Chain:
+    """A shop and its head office.  The link runs at each primary of the shop."""
+
+    def __init__(
+        self,
+        rules: LinkRules = RULES,
+        *,
+        shop_nodes: int = 1,
+        office_nodes: int = 1,
+        shop: Settings | None = None,
+        office: Settings | None = None,
+        k: int = 3,
+        seed: int = 0,
+    ) -> None:
+        self.rules, self.token = rules, LinkToken.issue(rules, days=90, now=1.0)
+        self.machines = machines = _Machines(seed, k=k)
+        shops = [Name(f"10.0.1.{n + 1}:8080") for n in range(shop_nodes)]
+        offices = [Name(f"10.0.0.{n + 1}:8080") for n in range(office_nodes)]
+        machines.own_settings = {
+            **dict.fromkeys(shops, replace(shop or Settings(), link=rules)),
+            **dict.fromkeys(offices, office or Settings()),
+        }
+        self.cut: set[Name] = set()
+        """The shop's nodes whose line is down."""
+        self.dials = 0
+        """Which of head office's nodes the shop dials; 0 is the primary."""
+        self.delay_s = 0.005
+        self.loses: Callable[[Call[Any]], float | None] = lambda call: None
+        """Returns for a call whose answer is lost after how long it arrives."""
+        self.everywhere = False
+        """Whether each node of the shop runs the link, so that two run at once."""
+        self.streams: dict[Deferred[Any], tuple[Node, Node]] = {}
+        self.running: dict[Node, list[Deferred[None]]] = {}
+        self.lines: dict[Node, Line] = {}
+        machines.ends = lambda process, _: self.stop_link(process.node)
+        machines.after_step = self._look
+        self.shop, self.office = Cluster(machines, shops), Cluster(machines, offices)
+        self.advance = machines.advance
+
+    def is_cut(self, node: Node) -> bool:
+        return node.me in self.cut
+
+    def cut_line(self) -> None:
+        self.cut = set(self.shop.names)
+
+    def heal(self) -> None:
+        self.cut = set()
+
+    def _look(self) -> None:
+        for ended, (shop, office) in [*self.streams.items()]:
+            is_broken = self.is_cut(shop) or self.machines.process(office) is None
+            if is_broken and not ended.called:
+                _break(ended)
+        for node in self.shop.nodes():
+            is_due = self.everywhere or node.primary_order.is_primary
+            if not is_due or node.obstacle(draining=False):
+                self.stop_link(node)
+            elif node not in self.running:
+                self._start_link(node)
+
+    def _start_link(self, node: Node) -> None:
+        async def keep_token(token: str) -> None:
+            raise AssertionError("without an auth file, no token is renewed")
+
+        self.lines[node] = line = Line(self, node)
+        shop = LocalEnd(Store(node), "", WeakKeyDictionary())
+        link = Link(
+            self.rules, shop, line, world_of(node), keep_token, lambda _: None, 5
+        )
+        self.running[node] = [*map(ensureDeferred, link.loops())]
+        for loop in self.running[node]:
+            loop.addErrback(self._failed)
+
+    def _failed(self, failure: Failure) -> None:
+        if not failure.check(CancelledError):
+            self.machines.deaths.append(AssertionError(failure.getTraceback()))
+
+    def stop_link(self, node: Node) -> None:
+        """Stop the link of a node; if that is a primary, it starts again."""
+        for loop in self.running.pop(node, ()):
+            loop.cancel()
+
+    def status(self, end: Cluster | None = None) -> LinkStatus | None:
+        """Return the link as an end shows it, by default the shop."""
+        node = (end or self.shop).nodes()[0]
+        survey = ensureDeferred(Reports(Store(node)).survey())
+        found: list[LinkStatus] = self.machines.wait(survey, limit_s=5)
+        return found[0] if found else None
+
+    def reach(
+        self, state: str, *, end: Cluster | None = None, limit_s: float = 30
+    ) -> LinkStatus:
+        """Let time pass until the link has a state, and no rule is behind."""
+        for _ in range(int(limit_s)):
+            self.advance(1)
+            found = self.status(end)
+            states = {one.state for one in found.rules} if found else set()
+            if found and found.state == state and states <= {state, "live"}:
+                return found
+        raise AssertionError(f"the link is not {state}: {found}")
+
+    def resume(self, choice: Choice, *, end: Cluster | None = None) -> None:
+        """Choose for all holds, as ``kvs link resume`` does."""
+        found = self.reach("held", end=end)
+        holds = {found.name: [one.hold.id for one in found.rules if one.hold]}
+        resuming = (end or self.shop).links().resume(Resume(holds, choice))
+        self.machines.wait(ensureDeferred(resuming), limit_s=5)
+
+
+def _break(stream: Deferred[Any]) -> None:
+    stream.errback(PeerUnreachable("the line is down"))
+    # The page may still come.
+    stream._suppressAlreadyCalled = True
+
+
+class ChainCase(SynchronousTestCase):
+    """Tests with one chain."""
+
+    def start(self, rules: LinkRules = RULES, **more: Any) -> None:
+        """Start a chain, and wait until its link is live."""
+        self.chain = chain = Chain(rules, **more)
+        self.shop, self.office, self.advance = chain.shop, chain.office, chain.advance
+        chain.reach("live")
+
+    def assert_mirrored(self) -> None:
+        """Check that both mirrors of ``RULES`` are equal to their sources."""
+        self.assertEqual(self.shop.contents("price:"), self.office.contents("price:"))
+        pushed = self.office.contents("shop7:sale:")
+        self.assertEqual(pushed, self.shop.contents("sale:"))

@@ -1,0 +1,293 @@
+"""Prefixes that a link pulls and pushes."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from tests.links.chain import RULES, ChainCase, Cluster
+from tests.selection import slow
+from twisted_kvs.core.link_rules import LinkRules
+from twisted_kvs.core.settings import Settings
+from twisted_kvs.links.calls import Apply, Call, Follow
+from twisted_kvs.simulation.world.redis_client import RefusedCommand
+
+
+def write_each_type(end: Cluster, prefix: str, items: int) -> None:
+    """Write a value of each type; the collections have so many items."""
+    numbers = range(1, items + 1)
+    end("SET", f"{prefix}text", "tea", "EX", 1000)
+    end("SET", prefix.encode() + b"\xff\x00 %41", b"\xfe\x00")
+    end("SET", prefix + "x" * 195, "near the longest name of HTTP")
+    end("INCRBY", f"{prefix}counter", 7)
+    end("PFADD", f"{prefix}visitors", "ann", "bob")
+    end("HSET", f"{prefix}hash", *[word for n in numbers for word in (f"f{n}", n)])
+    end("SADD", f"{prefix}set", b"\xff", *numbers)
+    end(
+        "ZADD",
+        f"{prefix}zset",
+        "inf",
+        "top",
+        *[w for n in numbers for w in (n, f"m{n}")],
+    )
+    end("RPUSH", f"{prefix}list", *numbers)
+    end("EXPIRE", f"{prefix}list", 500)
+    script = "for n = 1, ARGV[1] do redis.call('XADD', KEYS[1], n .. '-1', 'n', n) end"
+    end("EVAL", script, 1, f"{prefix}stream", items)
+    end("XDEL", f"{prefix}stream", f"{items}-1")
+    end("XGROUP", "CREATE", f"{prefix}empty", "g", "$", "MKSTREAM")
+
+
+def write_many(end: Cluster, prefix: str, count: int) -> None:
+    """Write so many small keys."""
+    for at in range(0, count, 400):
+        numbers = range(at, min(at + 400, count))
+        end("MSET", *[word for n in numbers for word in (f"{prefix}{n:05}", n)])
+
+
+class MirrorTests(ChainCase):
+    """A mirror becomes equal to its source."""
+
+    def check_types(self, items: int) -> None:
+        self.start()
+        write_each_type(self.office, "price:", items)
+        write_each_type(self.shop, "sale:", items)
+        self.advance(10)
+        self.assertEqual(len(self.shop.contents("price:")), 11)
+        self.assert_mirrored()
+        info = self.shop("XINFO", "STREAM", "price:stream")
+        self.assertEqual(info[info.index(b"last-generated-id") + 1], b"%d-1" % items)
+
+    def test_each_type(self) -> None:
+        """Values of each type arrive with their TTLs, in both directions."""
+        self.check_types(3)
+
+    def test_values_that_the_feed_lacks(self) -> None:
+        """So do lists that the feed only counts."""
+        self.check_types(50)
+
+    @slow
+    def test_large_values(self) -> None:
+        """So do values that need several parts."""
+        self.check_types(2500)
+
+    def test_deletes_and_ttls(self) -> None:
+        """Deletes and changes of a TTL arrive, and other keys stay local."""
+        self.start()
+        self.office("MSET", "price:a", 1, "price:b", 2, "secret", 3)
+        self.shop("SET", "session", 4)
+        self.advance(1)
+        self.office("DEL", "price:a")
+        self.office("PEXPIRE", "price:b", 2000)
+        self.advance(1)
+        self.assertEqual([*self.shop.contents("price:")], [b"b"])
+        self.chain.cut_line()
+        self.advance(2)
+        self.assertEqual(self.shop("EXISTS", "price:b", "secret"), 0)
+        self.assertEqual(self.office("KEYS", "*session"), [])
+
+    def test_another_database(self) -> None:
+        """A rule may name a database, and then has no keys of the others."""
+        self.start(LinkRules("shop7", pull=("3/price:",)))
+        self.office("SET", "price:a", "of 0")
+        self.office("SELECT", 3)
+        self.office("RPUSH", "price:a", *range(2000))
+        self.advance(3)
+        self.shop("SET", "price:a", "the shop's own")
+        self.shop("SELECT", 3)
+        self.assertEqual(self.shop("LLEN", "price:a"), 2000)
+
+    def test_a_batch_appears_at_once(self) -> None:
+        """The shop never shows a part of a write of up to 499 small keys."""
+        self.start()
+        self.office("MSET", *[w for n in range(499) for w in (f"price:{n}", "x" * 300)])
+        counts = set()
+        for _ in range(100):
+            self.advance(0.003)
+            counts.add(self.shop("EXISTS", "price:0", "price:250", "price:99"))
+        self.assertEqual(counts - {0}, {3})
+
+    @slow
+    def test_a_busy_large_value(self) -> None:
+        """It starves no other key, and readers never see a part of it."""
+        self.start()
+        self.chain.delay_s = 0.1
+        self.office("SADD", "price:all", *range(4000))
+        sizes = set()
+        for n in range(12):
+            self.office("SADD", "price:all", f"new{n}")
+            self.office("SET", "price:small", n)
+            self.advance(1)
+            self.assertEqual(self.shop("GET", "price:small"), b"%d" % n)
+            sizes.add(self.shop("SCARD", "price:all"))
+        self.assertGreaterEqual(min(sizes - {0}), 4000)
+        self.advance(20)
+        self.assert_mirrored()
+
+
+class FullCopyTests(ChainCase):
+    """A shop that was away for longer than head office remembers deletes."""
+
+    def go_away(self, count: int) -> None:
+        self.start(office=Settings(graves_min=1))
+        write_many(self.office, "price:", count)
+        self.advance(3)
+        self.chain.cut_line()
+        self.office("DEL", "price:00001")
+        for _ in range(2):
+            write_many(self.office, "session:", count)
+            self.office("DEL", *[f"session:{n:05}" for n in range(count)])
+            self.advance(10)
+
+    def test_never_empty(self) -> None:
+        """The mirror keeps its keys throughout, and then lacks the deleted ones."""
+        self.go_away(20)
+        [line] = self.chain.lines.values()
+        self.chain.heal()
+        for _ in range(160):
+            self.advance(0.05)
+            self.assertEqual(self.shop("EXISTS", "price:00000", "price:00019"), 2)
+        self.assert_mirrored()
+        self.assertIn("FindMissing", [type(one).__name__ for one in line.calls])
+
+    @slow
+    def test_cuts_in_the_middle(self) -> None:
+        """A copy goes on where it was cut, and is compressed."""
+        self.start(LinkRules("shop7", pull=("price:",)))
+        self.chain.cut_line()
+        write_many(self.office, "price:", 5000)
+        self.shop.restore()
+        self.chain.delay_s = 0.05
+        for _ in range(40):
+            self.chain.heal()
+            before = self.shop("DBSIZE")
+            for _ in range(200):
+                self.advance(0.03)
+                if self.shop("DBSIZE") > before + 100 or before > 5000:
+                    break
+            self.chain.cut_line()
+            self.advance(0.2)
+        self.assertEqual(len(self.shop("KEYS", "price:*")), 5000)
+        line = self.chain.lines[self.shop.nodes()[0]]
+        follows = [one for one in line.calls if isinstance(one, Follow)]
+        self.assertGreater(len(follows), 5)
+        self.assertLess(line.bytes_down, 5000 * 15)
+
+    def test_a_late_request(self) -> None:
+        """A write that arrives after newer ones changes nothing."""
+        self.start()
+
+        def loses(call: Call[Any]) -> float | None:
+            return (
+                5.0
+                if isinstance(call, Apply) and b"old" in bytes(call.changes[0].write)
+                else None
+            )
+
+        self.chain.loses = loses
+        self.shop("SET", "sale:1", "old")
+        self.advance(0.1)
+        self.shop("SET", "sale:1", "new")
+        self.advance(8)
+        self.assertEqual(self.office("GET", "shop7:sale:1"), b"new")
+
+    def test_a_partition_in_the_shop(self) -> None:
+        """Counters and lists that both sides have written do not add up."""
+        self.start(shop_nodes=2)
+        self.chain.machines.network.cut(*self.shop.names)
+        self.advance(8)
+        self.office("INCRBY", "price:count", 5)
+        self.office("RPUSH", "price:list", "a", "b")
+        self.advance(3)
+        self.assertEqual(len(self.chain.running), 2)
+        self.chain.machines.network.heal()
+        self.advance(10)
+        self.assert_mirrored()
+
+
+class OwnerTests(ChainCase):
+    """Each key has one owner, and no end drops linked keys by itself."""
+
+    def assert_refused(
+        self, end: Cluster, *words: str | int, why: str, **at: Any
+    ) -> None:
+        error = self.assertRaises(RefusedCommand, end, *words, **at)
+        self.assertIn(why, str(error))
+
+    def test_writes_to_a_mirror(self) -> None:
+        """Each kind of write is refused with the cause, also at a proxy."""
+        self.start(shop_nodes=2, office_nodes=2, k=1)
+        self.office("SET", "price:a", 1)
+        self.advance(1)
+        for end, key, why in (
+            (self.shop, "price:a", "is pulled from head office"),
+            (self.office, "shop7:sale:1", "is pushed by the shop shop7"),
+            (self.office, "~link:shop:shop7", "holds the state of a link"),
+        ):
+            for node in end.nodes():
+                for words in (
+                    ("SET", key, 2),
+                    ("DEL", key),
+                    ("MSET", "other", 1, key, 2),
+                    ("EVAL", "return redis.call('INCR', ARGV[1])", 0, key),
+                ):
+                    self.assert_refused(end, *words, why=why, at=node)
+        self.assertEqual(self.shop("MGET", "price:a", "other"), [b"1", None])
+
+    def test_a_blocked_pop(self) -> None:
+        """A client that waits for a pulled list does not pop it when it arrives."""
+        self.start()
+        self.shop.client().send("BLPOP", "price:list", 3)
+        self.office("RPUSH", "price:list", "a")
+        self.advance(4)
+        self.assertNotIn([b"price:list", b"a"], self.shop.client().received())
+        self.assert_mirrored()
+
+    def fill(self) -> None:
+        self.office("SET", "price:a", 1)
+        self.shop("SET", "sale:a", 1)
+        self.advance(1)
+        self.chain.cut_line()
+        self.shop("LPUSH", "orders", "order")
+        self.office("LPUSH", "shop7:jobs", "job")
+
+    def assert_kept(self) -> None:
+        self.chain.heal()
+        self.chain.reach("live")
+        self.assertEqual(self.shop("EXISTS", "price:a", "sale:a", "jobs"), 3)
+        self.assertEqual(self.office("EXISTS", "price:a", "shop7:sale:a", "orders"), 3)
+
+    def test_eviction(self) -> None:
+        """A cache at either end evicts other keys only, also after a restart."""
+        cache = Settings(data_bytes_max=100_000, eviction_policy="allkeys-lru")
+        self.start(shop=cache, office=cache)
+        self.fill()
+        for end in self.shop, self.office:
+            end.kill()
+            end.start()
+            for n in range(60):
+                end("SET", f"cache:{n}", "x" * 10_000)
+            self.assertEqual(end("EXISTS", "cache:0"), 0)
+        self.assert_kept()
+
+    def test_a_flush(self) -> None:
+        """FLUSHALL leaves the linked keys, also at a proxy."""
+        self.start(office_nodes=2, k=1)
+        self.fill()
+        for end in self.shop, self.office:
+            end("SET", "cache", 1)
+            end("FLUSHALL", at=end.nodes()[-1])
+            self.assertEqual(end("EXISTS", "cache"), 0)
+        self.assert_kept()
+
+    def test_a_full_shop(self) -> None:
+        """A shop at its cap still sends its list, which makes room."""
+        self.start(RULES, shop=Settings(data_bytes_max=50_000))
+        self.chain.cut_line()
+        with self.assertRaisesRegex(RefusedCommand, "OOM"):
+            for n in range(100):
+                self.shop("LPUSH", "orders", f"{n:01000}")
+        count = self.shop("LLEN", "orders")
+        self.chain.heal()
+        self.advance(10)
+        self.assertEqual(self.office("LLEN", "orders"), count)
+        self.assertEqual(self.shop("LPUSH", "orders", "next"), 1)

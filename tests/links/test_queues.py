@@ -1,0 +1,142 @@
+"""Lists whose elements a link sends and receives."""
+
+from __future__ import annotations
+
+from itertools import cycle
+from typing import Any
+
+from tests.links.chain import ChainCase
+from twisted_kvs.core.link_rules import LinkRules
+from twisted_kvs.core.settings import Settings
+from twisted_kvs.links.calls import Accept, Call
+
+
+def numbered(first: int, end: int) -> list[bytes]:
+    """Return elements with these numbers."""
+    return [b"%d" % n for n in range(first, end)]
+
+
+class QueueTests(ChainCase):
+    """Each element arrives once and in order."""
+
+    def push_both(self, elements: list[bytes]) -> None:
+        self.shop("LPUSH", "orders", *elements)
+        self.office("LPUSH", "shop7:jobs", *elements)
+
+    def assert_arrived(self, elements: list[bytes]) -> None:
+        self.assertEqual(self.office.queue("orders"), elements)
+        self.assertEqual(self.shop.queue("jobs"), elements)
+        self.assertEqual(self.shop("EXISTS", "orders"), 0)
+        self.assertEqual(self.office("EXISTS", "shop7:jobs"), 0)
+
+    def test_after_a_cut(self) -> None:
+        """The elements wait in their list, and both ends count them."""
+        self.start()
+        self.chain.cut_line()
+        elements = [b"", b"\xff", b"same", b"same", *numbered(0, 300)]
+        self.push_both(elements)
+        for end in self.shop, self.office:
+            self.assertEqual(self.chain.reach("cut", end=end).waiting, 304)
+        self.chain.heal()
+        self.advance(8)
+        self.assert_arrived(elements)
+
+    def test_lost_answers(self) -> None:
+        """Answers are lost, and some of their requests arrive late."""
+        self.start()
+        calls = cycle([None, None, 0.0, None, None, None, 1.5, None, None, None, None])
+        self.chain.loses = lambda _: next(calls)
+        for n in range(0, 100, 5):
+            self.push_both(numbered(n, n + 5))
+            self.advance(0.5)
+        self.chain.loses = lambda _: None
+        self.advance(10)
+        self.assert_arrived(numbered(0, 100))
+
+    def test_a_blocked_worker(self) -> None:
+        """A worker that waits at head office gets an order at once."""
+        self.start()
+        self.office.client().send("BRPOP", "orders", 0)
+        self.shop("LPUSH", "orders", "tea")
+        self.advance(0.2)
+        self.assertEqual(self.office.client().received(), [[b"orders", b"tea"]])
+
+    def test_an_element_pushed_past_a_batch(self) -> None:
+        """Celery puts tasks back on the right; they are neither lost nor doubled."""
+        self.start()
+        self.chain.loses = lambda call: 0.0 if isinstance(call, Accept) else None
+        self.shop("LPUSH", "orders", "a", "b")
+        self.advance(0.04)
+        self.chain.cut_line()
+        self.chain.loses = lambda _: None
+        self.shop("RPUSH", "orders", *numbered(0, 150))
+        self.chain.heal()
+        self.advance(8)
+        expected = [b"a", b"b", *reversed(numbered(0, 150))]
+        self.assertEqual(self.office.queue("orders"), expected)
+
+    def test_a_refused_element(self) -> None:
+        """It stops its own queue only, says so, and can be removed."""
+        rules = LinkRules("shop7", send=("orders", "mails"))
+        self.start(rules, office=Settings(value_bytes_max=5000))
+        self.shop("LPUSH", "orders", "before", "x" * 6000, "after")
+        self.shop("LPUSH", "mails", "mail")
+        self.advance(10)
+        self.assertEqual(self.office.queue("orders"), [b"before"])
+        self.assertEqual(self.office.queue("mails"), [b"mail"])
+        status = self.chain.status(self.office)
+        assert status is not None
+        self.assertEqual([one.state for one in status.rules], ["behind", "live"])
+        self.assertIn("head office refuses the next element", status.rules[0].reason)
+        self.shop("RPOP", "orders")
+        self.chain.reach("live")
+        self.assertEqual(self.office.queue("orders"), [b"before", b"after"])
+
+    def test_large_elements(self) -> None:
+        """Elements that do not fit into one reply move in smaller batches."""
+        self.start()
+        elements = [bytes([n]) * 700_000 for n in range(4)]
+        self.shop("LPUSH", "orders", *elements)
+        self.advance(5)
+        self.assertTrue(self.office.queue("orders") == elements)
+
+    def test_a_partition_in_the_shop(self) -> None:
+        """Both sides run the link, and no element is lost or arrives twice."""
+        self.start(shop_nodes=2)
+        self.chain.cut_line()
+        self.push_both(numbered(0, 5))
+        self.chain.machines.network.cut(*self.shop.names)
+        self.advance(8)
+        self.chain.heal()
+        self.advance(40)
+        for node in self.shop.nodes():
+            self.shop("LPUSH", "orders", "same", at=node)
+        self.office("LPUSH", "shop7:jobs", "same", "same")
+        self.advance(10)
+        self.chain.machines.network.heal()
+        self.chain.reach("live", limit_s=150)
+        self.assert_arrived([*numbered(0, 5), b"same", b"same"])
+
+    def test_a_failover_of_the_target(self) -> None:
+        """A batch that only the dead primary has is not sent to the next one."""
+        self.start(office_nodes=2)
+        primary = self.office.nodes()[0]
+
+        def loses(call: Call[Any]) -> float | None:
+            return 0.0 if isinstance(call, Accept) else None
+
+        self.chain.machines.network.cut(*self.office.names)
+        self.advance(8)
+        self.chain.dials = self.office.nodes().index(primary)
+        self.chain.loses = loses
+        self.shop("LPUSH", "orders", "tea")
+        self.advance(0.1)
+        self.assertEqual(self.office("LLEN", "orders", at=primary), 1)
+        self.office.kill(primary)
+        self.chain.loses = lambda _: None
+        self.chain.machines.network.heal()
+        self.advance(20)
+        self.office.start()
+        self.advance(15)
+        self.assertEqual(self.office.queue("orders"), [b"tea"])
+        self.assertEqual(self.shop("LLEN", "orders"), 0)

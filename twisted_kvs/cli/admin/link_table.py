@@ -1,0 +1,104 @@
+"""Shows the answer of ``GET /kvs/links`` to an operator."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, TypeAlias
+
+from twisted_kvs.core.link_rules import Rule
+
+Fields: TypeAlias = Mapping[str, Any]
+SHOWN_MAX = 20
+"""With more shops, ``kvs status`` lists only so many of those that are not live."""
+_WORST_FIRST = "held", "cut", "behind", "live"
+
+
+def link_lines(links: Sequence[Fields], now: float) -> Iterator[str]:
+    """Yield the lines of ``kvs status`` about links; none if there are none."""
+    if not links:
+        return
+    counts = Counter(one["state"] for one in links)
+    states = [state for state in _WORST_FIRST if counts[state]]
+    yield "links: " + ", ".join([f"{counts[state]} {state}" for state in states])
+    shown = sorted(links, key=lambda one: _WORST_FIRST.index(one["state"]))
+    if len(links) > SHOWN_MAX:
+        shown = [one for one in shown if one["state"] != "live"][:SHOWN_MAX]
+    for one in shown:
+        other = "head office, as " * (one["end"] == "shop") + one["name"]
+        contact = _ago(one["last_contact"], now)
+        waiting = f"{one['waiting']:,.0f} waiting"
+        yield f"  {other}: {one['state']}, last contact {contact}, {waiting}"
+        reasons = {rule.get("reason"): rule for rule in reversed(one["rules"])}
+        for reason, rule in reversed(reasons.items()):
+            if reason:
+                which = "" if rule["state"] == "cut" else f"'{_rule(rule)}': "
+                yield f"    {which}{reason}"
+    if len(shown) < len(links):
+        yield f"  and {len(links) - len(shown):,} more; --json has all"
+    if counts["held"]:
+        yield "A held link waits for you; see: kvs link resume"
+
+
+def describe_holds(held: Sequence[Fields], choice: str | None, now: float) -> str:
+    """Return what each choice would do to held links, or what the chosen one does."""
+    lines = []
+    for one in held:
+        lines.append(f"{one['name']}:")
+        for rule in (rule for rule in one["rules"] if "hold" in rule):
+            effects = _effects(one["name"], _rule(rule), rule["hold"])
+            counted = _ago(rule["hold"].get("counted_at"), now)
+            lines += [
+                f"  {_rule(rule)} (counted {counted})",
+                f"    {rule.get('reason')}",
+            ]
+            if choice:
+                lines.append(f"    it {effects.get(choice, effects['continue'])}")
+            else:
+                lines.append(f"    --continue {effects['continue']}")
+                lines.append(f"    --fill {effects.get('fill', 'does the same')}")
+    if not held:
+        return "no link is held"
+    last = "The shop goes on when it has heard of this; see: kvs status"
+    return "\n".join([*lines, last if choice else "Nothing was changed."])
+
+
+def _effects(shop: str, rule: Rule, hold: Fields) -> dict[str, str]:
+    """Return what each choice would do; only a push has a fill of its own."""
+
+    def count(field: str) -> str:
+        number = int(hold.get(field, 0))
+        return (
+            f"{number:,} {'key' if rule.is_mirror else 'element'}{'s' * (number != 1)}"
+        )
+
+    where = "at head office" if rule.starts_at_shop else "in the shop"
+    if not rule.is_mirror:
+        text = "goes on with the list; no element can arrive twice"
+        if "repeats" in hold:
+            text = f"goes on with the list, and may repeat up to {count('repeats')}"
+        elif "lost" in hold:
+            text = f"goes on without {count('lost')} that may be lost {where}"
+        return {"continue": text}
+    prefix = f"{shop}:" * rule.starts_at_shop
+    examples = ", ".join([prefix + name for name in hold.get("examples", ())])
+    overwrites = f"overwrites {count('replaces')} {where}"
+    text = f"{overwrites}, and deletes {count('deletes')}"
+    fills = f"{overwrites}, deletes none, and copies {count('deletes')} to the shop"
+    effects = {"continue": f"{text}, such as {examples}" if examples else text}
+    return effects | {"fill": fills} if rule.starts_at_shop else effects
+
+
+def _rule(status: Fields) -> Rule:
+    rule = status["rule"]
+    return Rule(rule["kind"], rule["name"], int(rule.get("db", 0)))
+
+
+def _ago(moment: float | None, now: float) -> str:
+    if not moment:
+        return "never"
+    seconds = max(now - moment, 0)
+    for unit, length_s in ("days", 86400), ("hours", 3600), ("minutes", 60):
+        if seconds >= 2 * length_s:
+            return f"{seconds // length_s:.0f} {unit} ago"
+    return f"{seconds:.0f} s ago"

@@ -1,0 +1,100 @@
+"""
+Knows which keys belong to links: these are never evicted or flushed, and only their
+owner may write them.
+
+A shop's node has the rules in its settings.  Head office stores the rules of each shop
+when that first connects, and its replicas read them from there.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from itertools import takewhile
+
+import msgspec
+
+from twisted_kvs.core.causality import Dot
+from twisted_kvs.core.databases import DATABASES, database_and_name, in_words
+from twisted_kvs.core.errors import OwnedByLink
+from twisted_kvs.core.link_rules import RECORDS, LinkRules
+from twisted_kvs.core.replica.pending import PendingSiblings
+from twisted_kvs.core.versions import visible
+
+SHOPS = f"{RECORDS}shop:"
+"""Before a shop's name: the key of its rules at head office."""
+SHOPS_VERSION = f"{RECORDS}version"
+"""A key that is written with each of these, so that replicas notice a change."""
+_PULLED = (
+    "is pulled from head office, so change it there; to restore a backup, start the "
+    "node without KVS_LINK"
+)
+_decode = msgspec.json.Decoder(LinkRules).decode
+
+
+class LinkedKeys:
+    """The keys of the links of one cluster; ``in`` says whether a key is one."""
+
+    def __init__(self, own: LinkRules | None) -> None:
+        """:param own: the rules of this cluster's link, if it is a shop."""
+        self.own = own
+        self._version: list[Dot] = []
+        self.set_shops(())
+
+    def refresh(self, antichains: PendingSiblings) -> None:
+        """Read the rules of the shops from a replica's store, if they have changed."""
+        version = [one.dot for one in antichains.durable(SHOPS_VERSION)]
+        if version != self._version:
+            listed = antichains.lister(deleted=False)(SHOPS)
+            found = takewhile(lambda one: one[0].startswith(SHOPS), listed)
+            shown = filter(None, [visible(siblings) for _, siblings in found])
+            self.set_shops([one.value for one in shown])
+            self._version = version
+
+    def set_shops(self, stored: Iterable[bytes | None]) -> None:
+        """Replace the shops by those with these stored rules."""
+        self._lists: set[tuple[int, bytes]] = set()
+        self._prefixes: dict[int, dict[tuple[int, bytes], str]] = {}
+        """By their length; each with the reason why clients may not write its keys."""
+        self.has_shops = False
+        for value in stored:
+            with suppress(msgspec.DecodeError):  # A client may have had such a key.
+                self._add(rules := _decode(value or b""), rules.name)
+                self.has_shops = True
+        if self.own is not None:
+            self._add(self.own, "")
+        self.any = self.has_shops or self.own is not None
+        """Whether the cluster has links."""
+        for db in range(DATABASES if self.any else 0):
+            self._add_prefix(db, RECORDS.encode(), "holds the state of a link")
+
+    def _add(self, rules: LinkRules, shop: str) -> None:
+        for rule in rules.rules():
+            name = rule.name_at(shop)
+            if not rule.is_mirror:
+                self._lists.add((rule.db, name))
+            elif rule.starts_at_shop and shop:
+                why = f"is pushed by the shop {shop}, so change it there"
+                self._add_prefix(rule.db, name, why)
+            else:
+                is_own = rule.starts_at_shop or shop
+                self._add_prefix(rule.db, name, "" if is_own else _PULLED)
+
+    def _add_prefix(self, db: int, name: bytes, why: str) -> None:
+        same_length = self._prefixes.setdefault(len(name), {})
+        same_length[db, name] = why or same_length.get((db, name), "")
+
+    def _reasons(self, db: int, name: bytes) -> list[str]:
+        found = [one.get((db, name[:length])) for length, one in self._prefixes.items()]
+        return [why for why in found if why is not None]
+
+    def __contains__(self, key: str) -> bool:
+        if not self.any:
+            return False
+        named = database_and_name(key)
+        return named in self._lists or bool(self._reasons(*named))
+
+    def refusal(self, key: str) -> OwnedByLink | None:
+        """Return the error for a client that writes a key; None if it may."""
+        why = max(self._reasons(*database_and_name(key)), default="")
+        return OwnedByLink(f"{in_words(key)} {why}") if why else None

@@ -1,0 +1,271 @@
+"""
+Head office as an ``End``: sends the calls of a link with treq.
+
+A line may stop without a reset, and a NAT may give the shop another address.  So each
+wait has a limit, and after one failure all connections are closed.  The next request
+then goes to the next address of head office.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from random import Random
+from typing import Any, cast
+from weakref import WeakSet
+
+from treq.client import HTTPClient
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.endpoints import HostnameEndpoint, wrapClientTLS
+from twisted.internet.interfaces import IProtocol, IStreamClientEndpoint
+from twisted.internet.protocol import Protocol, connectionDone
+from twisted.internet.ssl import optionsForClientTLS, trustRootFromCertificates
+from twisted.python.failure import Failure
+from twisted.web.client import URI, Agent, HTTPConnectionPool, ResponseDone
+from twisted.web.http_headers import Headers
+from twisted.web.iweb import IAgentEndpointFactory
+from zope.interface import implementer
+
+from twisted_kvs.core.errors import (
+    BadRequest,
+    KVSError,
+    PeerUnreachable,
+    Unauthorized,
+    error_of,
+)
+from twisted_kvs.web.link_api import GZIP, PATH
+
+from . import frames
+from .calls import ANSWERS, Answer, Call, Follow, Page
+from .ends import ReadAhead
+from .link_file import LinkFile
+from .mirror_end import CHECKPOINT_S
+from .store import shielded
+
+CONNECT_S, ANSWER_S = 10.0, 20.0
+"""The limits for a connection, and for the beginning and each piece of an answer."""
+BYTES_PER_S_MIN = 2000
+"""A request gets the time that it needs on such a slow line."""
+_ERROR_BYTES_MAX = 64 * 1024
+_ASK_ANOTHER = {410, 500, 503, 504, 507}
+
+
+@implementer(IAgentEndpointFactory)
+class _Connections:
+    """Connects to head office, and remembers the connections so as to abort them."""
+
+    def __init__(self, file: LinkFile, reactor: Any) -> None:
+        found, self._reactor = file.certificates(), reactor
+        self._root = trustRootFromCertificates(found) if found else None
+        self._open: WeakSet[Any] = WeakSet()
+
+    def endpointForURI(self, uri: URI) -> IStreamClientEndpoint:
+        host = uri.host.decode().strip("[]")
+        endpoint: Any = HostnameEndpoint(self._reactor, host, uri.port, CONNECT_S)
+        endpoint = _Endpoint(endpoint, self._open)
+        if uri.scheme == b"https":
+            endpoint = wrapClientTLS(optionsForClientTLS(host, self._root), endpoint)
+        return cast(IStreamClientEndpoint, endpoint)
+
+    def abort(self) -> None:
+        for protocol in [*self._open]:
+            protocol.transport.abortConnection()
+        self._open.clear()
+
+
+@implementer(IStreamClientEndpoint)
+class _Endpoint:
+    """A TCP endpoint that adds its connections to a set."""
+
+    def __init__(self, inner: IStreamClientEndpoint, opened: WeakSet[Any]) -> None:
+        self._inner, self._opened = inner, opened
+
+    def connect(self, protocolFactory: Any) -> Deferred[IProtocol]:
+        # Else Twisted logs each connection.
+        getattr(protocolFactory, "wrappedFactory", protocolFactory).noisy = False
+        return self._inner.connect(protocolFactory).addCallback(self._remember)
+
+    def _remember(self, protocol: IProtocol) -> IProtocol:
+        self._opened.add(protocol)
+        return protocol
+
+
+class _Body(Protocol):
+    """Receives the body of an answer, no faster than it is read."""
+
+    transport: Any
+
+    def __init__(self, clock: Any) -> None:
+        self._clock, self._pieces = clock, deque[bytes]()
+        self._end: Failure | None = None
+        self._arrived: Deferred[None] = Deferred()
+
+    def dataReceived(self, data: bytes) -> None:
+        if self._end is None:
+            self._pieces.append(data)
+        if len(self._pieces) > 1:
+            self.transport.pauseProducing()
+        self._wake()
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        self._end = reason
+        self._wake()
+
+    def _wake(self) -> None:
+        if not self._arrived.called:
+            self._arrived.callback(None)
+
+    async def read(self, limit_s: float) -> bytes:
+        """Return the next bytes; empty at the end."""
+        if not (self._pieces or self._end):
+            self._arrived = Deferred()
+            self.transport.resumeProducing()
+            await self._arrived.addTimeout(limit_s, self._clock)
+        if self._pieces:
+            return self._pieces.popleft()
+        assert self._end is not None
+        if not self._end.check(ResponseDone):
+            self._end.raiseException()
+        return b""
+
+    def close(self) -> None:
+        if self._end is None:
+            self._pieces.clear()
+            self._end = Failure(ResponseDone())
+            # TLS closes only when it has read the other end's last record.
+            self.transport.resumeProducing()
+            self.transport.loseConnection()
+
+
+class RemoteOffice:
+    """The ``End`` at the addresses of a link's file."""
+
+    def __init__(self, file: LinkFile, reactor: Any, rng: Random) -> None:
+        self._reactor = reactor
+        # Shops spread over the nodes of head office.
+        self._urls = deque(rng.sample(file.office, len(file.office)))
+        self._tokens = deque([file.token])
+        """The file's token and its renewal; a refused one goes last."""
+        self._issued = file.token
+        self._pool = HTTPConnectionPool(reactor)
+        self._pool.maxPersistentPerHost = 1
+        self._connections = _Connections(file, reactor)
+        self._http = HTTPClient(
+            Agent.usingEndpointFactory(reactor, self._connections, self._pool)
+        )
+
+    def use_token(self, renewed: str) -> None:
+        self._tokens = deque([renewed, self._issued])
+
+    def close(self) -> None:
+        """Close all connections; the calls under way fail."""
+        self._pool.closeCachedConnections()
+        self._connections.abort()
+
+    async def ask(self, call: Call[Answer]) -> Answer:
+        reply = await self._send(call)
+        try:
+            answer = await reply.next(ANSWERS[type(call)], ANSWER_S)
+            await reply.read(ANSWER_S)  # Its end frees the connection.
+            return cast(Answer, answer)
+        finally:
+            reply.body.close()
+
+    async def follow(self, call: Follow) -> ReadAhead:
+        reply = await self._send(call)
+        return ReadAhead(
+            lambda: reply.next(Page, CHECKPOINT_S + ANSWER_S),
+            reply.body.close,
+            self._reactor,
+        )
+
+    async def _send(self, call: Call[Any]) -> _Reply:
+        url, token, data = self._urls[0], self._tokens[0], frames.encode(call)
+        headers = Headers(
+            {"Authorization": [f"Bearer {token}"], "Content-Type": [GZIP]}
+        )
+        limit_s = CONNECT_S + ANSWER_S + len(data) / BYTES_PER_S_MIN
+        sending = self._http.post(
+            url + PATH,
+            data=data,
+            headers=headers,
+            allow_redirects=False,
+            unbuffered=True,
+            reactor=self._reactor,
+        )
+        # Twisted would wrap a cancellation, and so a timeout, in errors of its own.
+        answered = shielded(sending)
+        try:
+            response = await answered.addTimeout(limit_s, self._reactor)
+        except Exception as error:
+            sending.cancel()
+            raise self.unreachable(url, error) from None
+        reply = _Reply(self, url, _Body(self._reactor))
+        response.deliverBody(reply.body)
+        if response.code == 200:
+            return reply
+        try:
+            refusal = await reply.refusal(response.code)
+        finally:
+            reply.body.close()
+        if isinstance(refusal, Unauthorized) and self._tokens[0] == token:
+            self._tokens.rotate()
+        if response.code in _ASK_ANOTHER and self._urls[0] == url:
+            self._urls.rotate()
+        raise refusal
+
+    def unreachable(self, url: str, error: BaseException | str) -> Exception:
+        """Give up an address, and return the error for its failure."""
+        if isinstance(error, CancelledError):
+            return error
+        if self._urls[0] == url:
+            self._urls.rotate()
+            self.close()
+        while reasons := getattr(error, "reasons", None):
+            error = reasons[0].value
+        is_late = type(error).__name__ == "TimeoutError"
+        why = "no answer in time" if is_late else str(error) or type(error).__name__
+        return PeerUnreachable(f"head office is unreachable at {url}: {why:.300}")
+
+
+class _Reply:
+    """The messages in the body of one answer."""
+
+    def __init__(self, office: RemoteOffice, url: str, body: _Body) -> None:
+        self._office, self._url, self.body = office, url, body
+        self._splitter, self._texts = frames.Splitter(), deque[bytes]()
+
+    async def read(self, limit_s: float) -> bytes:
+        try:
+            return await self.body.read(limit_s)
+        except Exception as error:
+            raise self._office.unreachable(self._url, error) from None
+
+    async def next(self, kind: object, limit_s: float) -> Any:
+        while not self._texts:
+            if not (data := await self.read(limit_s)):
+                raise self._office.unreachable(self._url, "it has ended the answer")
+            self._texts += self._splitter.feed(data)
+        text = self._texts.popleft()
+        if text.startswith(b'{"code":'):
+            raise _error_of(text)
+        return frames.decode(text, kind)
+
+    async def refusal(self, status: int) -> Exception:
+        text = b""
+        while len(text) < _ERROR_BYTES_MAX and (data := await self.read(ANSWER_S)):
+            text += data
+        try:
+            error = _error_of(text)
+        except BadRequest:  # A proxy has answered.
+            return self._office.unreachable(self._url, f"it answers with {status}")
+        if status == 404:
+            return self._office.unreachable(self._url, "it needs 0.8.0 or later")
+        return error
+
+
+def _error_of(text: bytes) -> KVSError:
+    refusal = frames.decode(text, frames.Refusal)
+    is_named = "head office" in refusal.msg
+    return error_of(refusal.code)(
+        refusal.msg if is_named else f"head office: {refusal.msg}"
+    )

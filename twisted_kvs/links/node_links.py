@@ -1,0 +1,97 @@
+"""Answers what the HTTP port is asked about links, by shops and by operators."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+
+from msgspec.structs import replace
+from twisted.internet.defer import DeferredLock, ensureDeferred
+
+from twisted_kvs.core.auth.access_tokens import bearer
+from twisted_kvs.core.auth.link_tokens import decode_link_token
+from twisted_kvs.core.errors import BadRequest, ConditionFailed, KVSError
+from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.service.auth_file import AuthFile
+from twisted_kvs.web.api import Answer, Stream
+from twisted_kvs.web.link_api import LinkFigures, Resume
+
+from .office import Office
+from .reports import LinkStatus, Reports
+from .store import Store
+
+SURVEY_S = 15.0
+"""How often a cluster with links reads their status, for the metrics."""
+
+
+class NodeLinks:
+    """The ``LinksApi`` of a node."""
+
+    def __init__(self, node: NodeApi, auth_file: AuthFile | None) -> None:
+        self._node, self._auth_file = node, auth_file
+        self._office, self._reports = (
+            Office(Store(node), auth_file),
+            Reports(Store(node)),
+        )
+        self._lock = DeferredLock()
+        self._links: list[LinkStatus] = []
+
+    async def answer_shop(self, authorization: bytes, body: bytes) -> Answer | Stream:
+        token = self._auth_file and self._auth_file.decode_link(authorization)
+        text = bearer(authorization)
+        # Without an auth file, any client may use all keys anyway.
+        return await self._office.answer(
+            token or decode_link_token(text, None), text, body
+        )
+
+    async def _survey(self) -> list[LinkStatus]:
+        async with self._lock:
+            found = await self._reports.survey()
+            revoked = self._auth_file.revoked if self._auth_file else frozenset()
+            gone = [
+                one.name for one in found if one.end == "office" and one.name in revoked
+            ]
+            self._links = [one for one in found if one.name not in gone]
+            for name in gone:
+                await self._office.forget(name)
+            return self._links
+
+    def look(self) -> None:
+        """Read the status of the links, if any; call it every ``SURVEY_S``."""
+
+        async def survey() -> None:
+            with suppress(KVSError):
+                await self._survey()
+
+        if (self._node.linked.any or self._links) and not self._lock.locked:
+            ensureDeferred(survey())
+
+    async def status(self, *, shows_keys: bool) -> list[object]:
+        found = await self._survey()
+        return [one if shows_keys else _without_keys(one) for one in found]
+
+    async def resume(self, asked: Resume) -> None:
+        links = {one.name: one for one in await self._survey()}
+        for name, ids in asked.holds.items():
+            if (link := links.get(name)) is None:
+                raise BadRequest(f"there is no link {name!r:.100}")
+            holds = {one.rule: one.hold.id for one in link.rules if one.hold}
+            if not set(ids) <= set(holds.values()):
+                raise ConditionFailed(f"{name} no longer holds in this way; look again")
+            chosen = {rule: hold for rule, hold in holds.items() if hold in ids}
+            shop = name if link.end == "office" else ""
+            await self._reports.choose(shop, chosen, asked.choice)
+
+    def figures(self) -> Iterator[LinkFigures]:
+        for one in self._links:
+            yield LinkFigures(
+                one.name, one.end, one.state, one.last_contact, one.waiting
+            )
+
+
+def _without_keys(link: LinkStatus) -> LinkStatus:
+    rules = [
+        replace(one, hold=one.hold and replace(one.hold, examples=[]))
+        for one in link.rules
+    ]
+    return replace(link, rules=rules)

@@ -1,0 +1,147 @@
+"""
+Answers the requests of shops at head office.
+
+Invariant: a shop gets only the calls that a rule in its token needs, and each only for
+the keys of that rule.  It can add to a list that it sends to, but never read it.
+"""
+
+from __future__ import annotations
+
+from functools import reduce
+from operator import or_
+from typing import Any
+from weakref import WeakKeyDictionary
+
+import msgspec
+
+from twisted_kvs.core.auth.link_tokens import LinkToken
+from twisted_kvs.core.errors import BadRequest, Forbidden, KVSError, Unauthorized
+from twisted_kvs.core.link_rules import LinkRules
+from twisted_kvs.core.messages.requests import Write
+from twisted_kvs.core.messages.results import Watched
+from twisted_kvs.core.queries.linked_keys import SHOPS, SHOPS_VERSION
+from twisted_kvs.limits.admission import Limited
+from twisted_kvs.service.auth_file import AuthFile
+from twisted_kvs.web.api import Answer, Stream
+from twisted_kvs.web.link_api import GZIP
+
+from . import frames
+from .calls import ANSWERS, Call, Follow, Page, Report, Reported, RuleCall
+from .ends import LocalEnd, Pages
+from .reports import Reports
+from .store import Store, record_key
+
+CALLS_MAX = 256
+"""Limit for the calls of all shops at once, so that other clients keep most of the
+node's limit for requests."""
+_CALLS = reduce(or_, ANSWERS)
+
+
+class Shop(LinkRules, frozen=True):
+    """The rules of a shop, as head office stores them."""
+
+    issued: float = 0.0
+    """When its token was issued; that of an older file is refused."""
+
+
+class Office:
+    """The end of all links that dial this node."""
+
+    def __init__(self, store: Store, auth_file: AuthFile | None) -> None:
+        self._store, self._auth_file = store, auth_file
+        self._calls = Limited(CALLS_MAX, "requests of shops at once")
+        self._streams: dict[str, list[_Frames]] = {}
+        self._pages: WeakKeyDictionary[Watched, Page] = WeakKeyDictionary()
+        self._frames: WeakKeyDictionary[Page, bytes] = WeakKeyDictionary()
+
+    async def answer(
+        self, token: LinkToken, text: bytes, body: bytes
+    ) -> Answer | Stream:
+        """Answer the body of a request; ``text`` is its token as the shop sent it."""
+        self._calls.take(1)
+        try:
+            call = _parse(body, token.rules)
+            self._store.check_members()
+            await self._register(token)
+            end = LocalEnd(self._store, token.sub, self._pages)
+            if isinstance(call, Follow):
+                return self._stream(token.rules, await end.pages(call))
+            answer = await end.ask(call)
+        finally:
+            self._calls.give_back(1)
+        if isinstance(answer, Reported) and self._auth_file:
+            now = self._store.node.runtime.wall_us() / 1e6
+            renewed = self._auth_file.sign_link(token.renewed(now))
+            if renewed.encode() != text:
+                answer = Reported(answer.choices, renewed)
+        return Answer(200, frames.encode(answer), content_type=GZIP)
+
+    async def _register(self, token: LinkToken) -> None:
+        """Store the rules of a new shop, which keeps its keys from being evicted."""
+        key = SHOPS + token.sub
+        known = await Reports(self._store).value(key, Shop)
+        if known and known.issued > token.iat:
+            raise Unauthorized(f"a newer file of {token.sub} has replaced this one")
+        if known is None or known.issued < token.iat:
+            shop = Shop(**msgspec.structs.asdict(token.rules), issued=token.iat)
+            await self._write_shop(Write(key, msgspec.json.encode(shop)))
+
+    async def forget(self, name: str) -> None:
+        """Remove a shop from the links; its data and its records stay."""
+        await self._write_shop(Write(SHOPS + name), Write(record_key("report", name)))
+
+    async def _write_shop(self, *writes: Write) -> None:
+        await self._store.write(*writes, Write(SHOPS_VERSION, b"0"))
+
+    def _stream(self, link: LinkRules, pages: Pages) -> Stream:
+        streams = self._streams.setdefault(link.name, [])
+        # After a change of its address, the old connections of a shop seem open.
+        for old in streams[: -2 * len(link.rules())]:
+            old.close()
+        streams.append(_Frames(pages, self._frames, streams))
+        return Stream(streams[-1], GZIP)
+
+
+def _parse(body: bytes, link: LinkRules) -> Call[Any]:
+    """Return the call in a body; raise ``Forbidden`` unless the rules allow it."""
+    texts = frames.Splitter().feed(body)
+    if len(texts) != 1:
+        raise BadRequest("expected one call of a link, as JSON compressed with gzip")
+    call: Call[Any] = frames.decode(texts[0], _CALLS)
+    if isinstance(call, Report):
+        return call
+    assert isinstance(call, RuleCall), call
+    if call.rule not in link.rules():
+        raise Forbidden(f"the token of {link.name} has no rule '{call.rule!s:.200}'")
+    if call.rule.kind not in call.allowed:
+        raise Forbidden(f"the rule '{call.rule}' does not allow this call")
+    return call
+
+
+class _Frames:
+    """The body of the answer to ``Follow``, as ``Chunks``."""
+
+    def __init__(
+        self,
+        pages: Pages,
+        encoded: WeakKeyDictionary[Page, bytes],
+        among: list[_Frames],
+    ) -> None:
+        self._pages, self._encoded, self._among = pages, encoded, among
+
+    async def next(self) -> bytes | None:
+        if self not in self._among:
+            return None
+        try:
+            page = await self._pages.read()
+        except KVSError as error:
+            self.close()
+            return frames.encode(frames.Refusal(error.code, str(error)))
+        if (frame := self._encoded.get(page)) is None:
+            frame = self._encoded[page] = frames.encode(page)
+        return frame
+
+    def close(self) -> None:
+        self._pages.close()
+        if self in self._among:
+            self._among.remove(self)

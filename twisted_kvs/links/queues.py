@@ -1,0 +1,127 @@
+"""
+Moves the elements of a list from the source to the target, without I/O.
+
+Elements move in *batches*, each of which names the one before it.  The source records a
+batch, the target adds its elements together with its id, and only then does the source
+remove them.  So the elements stay in their list while the line is down.
+
+Invariant: the target accepts a batch only after its parent, and the source offers one
+only after the batch that the target has last.  If these two differ, an end has lost
+writes, and the queue waits for an operator.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import closing
+
+from twisted_kvs.core.errors import BadRequest, TooLarge, WritesMissing
+
+from .calls import (
+    ELEMENTS_MAX,
+    Accept,
+    Batch,
+    Choice,
+    Feed,
+    Hold,
+    LastReceived,
+    Offer,
+    Offered,
+)
+from .transfer import Transfer
+
+AWAY_S = 30.0
+"""How long a batch that may have arrived waits for a member of the target that is away.
+After that it is sent again, and arrives twice if only that member has it."""
+IDLE_S = 300.0
+"""An idle queue compares its two ends this often, to notice a restore."""
+
+
+class Queue(Transfer):
+    """Carries out ``--send`` or ``--receive``."""
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        self._hold = Hold("")
+        self._repeated: tuple[int, float] | None = None
+        """The number of the batch that was last offered again, and since when."""
+
+    async def run(self, choices: Mapping[str, Choice]) -> None:
+        with closing(await self._follow()) as feed:
+            received = await self.target.ask(LastReceived(self.rule))
+            count_max, overrides = ELEMENTS_MAX, None
+            while True:
+                while await feed.next(0):
+                    pass  # The offer sees these changes.
+                offered = await self.source.ask(
+                    Offer(
+                        self.rule, received, self.world.new_id(), count_max, overrides
+                    )
+                )
+                self.waiting, overrides = offered.waiting, None
+                if offered.conflict:
+                    before = received
+                    received = await self.target.ask(LastReceived(self.rule))
+                    if received == before:  # Else another link was faster.
+                        overrides = self._decide(offered.conflict, received, choices)
+                elif offered.batch is None:
+                    self._advance(is_done=True)
+                    if not await self._wait_for_push(feed):
+                        received = await self.target.ask(LastReceived(self.rule))
+                else:
+                    try:
+                        received = await self._deliver(offered.batch, offered)
+                    except (BadRequest, TooLarge) as error:
+                        if count_max == 1:
+                            raise self._refused(error) from None
+                        count_max = 1  # The elements before the refused one can move.
+                    else:
+                        count_max = min(2 * count_max, ELEMENTS_MAX)
+
+    async def _deliver(self, batch: Batch, offered: Offered) -> list[Batch]:
+        now, needs_all = self.world.now(), False
+        if offered.is_repeat:
+            if self._repeated is None or self._repeated[0] != batch.number:
+                self._repeated = batch.number, now
+            needs_all = now - self._repeated[1] < AWAY_S
+        received = await self.target.ask(
+            Accept(self.rule, batch, offered.elements, needs_all)
+        )
+        self._repeated = None
+        self._advance(is_done=offered.waiting <= len(offered.elements))
+        return received
+
+    async def _wait_for_push(self, feed: Feed) -> bool:
+        """Return True when the list has changed, or False after ``IDLE_S``."""
+        until = self.world.now() + IDLE_S
+        while page := await feed.next(max(until - self.world.now(), 0)):
+            if page.changes or page.reset:
+                return True
+        return False
+
+    def _refused(self, error: Exception) -> BadRequest:
+        return BadRequest(
+            f"{self.target_role} refuses the next element: {error}; change that, or "
+            f"remove the element at {self.source_role} with RPOP"
+        )
+
+    def _decide(
+        self, sent: Batch, received: list[Batch], choices: Mapping[str, Choice]
+    ) -> str:
+        """Return the id of a conflict if an operator has chosen to go on; else hold."""
+        self._name_hold([f"sent {sent.id}", *(one.id for one in received)])
+        if self.hold_id in choices:
+            return sent.id
+        surplus = max((one.total for one in received), default=0) - sent.total
+        repeats = 0 if surplus < 0 else min(surplus or self.waiting, self.waiting)
+        self._hold = Hold(self.hold_id, repeats=repeats, lost=max(-surplus, 0))
+        role = self.target_role if surplus < 0 else self.source_role
+        raise WritesMissing(
+            f"{self.source_role} has sent {sent.total} elements, and "
+            f"{self.target_role} has got {sent.total + surplus}"
+            f"{'' if surplus else ' others'}: {role} was restored or replaced, or one "
+            "of its nodes is away"
+        )
+
+    async def assess(self) -> Hold:
+        return self._hold

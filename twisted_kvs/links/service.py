@@ -1,0 +1,137 @@
+"""
+The Twisted service that runs the link of a shop while its node is the primary.
+
+If two nodes run it for a while, as in a partition, the records fence one of them.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from functools import partial
+from typing import Any
+from weakref import WeakKeyDictionary
+
+import msgspec
+from cryptography.fernet import Fernet, InvalidToken
+from twisted.application.internet import TimerService
+from twisted.internet.defer import CancelledError, Deferred, ensureDeferred
+from twisted.internet.task import deferLater
+from twisted.logger import Logger, LogLevel
+from twisted.python.failure import Failure
+
+from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.messages.requests import Write
+from twisted_kvs.requests.api import NodeApi
+
+from .calls import RuleStatus
+from .dialling import RemoteOffice
+from .ends import LocalEnd
+from .link import Link
+from .link_file import LinkFile
+from .reports import Reports, StoredReport
+from .store import Store, record_key, shielded
+from .transfer import World
+
+LOOK_S = 0.25
+RESTART_S = 5.0
+"""The pause after an internal error."""
+_TOKEN = record_key("token", "")
+
+
+def world_of(node: NodeApi) -> World:
+    """Return the time and chance of a node."""
+    runtime = node.runtime
+    sleep = partial(deferLater, runtime.clock)
+    return World(runtime.now, lambda: runtime.wall_us() / 1e6, sleep, runtime.rng)
+
+
+class LinkService(TimerService):
+    """Starts the link when this node becomes the primary, and stops it afterwards."""
+
+    _log = Logger()
+
+    def __init__(
+        self, node: NodeApi, file: LinkFile, is_draining: Callable[[], bool]
+    ) -> None:
+        super().__init__(LOOK_S, self._look)
+        self.clock = node.runtime.clock
+        self._node, self._file, self._is_draining = node, file, is_draining
+        self._store = Store(node)
+        self._office: RemoteOffice | None = None
+        self._loops: list[Deferred[None]] = []
+        self._next_start = 0.0
+        # The shop's clients and backups can read its keys, but they lack the file.
+        key = hashlib.sha256(file.token.encode()).digest()
+        self._cipher = Fernet(base64.urlsafe_b64encode(key))
+
+    def stopService(self) -> Any:
+        self._stop()
+        return super().stopService()
+
+    def _look(self) -> None:
+        node = self._node
+        if not node.primary_order.is_primary or node.obstacle(
+            draining=self._is_draining()
+        ):
+            self._stop()
+        elif self._office is None and node.runtime.now() >= self._next_start:
+            self._office = RemoteOffice(self._file, self.clock, node.runtime.rng)
+            self._run(self._start(self._office))
+
+    def _run(self, loop: Coroutine[Any, Any, None]) -> None:
+        self._loops.append(running := ensureDeferred(loop))
+        running.addErrback(self._failed)
+
+    async def _start(self, office: RemoteOffice) -> None:
+        reports, file = Reports(self._store), self._file
+        sealed = await shielded(reports.value(_TOKEN, str))
+        with suppress(InvalidToken):  # It is from an earlier file.
+            office.use_token(self._cipher.decrypt(sealed or "").decode())
+        last = await shielded(reports.value(record_key("report", ""), StoredReport))
+        link = Link(
+            file.rules,
+            LocalEnd(self._store, "", WeakKeyDictionary()),
+            office,
+            world_of(self._node),
+            on_token=partial(self._keep_token, office),
+            on_change=self._say,
+            report_s=file.report_s,
+            contact=last.report.contact if last else 0.0,
+        )
+        for loop in link.loops():
+            self._run(loop)
+
+    async def _keep_token(self, office: RemoteOffice, token: str) -> None:
+        sealed = self._cipher.encrypt(token.encode()).decode()
+        await shielded(self._store.write(Write(_TOKEN, msgspec.json.encode(sealed))))
+        office.use_token(token)
+
+    def _say(self, status: RuleStatus) -> None:
+        advice = "; see: kvs link resume" if status.state == "held" else ""
+        self._log.emit(
+            LogLevel.warn if status.reason else LogLevel.info,
+            "the link's rule '{rule}' is {state}{reason}",
+            rule=str(status.rule),
+            state=status.state,
+            reason=status.reason and f": {status.reason}{advice}",
+        )
+
+    def _failed(self, failure: Failure) -> None:
+        if not failure.check(CancelledError):
+            if not failure.check(KVSError):
+                self._log.failure(
+                    "internal error in the link; starting it again", failure
+                )
+            self._next_start = self._node.runtime.now() + RESTART_S
+            self._stop()
+
+    def _stop(self) -> None:
+        loops, self._loops = self._loops, []
+        for loop in loops:
+            loop.cancel()
+        if self._office is not None:
+            self._office.close()
+            self._office = None

@@ -1,0 +1,84 @@
+"""What mirrors and queues have in common: their surroundings, and their status."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from dataclasses import dataclass
+from random import Random
+from typing import NamedTuple
+
+from twisted_kvs.core.link_rules import Rule
+
+from .calls import Choice, End, Feed, Follow, Hold
+
+ROLES = "head office", "the shop"
+
+
+class World(NamedTuple):
+    """The time and chance of a link."""
+
+    now: Callable[[], float]
+    wall_s: Callable[[], float]
+    sleep: Callable[[float], Awaitable[object]]
+    rng: Random
+
+    def new_id(self) -> str:
+        return f"{self.rng.getrandbits(64):016x}"
+
+
+@dataclass(eq=False)
+class Transfer:
+    """Carries out one rule."""
+
+    rule: Rule
+    source: End
+    target: End
+    world: World
+
+    def __post_init__(self) -> None:
+        self.source_role = ROLES[self.rule.starts_at_shop]
+        self.target_role = ROLES[not self.rule.starts_at_shop]
+        self.busy_since: float | None = self.world.now()
+        """Since when the target lacks something; None if it has everything."""
+        self.waiting = 0
+        self.trouble = ""
+        """Why the transfer is stuck, although it has not ended."""
+        self.advances = 0
+        """How often it has got further; an error is over when this has grown."""
+        self.hold_id = ""
+        """The id of the hold that ``WritesMissing`` would mean now."""
+        self._feed: Feed | None = None
+
+    async def run(self, choices: Mapping[str, Choice]) -> None:
+        """
+        Transfer until an error; it is safe to run again after any, and to cancel.
+
+        :param choices: what operators have chosen, by the id of the hold.
+        :raises WritesMissing: if going on could delete or repeat data.
+        """
+        raise NotImplementedError
+
+    async def assess(self) -> Hold:
+        """After ``WritesMissing``, count what going on would delete or repeat."""
+        raise NotImplementedError
+
+    def interrupt(self) -> None:
+        """End a run that waits for changes, so that the next one compares the ends."""
+        if self._feed is not None:
+            self._feed.close()
+
+    async def _follow(self, since: str = "") -> Feed:
+        self._feed = await self.source.follow(Follow(self.rule, since))
+        return self._feed
+
+    def _advance(self, *, is_done: bool) -> None:
+        self.advances += 1
+        if is_done:
+            self.busy_since = None
+        elif self.busy_since is None:
+            self.busy_since = self.world.now()
+
+    def _name_hold(self, ids: Iterable[str]) -> None:
+        named = "\n".join([str(self.rule), *sorted(ids)])
+        self.hold_id = hashlib.sha256(named.encode()).hexdigest()[:16]

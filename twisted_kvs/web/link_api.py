@@ -1,0 +1,141 @@
+"""The Klein routes and the metrics of links; the package ``links`` does their work."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from typing import Literal, NamedTuple, Protocol
+
+import msgspec
+from prometheus_client.core import GaugeMetricFamily, Metric
+from prometheus_client.registry import Collector
+from twisted.internet.defer import Deferred, ensureDeferred
+
+from twisted_kvs.core.errors import BadRequest
+from twisted_kvs.metrics import Kind
+
+from .api import Answer, Stream
+from .app import answers, app
+from .bodies import Success, to_json
+from .parsing import parse_query
+from .port.request import HttpRequest, Right
+
+PATH, GZIP = "/v1/link", "application/gzip"
+BODY_BYTES_MAX = 32 * 2**20
+"""Limit for a message of a link, also when it is decompressed.  The largest value fits
+in base64, with the changes that come before it."""
+
+
+class Resume(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The body of ``POST /kvs/links/resume``."""
+
+    holds: dict[str, list[str]]
+    """By the name of a link, the ids of its holds."""
+    choice: Literal["continue", "fill"]
+
+
+class LinkFigures(NamedTuple):
+    """What the metrics show of one link."""
+
+    name: str
+    end: str
+    state: str
+    last_contact: float | None
+    waiting: int
+
+
+class LinksApi(Protocol):
+    """What the port needs of the links of its cluster."""
+
+    async def answer_shop(self, authorization: bytes, body: bytes) -> Answer | Stream:
+        """Answer a request of a shop, whose token the port has checked."""
+
+    async def status(self, *, shows_keys: bool) -> list[object]:
+        """Return the status of each link, with or without names of keys."""
+
+    async def resume(self, asked: Resume) -> None:
+        """Store an operator's choice, which the shops then fetch."""
+
+    def figures(self) -> Iterable[LinkFigures]:
+        """Return the status as it was some seconds ago."""
+
+
+@dataclass(eq=False)
+class LinkApi(Collector):
+    """The endpoints for shops, and for their operators."""
+
+    app = app
+
+    links: LinksApi | None
+    """None at a machine with groups."""
+
+    def _links(self) -> LinksApi:
+        if self.links is None:
+            raise BadRequest("a cluster with groups (KVS_GROUPS) cannot have links")
+        return self.links
+
+    @app.route(PATH, methods=["POST"])
+    @answers(Kind.LINK, Right.LINK, body_bytes_max=BODY_BYTES_MAX)
+    def link(self, request: HttpRequest) -> Deferred[Answer | Stream]:
+        """Answer one call of a shop's link."""
+        parse_query(request.query)
+        header = request.headers.get(b"authorization", b"")
+        return ensureDeferred(self._links().answer_shop(header, request.body))
+
+    @app.route("/kvs/links", methods=["GET"])
+    @answers(Kind.STATUS, Right.ADMIN)
+    def list_links(self, request: HttpRequest) -> Deferred[Answer]:
+        """Return the state of each link of this cluster."""
+        parse_query(request.query)
+        shows_keys = request.token is None or request.token.reads_all
+
+        async def answer() -> Answer:
+            found = await self.links.status(shows_keys=shows_keys) if self.links else []
+            return Answer(200, to_json({"result": "success", "links": found}))
+
+        return ensureDeferred(answer())
+
+    @app.route("/kvs/links/resume", methods=["POST"])
+    @answers(Kind.STATUS, Right.ADMIN)
+    def resume_links(self, request: HttpRequest) -> Deferred[Answer]:
+        """Let held links go on."""
+        parse_query(request.query)
+        if request.token is not None:
+            # The link may then delete any key of its rules.
+            request.token.check_right(Right.WRITE)
+            request.token.check_key("")
+        try:
+            asked = msgspec.json.decode(request.body, type=Resume)
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            raise BadRequest(f"expected JSON with holds and choice: {error}") from None
+        resuming = ensureDeferred(self._links().resume(asked))
+        return resuming.addCallback(lambda _: Answer(200, to_json(Success())))
+
+    def describe(self) -> Iterable[Metric]:
+        """Return nothing: the registry calls this before the node has started."""
+        return ()
+
+    def collect(self) -> Iterator[Metric]:
+        if not (found := [*self.links.figures()] if self.links else []):
+            return
+        labels = ["link", "end"]
+        state = GaugeMetricFamily(
+            "kvs_link_state",
+            "1 for the state of each link: live, behind, cut or held.",
+            labels=[*labels, "state"],
+        )
+        contact = GaugeMetricFamily(
+            "kvs_link_last_contact_timestamp_seconds",
+            "When the shop has last reported to head office; 0: never.",
+            labels=labels,
+        )
+        waiting = GaugeMetricFamily(
+            "kvs_link_waiting",
+            "The elements of lists, and the large values, that wait for the link.",
+            labels=labels,
+        )
+        for one in found:
+            state.add_metric([one.name, one.end, one.state], 1)
+            contact.add_metric([one.name, one.end], one.last_contact or 0)
+            waiting.add_metric([one.name, one.end], one.waiting)
+        yield from (state, contact, waiting)
