@@ -76,7 +76,14 @@ class CommandTests(SynchronousTestCase):
     def run_kvs(self, *arguments: str, **environ: str) -> Result:
         """Run one command against ``self.node``."""
         world = World()
-        world.serve("10.0.0.1:8080", self.node.match)
+        # As a node of a release without links.
+        older = ScriptedNode().then(
+            404, {"result": "error", "msg": "no", "code": "not_found"}
+        )
+        world.serve(
+            "10.0.0.1:8080",
+            lambda got: (older if got.path == b"/kvs/links" else self.node).match(got),
+        )
 
         def connect(nodes: str, **options: str | None) -> Client:
             self.nodes, self.options = nodes, options

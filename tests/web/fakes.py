@@ -39,6 +39,7 @@ from twisted_kvs.web.api import Answer, Stream
 from twisted_kvs.web.client_api import ClientApi
 from twisted_kvs.web.dispatch import Dispatcher
 from twisted_kvs.web.health_api import HealthApi
+from twisted_kvs.web.link_api import LinkApi
 from twisted_kvs.web.operator_api import OperatorApi
 from twisted_kvs.web.peer_api import PeerApi
 from twisted_kvs.web.port.request import Match
@@ -214,7 +215,9 @@ def match_of(
     clients = ClientApi(node, answers, clock or Clock(), wall_us=lambda: WALL_US)
     unused: list[Any] = [None] * len(dataclasses.fields(OperatorApi))
     health = HealthApi(lambda: None, lambda: True)
-    dispatcher = Dispatcher(clients, peers, health, OperatorApi(node, *unused[1:]))
+    dispatcher = Dispatcher(
+        clients, peers, health, LinkApi(None), OperatorApi(node, *unused[1:])
+    )
     endpoints = dispatcher.endpoints
     for name, operation in operators.items():
         endpoints[name] = endpoints[name]._replace(operation=operation)
