@@ -33,7 +33,7 @@ def link_lines(links: Sequence[Fields], now: float) -> Iterator[str]:
         for reason, rule in reversed(reasons.items()):
             if reason:
                 which = "" if rule["state"] == "cut" else f"'{_rule(rule)}': "
-                yield f"    {which}{reason}"
+                yield f"    {which}{_one_line(reason)}"
     if len(shown) < len(links):
         yield f"  and {len(links) - len(shown):,} more; --json has all"
     if counts["held"]:
@@ -50,7 +50,7 @@ def describe_holds(held: Sequence[Fields], choice: str | None, now: float) -> st
             counted = _ago(rule["hold"].get("counted_at"), now)
             lines += [
                 f"  {_rule(rule)} (counted {counted})",
-                f"    {rule.get('reason')}",
+                f"    {_one_line(rule.get('reason', ''))}",
             ]
             if choice:
                 lines.append(f"    it {effects.get(choice, effects['continue'])}")
@@ -81,12 +81,17 @@ def _effects(shop: str, rule: Rule, hold: Fields) -> dict[str, str]:
             text = f"goes on without {count('lost')} that may be lost {where}"
         return {"continue": text}
     prefix = f"{shop}:" * rule.starts_at_shop
-    examples = ", ".join([prefix + name for name in hold.get("examples", ())])
+    examples = _one_line(", ".join([prefix + n for n in hold.get("examples", ())]))
     overwrites = f"overwrites {count('replaces')} {where}"
     text = f"{overwrites}, and deletes {count('deletes')}"
     fills = f"{overwrites}, deletes none, and copies {count('deletes')} to the shop"
     effects = {"continue": f"{text}, such as {examples}" if examples else text}
     return effects | {"fill": fills} if rule.starts_at_shop else effects
+
+
+def _one_line(text: str) -> str:
+    """Escape a shop's text, so that it cannot forge the line of another shop."""
+    return "".join([c if c.isprintable() else ascii(c)[1:-1] for c in text])
 
 
 def _rule(status: Fields) -> Rule:
