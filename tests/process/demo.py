@@ -30,7 +30,7 @@ def free_port(count: int) -> int:
 
 
 class DemoProcess:
-    """A demo with four nodes, which takes orders from its standard input."""
+    """A demo, which takes orders from its standard input."""
 
     def __init__(
         self, directory: Path, port: int, *options: str, **settings: str
@@ -43,8 +43,9 @@ class DemoProcess:
         :param options: more options of the command.
         :param settings: variables of its environment.
         """
-        self.names = [f"{HOST}:{port + number}" for number in range(NODES)]
-        self.page = f"{HOST}:{port + NODES}"
+        count = 3 if "--shops" in options else NODES
+        self.names = [f"{HOST}:{port + number}" for number in range(count)]
+        self.page = f"{HOST}:{port + count}"
         self.data = directory / "demo"
         self._output = directory / "demo.txt"
         with self._output.open("wb") as output:

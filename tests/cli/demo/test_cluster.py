@@ -99,6 +99,19 @@ class DemoTests(SynchronousTestCase):
         )
         return demo, ensureDeferred(demo.run())
 
+    def test_shops(self) -> None:
+        """Each node is a cluster of its own, and a shop's name cuts it off."""
+        plan = find_ports(replace(self.plan, has_shops=True), is_free=lambda _: True)
+        self.plans = node_plans(plan, self.directory)
+        for node in self.plans:
+            self.assertEqual(node.settings["VIEW"], node.name)
+        demo, _ = self.begin()
+        self.successResultOf(demo.order("cut shop2"))
+        self.assertEqual((demo.state["cut"], demo.state["shops"]), ([2], [1, 2]))
+        for other in "--sites", "--nodes=5", "--replicas=1":
+            result = CliRunner().invoke(main, ["demo", "--shops", other])
+            self.assertIn("--shops does not go with", result.output)
+
     def test_sites(self) -> None:
         """Each site has a replica, and its name cuts it off."""
         plan = find_ports(replace(self.plan, has_sites=True), is_free=lambda _: True)

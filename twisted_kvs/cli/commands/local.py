@@ -20,6 +20,7 @@ from twisted_kvs.client.nodes import DEMO_NODES, DEMO_PORT
 from twisted_kvs.simulation.fault_kinds import FAULTS
 
 DEMO_REPLICAS = 3
+DEMO_SHOPS = 2
 NODES_MAX = 16
 
 
@@ -57,8 +58,13 @@ NODES_MAX = 16
     is_flag=True,
     help="Divide the nodes between two sites that are a round trip of 80 ms apart.",
 )
+@click.option(
+    "--shops",
+    is_flag=True,
+    help="Run a head office and two shops, one node each, whose lines you can cut.",
+)
 def demo(
-    count: int, replicas: int, port: int | None, data_dir: Path | None, sites: bool
+    count: int, replicas: int, port: int | None, data_dir: Path | None, **kinds: bool
 ) -> None:
     """
     Run a cluster on this machine until Ctrl-C.
@@ -66,6 +72,12 @@ def demo(
     Shows its nodes in a browser.  Type "cut 2" to cut node 2 off from the others,
     "heal" to end that, "kill 1" and "start 1" to kill a node and to start it again.
     """
+    sites, shops = kinds["sites"], kinds["shops"]
+    if shops and (sites or (count, replicas) != (DEMO_NODES, DEMO_REPLICAS)):
+        raise click.UsageError(
+            "--shops does not go with --nodes, --replicas or --sites"
+        )
+    count = 1 + DEMO_SHOPS if shops else count
     if port is not None and port + count > 65535:
         raise click.UsageError(
             f"--port {port} leaves no room for {count} nodes and the page"
@@ -85,6 +97,7 @@ def demo(
         may_move=port is None and data_dir is None,
         directory=data_dir,
         has_sites=sites,
+        has_shops=shops,
     )
     with one_line_errors():
         sys.exit(run_demo(plan, echo=click.echo))

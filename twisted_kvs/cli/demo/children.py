@@ -24,7 +24,7 @@ ROUND_TRIP_S = 0.08
 _OURS = (
     *("K", "VIEW", "IPPORT", "KVS_LISTEN", "KVS_REDIS_LISTEN"),
     *("KVS_DATA_DIR", "KVS_DRAIN_S", "KVS_REDIS_ANNOUNCE", "KVS_GROUPS"),
-    *("KVS_SITE", DISTANT),
+    *("KVS_SITE", "KVS_LINK", DISTANT),
 )
 
 
@@ -45,6 +45,11 @@ class NodePlan:
     def site(self) -> str:
         """The node's site; empty if it has none."""
         return self.settings.get("KVS_SITE", "")
+
+    @property
+    def shop(self) -> str:
+        """The name of the node's shop; empty if it is none."""
+        return Path(self.settings.get("KVS_LINK", "")).stem
 
 
 class Spawn(Protocol):

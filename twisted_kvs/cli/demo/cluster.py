@@ -40,7 +40,7 @@ from twisted_kvs.service.env_values import find_path
 from .children import Child, NodePlan, Spawn, spawn_with
 from .input_lines import follow_lines
 from .plan import HOST, DemoPlan, can_listen, find_ports, is_asked, node_plans
-from .welcome import things_to_try, welcome
+from .welcome import things_to_try, welcome, welcome_to_shops
 
 READY_S = 60.0
 """
@@ -68,6 +68,8 @@ class Demo:
     echo: Echo
     welcome: str
     """The instructions that the demo prints once all nodes answer."""
+    on_cut: Callable[[Collection[int]], object] = lambda _: None
+    """Called with the nodes on one side of each partition; with none when it ends."""
 
     def __post_init__(self) -> None:
         self._children: list[Child] = []
@@ -96,8 +98,10 @@ class Demo:
     @property
     def state(self) -> dict[str, list[int]]:
         """The numbers of the nodes that are partitioned off, and of those that run."""
+        shops = [node.number for node in self.nodes if node.shop]
         running = [child.node.number for child in self._children if child.alive]
-        return {"cut": sorted(self._cut), "running": running}
+        state = {"cut": sorted(self._cut), "running": running}
+        return state | {"shops": shops} if shops else state
 
     def order(self, text: str) -> Deferred[str]:
         """
@@ -130,11 +134,12 @@ class Demo:
         if self._stopping or not self._up:
             raise BadRequest("the nodes are starting or stopping")
         known = {str(node.number): node.number for node in self.nodes}
+        shops = {node.shop: node.number for node in self.nodes if node.shop}
         word, *names = text.split() or [""]
         if word == "cut":
             of_site = [str(node.number) for node in self.nodes if [node.site] == names]
             names = of_site or names
-        chosen = {known.get(name, -1) for name in names}
+        chosen = {(known | shops).get(name, -1) for name in names}
         everyone, running = set(known.values()), set(self.state["running"])
         match word, sorted(chosen):
             case "cut", [_, *_] if chosen < everyone:
@@ -169,6 +174,7 @@ class Demo:
 
     def _cut_off(self, numbers: Iterable[int]) -> None:
         self._cut = frozenset(numbers)
+        self.on_cut(self._cut)
         for child in self._children:
             self._tell_cut(child)
 
@@ -283,6 +289,7 @@ def _run(plan: DemoPlan, directory: Path, echo: Echo, *, is_found: bool) -> int:
     nodes = node_plans(plan, directory)
     # Imported here because it imports Klein, which installs a reactor.
     from .port import make_site
+    from .shops import open_lines
 
     def say(text: str) -> None:
         # The demo goes on if nothing reads its output, or its terminal is closed.
@@ -300,19 +307,26 @@ def _run(plan: DemoPlan, directory: Path, echo: Echo, *, is_found: bool) -> int:
             async with client:
                 return await client.ask("GET", "/health/live")  # Needs no token.
 
+        kvs, page_port = own_command(), plan.page_port
+        if plan.has_shops:
+            text = welcome_to_shops(nodes, page_port, kvs, ca)
+        else:
+            to_try = things_to_try(nodes, kvs, ca)
+            text = welcome(
+                nodes,
+                plan.replicas,
+                page_port=page_port,
+                to_try=to_try,
+                is_found=is_found,
+            )
         demo = Demo(
             nodes,
             reactor=reactor,
             spawn=spawn_with(reactor, os.environ),
             ask=lambda name: ensureDeferred(ask(name)),
             echo=say,
-            welcome=welcome(
-                nodes,
-                plan.replicas,
-                page_port=plan.page_port,
-                to_try=things_to_try(nodes, own_command(), ca),
-                is_found=is_found,
-            ),
+            welcome=text,
+            on_cut=open_lines(nodes, reactor, os.environ, ca),
         )
         site = make_site([n.name for n in nodes], demo, reactor=reactor, ca=ca)
         reactor.listenTCP(plan.page_port, site, interface=HOST)

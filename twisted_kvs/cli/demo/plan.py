@@ -36,6 +36,8 @@ class DemoPlan:
     """The Redis port of each node; ``find_ports`` chooses them."""
     has_sites: bool = False
     """Whether each half of the nodes is a site."""
+    has_shops: bool = False
+    """Whether node 0 is a head office, and each other node one of its shops."""
 
     @property
     def page_port(self) -> int:
@@ -60,6 +62,7 @@ def node_plans(plan: DemoPlan, directory: Path) -> list[NodePlan]:
                 "KVS_DATA_DIR": str(directory / str(port)),
                 "KVS_DRAIN_S": "0",
                 **(_site_settings(port, ports) if plan.has_sites else {}),
+                **(_shop_settings(number, port, directory) if plan.has_shops else {}),
             },
             log=directory / f"{port}.log",
         )
@@ -73,6 +76,11 @@ def _site_settings(port: int, ports: range) -> dict[str, str]:
     sites = {one: SITES[2 * n // len(ports)] for n, one in enumerate(ports)}
     distant = [f"{HOST}:{one}" for one in ports if sites[one] != sites[port]]
     return {"KVS_SITE": sites[port], DISTANT: " ".join(distant)}
+
+
+def _shop_settings(number: int, port: int, directory: Path) -> dict[str, str]:
+    link = {"KVS_LINK": str(directory / f"shop{number}.link")} if number else {}
+    return {"K": "1", "VIEW": f"{HOST}:{port}", **link}
 
 
 def taken_port(plan: DemoPlan, *, is_free: Callable[[int], bool]) -> int | None:

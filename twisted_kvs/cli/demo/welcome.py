@@ -86,3 +86,45 @@ def welcome(
             "",
         ]
     )
+
+
+def welcome_to_shops(
+    nodes: Sequence[NodePlan], page_port: int, kvs: str, ca: str | None
+) -> str:
+    """Return the instructions of ``kvs demo --shops``, as ``welcome`` does."""
+    listed = "\n".join(
+        f"  node {n.number}  {n.name}  {n.shop or 'head office':11}  "
+        f"Redis port {n.redis_port}"
+        for n in nodes
+    )
+    kvs = f"KVS_CA={shlex.quote(ca)} {kvs}" if ca else kvs
+    redis = f"redis-cli --tls --cacert {shlex.quote(ca)}" if ca else "redis-cli"
+    office, shop = nodes[0], nodes[-1]
+    return f"""\
+A head office and {len(nodes) - 1} shops are up, each a cluster of its own:
+
+{listed}
+
+Each shop has the rules: --pull price: --push sale: --send orders --receive jobs
+
+Watch them in a browser: http://{HOST}:{page_port}/
+
+Type here to cut a shop's line or kill nodes:
+
+  cut {shop.shop}    heal    kill 0    start 0
+
+Try, in another terminal:
+
+  {kvs} put --node {office.name} price:coffee 3
+  {kvs} get --node {shop.name} price:coffee
+  {kvs} incr --node {shop.name} sale:coffee
+  {kvs} get --node {office.name} {shop.shop}:sale:coffee
+  {redis} -p {shop.redis_port} lpush orders beans
+  {redis} -p {office.redis_port} lrange orders 0 -1
+  {kvs} status --node {office.name}
+
+Sell and order while the line is cut: after heal, head office has each once.
+
+Logs: {office.log.parent}/*.log
+Stop all: Ctrl-C
+"""
