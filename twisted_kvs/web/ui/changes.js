@@ -2,6 +2,9 @@
 
 const CHANGES_SHOWN = 50;
 const LISTED_MAX = 1000;
+// Links write their own keys all the time.  The list has these only if the prefix names them.
+const LINK_RECORDS = "~link:";
+const isWanted = (key) => !key.startsWith(LINK_RECORDS) || place.prefix.startsWith(LINK_RECORDS);
 
 // Kept for this tab: a reload shows the changes again, and continues at the checkpoints.
 const feed = { prefix: "", db: "0", checkpoints: {}, changes: [], ...JSON.parse(sessionStorage.getItem("feed")) };
@@ -9,20 +12,20 @@ const feed = { prefix: "", db: "0", checkpoints: {}, changes: [], ...JSON.parse(
 async function loadChanges() {
   if (feed.db !== place.db) Object.assign(feed, { db: place.db, checkpoints: {}, changes: [] });
   if (feed.prefix !== place.prefix) Object.assign(feed, { prefix: place.prefix, checkpoints: {} });
-  const nodes = NODES.length ? writers().filter((node) => node !== undefined) : [0];
+  const nodes = demo.shops ? demo.running : NODES.length ? writers().filter((node) => node !== undefined) : [0];
   const found = await Promise.allSettled(nodes.map(readFeed));
   const read = found.filter(({ value }) => value).map(({ value }) => value);
   if (!read.length && found.length) throw found[0].reason;
   return () => {
     for (const { node, checkpoint, news } of read) {
       feed.checkpoints[node] = checkpoint;
-      news.forEach(addChange);
+      news.forEach((change) => addChange(demo.shops ? { ...change, node_id: node } : change));
     }
     feed.changes = feed.changes.sort((one, other) => other.timestamp - one.timestamp).slice(0, CHANGES_SHOWN);
     sessionStorage.setItem("feed", JSON.stringify(feed));
     // The queue has its own section, and the user has not written the samples.
     const newest = feed.changes.find(({ key }) => key !== QUEUE_KEY && !key.startsWith(SAMPLE_PREFIX));
-    if (newest) follow(newest.key);
+    if (newest) follow(keyAt(newest.key, viewed()));
     drawChanges();
   };
 }
@@ -35,7 +38,8 @@ async function readFeed(node) {
     const lines = (await (await ask(`/v1/watch?${query}`, { node })).text()).trimEnd().split("\n");
     const { checkpoint } = JSON.parse(lines.pop());
     // Of many changes only the last are shown; without a pattern the others need not be parsed.
-    const changes = lines.filter((line) => line.startsWith('{"type":"key"')).slice(place.match ? 0 : -CHANGES_SHOWN);
+    const changes = lines.filter((line) => line.startsWith('{"type":"key"') && isWanted(line.split('"key":"')[1] ?? ""))
+      .slice(place.match ? 0 : -CHANGES_SHOWN);
     const news = since === undefined ? await listNewest(node)
       : matching(changes.map((line) => JSON.parse(line))).slice(-CHANGES_SHOWN);
     return { node, checkpoint, news: await withValues(news, node) };
@@ -50,7 +54,7 @@ async function readFeed(node) {
 async function listNewest(node) {
   const query = queryOf({ limit: LISTED_MAX, values: false, prefix: place.prefix });
   const { keys, next } = await fetchJson(`/v1/keys?${query}`, { node });
-  return next ? [] : matching(keys).sort((one, other) => other.timestamp - one.timestamp).slice(0, CHANGES_SHOWN);
+  return next ? [] : matching(keys).filter(({ key }) => isWanted(key)).sort((one, other) => other.timestamp - one.timestamp).slice(0, CHANGES_SHOWN);
 }
 
 // Two nodes may report the same change.  A deletion comes without its time.

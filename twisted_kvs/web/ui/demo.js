@@ -6,7 +6,7 @@ const COUNTED_KEY = "visits";
 // Not red or green: these look like a state of the node, and some people see them as one.
 const COLOURS = ["blue", "orange", "purple", "gold", "deeppink"];
 
-const demo = { cut: [], running: [0] }; // as the demo's port says
+const demo = { cut: [], running: [0] }; // as the demo's port says; with --shops also `shops`
 const heal = { since: null, tookS: null, at: null }; // of the last partition, by performance.now()
 
 // The node whose view is shown: the one that was clicked, while it runs.
@@ -18,7 +18,7 @@ const viewed = () => {
 const target = () => Number(place.node ?? Math.min(2, NODES.length - 1));
 // With sites, the button cuts off the whole site of that node.
 const targetSite = () => siteOf(NODES[target()]);
-const targetName = () => targetSite() ?? `node ${target()}`;
+const targetName = () => targetSite() ?? (demo.shops ? titleOf(target()) : `node ${target()}`);
 const targets = () => mine?.sites?.[targetSite()]?.members.map((name) => NODES.indexOf(name)) ?? [target()];
 
 // Knows of a partition at once: the nodes themselves need seconds to believe a member dead.
@@ -68,9 +68,11 @@ function drawDemo(nodes) {
   const [isCut, isDown, differ] = [demo.cut.length > 0, !demo.running.includes(target()), doDiffer(nodes)];
   $("demo").hidden = NODES.length < 2;
   say("cut", isCut ? "Heal the network" : `Cut ${targetName()} off`);
-  say("kill", `${isDown ? "Start" : "Kill"} node ${target()}`);
+  say("kill", `${isDown ? "Start" : "Kill"} ${demo.shops ? targetName() : `node ${target()}`}`);
   $("kill").classList.toggle("danger", !isDown);
   $("kill").classList.toggle("main", isDown);
+  $("cut").classList.toggle("main", !isDown && (!isCut || differ));
+  if (demo.shops) return drawShopActions();
   writers().forEach((node, index) => {
     const side = ["one", "other"][index];
     const [button, counter] = [$(side), $(`count-${side}`)];
@@ -81,7 +83,6 @@ function drawDemo(nodes) {
     }
     button.classList.toggle("main", !isDown && isCut && !differ);
   });
-  $("cut").classList.toggle("main", !isDown && (!isCut || differ));
   drawQueue();
 }
 

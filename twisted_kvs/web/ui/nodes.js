@@ -24,7 +24,7 @@ async function loadNodes() {
     reports.clear();
     for (const report of found) {
       // What was written since the last look may still be on its way.
-      report.lacks = countLacking(report.version_vector, known);
+      report.lacks = demo.shops ? 0 : countLacking(report.version_vector, known);
       reports.set(report.name, report);
     }
     known = joinVectors(found.map((report) => report.version_vector));
@@ -32,6 +32,7 @@ async function loadNodes() {
     isLost = !NODES.length && !found.length;
     noteAgreement(found.length === asked.length && found.every(hasAll));
     drawNodes();
+    if (found.length) loadLinks();
   };
 }
 
@@ -42,7 +43,7 @@ async function loadReport(node, key) {
   try {
     const report = await fetchJson("/kvs/status", { node });
     if (key !== null) {
-      const answer = await ask(`/v1/keys?${queryOf({ values: false }, [key])}`, { node });
+      const answer = await ask(`/v1/keys?${queryOf({ values: false }, [keyAt(key, node)])}`, { node });
       [report.answer] = await withValues((await answer.json()).keys, node);
       if (answer.headers.has("KVS-Stale") && !report.answer.etag) report.answer.shown = NO_COPY;
     }
@@ -60,7 +61,8 @@ async function loadReport(node, key) {
 // --- What is true of each node ---
 
 function describeNode(name) {
-  const [peer, report, number] = [mine.peers[name], reports.get(name), mine.numbers[name]];
+  const [peer, report, number] = [mine.peers[name], reports.get(name),
+    demo.shops ? NODES.indexOf(name) : mine.numbers[name]];
   const inDemo = NODES.includes(name);
   const isUp = !isLost && (inDemo ? demo.running.includes(number) : !peer || peer.alive);
   const node = {
@@ -99,6 +101,7 @@ function describeCluster(nodes) {
   const sides = [true, false].map((isApart) => up.filter((node) => node.isApart === isApart));
   const numbers = (some) => capitalize(listNodes(some.map(({ number }) => number)));
   if (isLost) return ["down", `This page cannot reach ${NODES.length ? "the demo" : "its node"}`];
+  if (demo.shops) return describeShops(nodes);
   if (mine.removed) return ["down", "This node was removed from the cluster"];
   if (mine.data?.refuses_writes) return ["down", "The cap on the data is reached: writes fail"];
   const trouble = describeGroupTrouble();
@@ -131,13 +134,13 @@ function drawNodes() {
     if (isLost) say("headline", "This page cannot reach its node");
     return;
   }
-  const nodes = mine.view.map(describeNode);
+  const nodes = (demo.shops ? NODES : mine.view).map(describeNode);
   const [state, headline] = describeCluster(nodes);
   $("headline").dataset.state = state;
   say("headline", headline);
   if (mine.release) say("release", mine.release); // The node may be updated while the page is open.
   document.title = `${headline} - twisted-kvs`;
-  const answers = [...new Set(nodes.map(({ answer }) => answer?.etag))];
+  const answers = demo.shops ? [] : [...new Set(nodes.map(({ answer }) => answer?.etag))];
   const sides = [false, true].map((isApart) => nodes.filter((node) => node.isApart === isApart))
     .filter((side) => side.length);
   glide($("nodes"), () => show($("nodes"), ...sides.flatMap((side, index) => [
@@ -152,7 +155,7 @@ function drawNodes() {
   drawGroups();
   if (NODES.length) drawDemo(nodes);
   say("hint", isLost ? "It has ended, or does not answer. The page keeps trying."
-    : NODES.length ? hintOf(nodes)
+    : demo.shops ? hintOfShops() : NODES.length ? hintOf(nodes)
     : `This is node ${mine.numbers[mine.name]}, ${mine.name}. ` + (nodes.length > 1
       ? "You see the cluster as it does." : "Add others, and each keeps taking writes when it is cut off."));
 }
@@ -214,7 +217,8 @@ function drawNode({ name, number, answer, isUp, isReplica, isPrimary, state, inD
   ...(inDemo ? [html("bdi", { class: "answer" }, isUp ? value : "no answer")] : []),
   html("span", { class: inDemo ? "quiet" : "address" }, name),
   html("span", { class: "quiet state" },
-    [siteOf(name), state || (isReplica ? `${isPrimary ? "primary " : ""}replica${describeShare(name)}` : "proxy")]
+    demo.shops ? [titleOf(number), state].filter(Boolean).join(": ")
+    : [siteOf(name), state || (isReplica ? `${isPrimary ? "primary " : ""}replica${describeShare(name)}` : "proxy")]
       .filter(Boolean).join(": ")),
   ...(inDemo ? [] : [html("span", { class: "quiet" }, `release ${release ?? "unknown"}`)]));
 }

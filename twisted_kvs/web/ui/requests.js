@@ -49,7 +49,8 @@ async function ask(path, { node = viewed(), headers = {}, ...rest } = {}) {
 }
 
 const fetchJson = async (...request) => (await ask(...request)).json();
-const inSession = (payload = session) => (payload ? { "KVS-Causal-Payload": payload } : {});
+// A shop would wait for the writes that a payload of head office names.
+const inSession = (payload = session) => (payload && !demo.shops ? { "KVS-Causal-Payload": payload } : {});
 
 // Runs Redis commands on one key, as a transaction, and returns their replies.  The commands
 // are given without the key, which follows the name or a list of name and subcommand.
