@@ -208,6 +208,23 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot compact: writes are missing on every member"
           see: docs/operations/troubleshooting.md#compaction-is-blocked
+      # Each replica of head office has the metrics of all shops; a shop raises one alert.
+      - alert: KvsShopSilent
+        expr: time() - max by (link) (kvs_link_last_contact_timestamp_seconds{end="office"}) > 900 and on (link) kvs_link_state{end="office",state="cut"}
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The shop {{ $labels.link }} has not reached head office for {{ $value | humanizeDuration }}"
+          see: docs/operations/monitoring.md#alerts
+      - alert: KvsLinkHeld
+        expr: max by (link) (kvs_link_state{state="held"}) == 1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The link of {{ $labels.link }} is held; kvs link resume says why"
+          see: docs/operations/monitoring.md#alerts
       - alert: KvsLogLinesDropped
         expr: sum without (group) (increase(kvs_log_lines_dropped_total[10m])) > 0
         labels:

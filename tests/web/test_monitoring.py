@@ -13,9 +13,11 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from tests.certificates import write_certificate
 from tests.groups.machines import MachinesCase
+from tests.links.shops import pass_wall_time, report
 from tests.pages import PROJECT
 from tests.selection import slow
 from tests.test_documentation import anchors
+from twisted_kvs.links.node_links import SURVEY_S
 
 ALERTS = PROJECT / "deploy/monitoring/alerts.yaml"
 DASHBOARD = PROJECT / "deploy/monitoring/dashboard.json"
@@ -44,17 +46,23 @@ class MonitoringTests(MachinesCase):
     """Alerts and dashboard use only metrics that nodes have."""
 
     def setUp(self) -> None:
-        """Read the metrics of a machine with groups and TLS that has stored a value."""
+        """Read the metrics of a machine with groups and TLS, and of a head office."""
         super().setUp()
         directory = Path(self.mktemp())
         directory.mkdir()
         files = write_certificate(directory, trustme.CA())
         machine, _ = self.cluster(2, 2, k=2, KVS_TLS="allow", **files)
         machine.put("k")
-        answer = machine.ask("GET", "/metrics")
+        pass_wall_time(self)
+        office = self.machine(1)
+        self.network.advance(1)
+        report(office, "silent", every_s=1)
+        report(office, "held", held=True)
+        self.network.advance(SURVEY_S)
+        text = b"".join([one.ask("GET", "/metrics").body for one in (machine, office)])
         self.labels: dict[str, dict[str, set[str]]] = {}
         """The labels of each metric, and their values."""
-        for family in text_string_to_metric_families(answer.body.decode()):
+        for family in text_string_to_metric_families(text.decode()):
             for sample in family.samples:
                 labels = self.labels.setdefault(sample.name, {})
                 for name, value in sample.labels.items():
