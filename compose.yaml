@@ -11,6 +11,7 @@
 #   KVS_SECRET_FILE, KVS_AUTH_FILE
 #                 files in it: /run/kvs/secrets in place of KVS_SECRET, and /run/kvs/auth,
 #                 with which clients need tokens
+#   KVS_LINK      for a shop: the file of kvs link add in it, such as /run/kvs/link
 #   KVS_GROUPS    processes in each node, default 1; it can be raised, but not lowered.  With more,
 #                 Redis clients must support Redis Cluster and reach the nodes' network
 #   KVS_DATA_BYTES_MAX, KVS_EVICTION_POLICY
@@ -68,6 +69,7 @@ x-settings: &settings
   KVS_EVICTION_POLICY:
   KVS_ID_KEYS:
   KVS_MAJORITY_KEYS:
+  KVS_LINK:
 
 # A directory, not single files: a container does not see that a mounted file was replaced.
 # Without KVS_FILES it is an empty volume.

@@ -96,6 +96,9 @@ env:
   # For a cache, at most a third of the volume: docs/operations/eviction.md.
   # KVS_DATA_BYTES_MAX: 512mb
   # KVS_EVICTION_POLICY: allkeys-lru
+  # For a shop: add the file of "kvs link add" to the secret, as the entry "link".  With
+  # networkPolicy, site.peers must name head office, and there the shops; that opens only port 8080.
+  # KVS_LINK: /run/kvs/link
 
 # For each group: the chart multiplies cpu and memory by "groups".
 resources:
