@@ -166,8 +166,7 @@ class Mirror(Transfer):
             if (await self.target.ask(Load(self.rule))).etag != self._stored.etag:
                 raise ConditionFailed("the record of the mirror has changed")
             self._checked_at = now
-        if self._record.large:
-            await self._copy_part()
+        await self._copy_part()  # It also drops the copy of a value that is gone.
         if self._is_live and self._record.sweep is not None:
             await self._sweep(self._record.sweep)
 
