@@ -15,11 +15,11 @@ from weakref import WeakKeyDictionary
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
-from twisted.trial.unittest import SynchronousTestCase
+from twisted.trial.unittest import FailTest, SynchronousTestCase
 
 from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.errors import PeerUnreachable, error_of
+from twisted_kvs.core.errors import KVSError, PeerUnreachable, error_of
 from twisted_kvs.core.link_rules import LinkRules
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.limits.admission import PortState
@@ -69,9 +69,23 @@ class Cluster:
         found = [self._machines.nodes.get(name) for name in self.names]
         return sorted(filter(None, found), key=lambda n: not n.primary_order.is_primary)
 
-    def start(self) -> None:
-        """Start the nodes that do not run."""
-        stopped = [name for name in self.names if name not in self._machines.nodes]
+    def primaries(self) -> list[Node]:
+        """Return the primaries that serve clients."""
+        found = [node for node in self.nodes() if node.primary_order.is_primary]
+        return [node for node in found if not node.obstacle(draining=False)]
+
+    def is_calm(self) -> bool:
+        """Whether all nodes serve, have the same writes, and agree on the primary."""
+        first, *others = nodes = self.nodes()
+        return (
+            len(self.primaries()) == 1
+            and not any(node.obstacle(draining=False) for node in nodes)
+            and all(n.replica.durable.vv == first.replica.durable.vv for n in others)
+        )
+
+    def start(self, *names: Name) -> None:
+        """Start some nodes, or all, unless they run."""
+        stopped = [n for n in names or self.names if n not in self._machines.nodes]
         self._machines.start(stopped, view=self.names)
 
     def kill(self, *nodes: Node, keep_disk: bool = True) -> None:
@@ -169,7 +183,9 @@ class Line:
         late_s = chain.loses(call)
         if late_s is not None:
             late = deferLater(chain.machines.clock, late_s, arrive)
-            late.addCallback(_discard).addErrback(lambda _: None)
+            chain.late.add(late)
+            late.addCallbacks(_discard, lambda failure: failure.trap(KVSError))
+            late.addErrback(chain.failed).addBoth(lambda _: chain.late.remove(late))
             await deferLater(self.node.runtime.clock, 0.05)
             raise PeerUnreachable("the answer is lost")
         answer = await self._wait(office, arrive())
@@ -251,6 +267,9 @@ class Chain:
         self.delay_s = 0.005
         self.loses: Callable[[Call[Any]], float | None] = lambda call: None
         """Returns for a call whose answer is lost after how long it arrives."""
+        self.late: set[Deferred[Any]] = set()
+        """Those of these calls that have not ended."""
+        self.on_step: Callable[[], None] = lambda: None
         self.everywhere = False
         """Whether each node of the shop runs the link, so that two run at once."""
         self.streams: dict[Deferred[Any], tuple[Node, Node]] = {}
@@ -281,6 +300,7 @@ class Chain:
                 self.stop_link(node)
             elif node not in self.running:
                 self._start_link(node)
+        self.on_step()
 
     def _start_link(self, node: Node) -> None:
         async def keep_token(token: str) -> None:
@@ -288,16 +308,18 @@ class Chain:
 
         self.lines[node] = line = Line(self, node)
         shop = LocalEnd(Store(node), "", WeakKeyDictionary())
-        link = Link(
-            self.rules, shop, line, world_of(node), keep_token, lambda _: None, 5
-        )
+        world = world_of(node)
+        world = world._replace(now=_without_spinning(world.now))
+        link = Link(self.rules, shop, line, world, keep_token, lambda _: None, 5)
         self.running[node] = [*map(ensureDeferred, link.loops())]
         for loop in self.running[node]:
-            loop.addErrback(self._failed)
+            loop.addErrback(self.failed)
 
-    def _failed(self, failure: Failure) -> None:
+    def failed(self, failure: Failure) -> None:
         if not failure.check(CancelledError):
-            self.machines.deaths.append(AssertionError(failure.getTraceback()))
+            # Only a failed check may count as catching a mutation.
+            kind = FailTest if failure.check(FailTest) else RuntimeError
+            self.machines.deaths.append(kind(failure.getTraceback()))
 
     def stop_link(self, node: Node) -> None:
         """Stop the link of a node; if that is a primary, it starts again."""
@@ -321,7 +343,7 @@ class Chain:
             states = {one.state for one in found.rules} if found else set()
             if found and found.state == state and states <= {state, "live"}:
                 return found
-        raise AssertionError(f"the link is not {state}: {found}")
+        raise FailTest(f"the link is not {state}: {found}")
 
     def resume(self, choice: Choice, *, end: Cluster | None = None) -> None:
         """Choose for all holds, as ``kvs link resume`` does."""
@@ -329,6 +351,20 @@ class Chain:
         holds = {found.name: [one.hold.id for one in found.rules if one.hold]}
         resuming = (end or self.shop).links().resume(Resume(holds, choice))
         self.machines.wait(ensureDeferred(resuming), limit_s=5)
+
+
+def _without_spinning(now: Callable[[], float]) -> Callable[[], float]:
+    """Return a clock that ends a loop which never waits; that would hang the test."""
+    last, reads = 0.0, 0
+
+    def read() -> float:
+        nonlocal last, reads
+        last, reads = now(), reads + 1 if now() == last else 0
+        if reads > 10_000:
+            raise FailTest("the link spins, and blocks its node")
+        return last
+
+    return read
 
 
 def _break(stream: Deferred[Any]) -> None:

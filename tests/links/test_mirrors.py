@@ -4,11 +4,17 @@ from __future__ import annotations
 
 from typing import Any
 
+from msgspec import Raw
+from twisted.internet.defer import ensureDeferred
+
 from tests.links.chain import RULES, ChainCase, Cluster
 from tests.selection import slow
-from twisted_kvs.core.link_rules import LinkRules
+from twisted_kvs.core.errors import ConditionFailed
+from twisted_kvs.core.link_rules import LinkRules, Rule
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.links.calls import Apply, Call, Follow
+from twisted_kvs.links.calls import Apply, Call, Change, FindMissing, Follow, Progress
+from twisted_kvs.links.mirror_end import MirrorEnd
+from twisted_kvs.links.store import Store
 from twisted_kvs.simulation.world.redis_client import RefusedCommand
 
 
@@ -147,7 +153,9 @@ class FullCopyTests(ChainCase):
             self.advance(0.05)
             self.assertEqual(self.shop("EXISTS", "price:00000", "price:00019"), 2)
         self.assert_mirrored()
-        self.assertIn("FindMissing", [type(one).__name__ for one in line.calls])
+        # With a checkpoint, a source that is restored meanwhile refuses to answer.
+        asked = [one for one in line.calls if isinstance(one, FindMissing)]
+        self.assertEqual({bool(one.since) for one in asked}, {True})
 
     @slow
     def test_cuts_in_the_middle(self) -> None:
@@ -189,6 +197,21 @@ class FullCopyTests(ChainCase):
         self.shop("SET", "sale:1", "new")
         self.advance(8)
         self.assertEqual(self.office("GET", "shop7:sale:1"), b"new")
+
+    def test_two_links_at_once(self) -> None:
+        """Only one of them writes, even if its changes need several batches."""
+        self.start()
+        self.chain.cut_line()
+        rule, wait = Rule("push", "sale:"), self.chain.machines.wait
+        end = MirrorEnd(Store(self.office.nodes()[0]), "shop7", rule)
+        stored, applying = wait(ensureDeferred(end.load())), []
+        for link, count in ("a", 500), ("b", 1):
+            changes = [Change(f"{link}{n}", Raw(b'{"value":1}')) for n in range(count)]
+            call = Apply(rule, stored, Progress(link), changes)
+            applying.append(ensureDeferred(end.apply(call)))
+            applying[-1].addErrback(lambda failure: failure.trap(ConditionFailed))
+        self.advance(1)
+        self.assertEqual(self.office("EXISTS", "shop7:sale:a0", "shop7:sale:b0"), 1)
 
     def test_a_partition_in_the_shop(self) -> None:
         """Counters and lists that both sides have written do not add up."""

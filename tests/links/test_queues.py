@@ -5,10 +5,13 @@ from __future__ import annotations
 from itertools import cycle
 from typing import Any
 
+from twisted.internet.defer import ensureDeferred
+
 from tests.links.chain import ChainCase
-from twisted_kvs.core.link_rules import LinkRules
+from twisted_kvs.core.errors import Forbidden
+from twisted_kvs.core.link_rules import LinkRules, Rule
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.links.calls import Accept, Call
+from twisted_kvs.links.calls import Accept, Call, Offer
 
 
 def numbered(first: int, end: int) -> list[bytes]:
@@ -91,6 +94,14 @@ class QueueTests(ChainCase):
         self.shop("RPOP", "orders")
         self.chain.reach("live")
         self.assertEqual(self.office.queue("orders"), [b"before", b"after"])
+
+    def test_lists_of_others(self) -> None:
+        """A shop reads neither the list that it sends to, nor one without a rule."""
+        self.start()
+        [line] = self.chain.lines.values()
+        for rule in Rule("send", "orders"), Rule("receive", "secrets"):
+            asking = ensureDeferred(line.ask(Offer(rule, [], "new")))
+            self.assertRaises(Forbidden, self.chain.machines.wait, asking)
 
     def test_large_elements(self) -> None:
         """Elements that do not fit into one reply move in smaller batches."""
