@@ -78,6 +78,8 @@ class Part(Message, frozen=True):
     """Where the next part begins; ``0`` after the last."""
     offset: int
     """How many items this part and the earlier ones have."""
+    etag: str = ""
+    """That of the key; empty if it has changed while this part was read."""
 
 
 class Names(Message, frozen=True):

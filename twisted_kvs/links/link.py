@@ -120,8 +120,9 @@ class Link:
         # The first error says most: the others come from closing the connections.
         if not self._cut:
             self._cut = str(error)
-            for task in self._tasks:
-                task.transfer.interrupt()  # Head office may be another one afterwards.
+            for task in self._tasks:  # Head office may be another one afterwards.
+                task.transfer.interrupt()
+                task.assess_at = 0
 
     async def _try(self, task: _Task) -> None:
         transfer, world = task.transfer, self.world

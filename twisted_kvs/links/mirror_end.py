@@ -139,7 +139,7 @@ class MirrorEnd:
 
     async def find_missing(self, call: FindMissing) -> Names:
         keys = {self._key(name): name for name in call.names}
-        present = await self.store.present([*keys], await self._payload(call.since))
+        present = await self.store.etags([*keys], await self._payload(call.since))
         return Names([name for key, name in keys.items() if key not in present])
 
     async def read_part(self, call: ReadPart) -> Part | None:
@@ -147,17 +147,20 @@ class MirrorEnd:
         if not value.kind:
             raise BadRequest("a large value needs a kind")
         kind, key = kind_named(value.kind), self._prefix + unquote_to_bytes(name)
-        word = kind.type.encode()
+        word, past = kind.type.encode(), await self._payload(call.since)
+        before = await self.store.etags([self._key(name)], past)
         found, (cursor, items) = await self.store.run(
             (self.rule.db, [b"TYPE", key]),
             (self.rule.db, [b"KVS.ELEMENTS", key, word, call.cursor.encode()]),
-            after=await self._payload(call.since),
+            after=past,
         )
         if found != kind.type:
             return None
         changes, offset = [], call.offset
         # The last id of a stream may be beyond its entries, so it comes last.
         last_id = value.last_id if cursor == b"0" else None
+        if last_id and kind is not ValueKind.STREAM:
+            raise BadRequest("only a stream has a last_id")
         for start in range(0, len(items) or bool(last_id), ELEMENTS_MAX):
             some = items[start : start + ELEMENTS_MAX]
             fields: dict[str, Any] = {**value_fields(_pack(kind, some), 0)}
@@ -171,7 +174,10 @@ class MirrorEnd:
                 Change(name, msgspec.Raw(_encode(fields | {"offset": offset})))
             )
             offset += len(some)
-        return Part(changes, cursor.decode(), offset)
+        is_same = before == await self.store.etags([self._key(name)], past)
+        return Part(
+            changes, cursor.decode(), offset, "".join(before.values()) * is_same
+        )
 
     # The target.
 
@@ -199,7 +205,7 @@ class MirrorEnd:
             for one in call.changes
         ]
         if call.only_new and not call.is_part:
-            present = await self.store.present([one.key for one in writes])
+            present = await self.store.etags([one.key for one in writes])
             new = [one for one in writes if one.value and one.key not in present]
             writes = [msgspec.structs.replace(one, expects=()) for one in new]
         record = Record(self._record_key, call.stored.records, call.stored.etag)
@@ -216,7 +222,7 @@ class MirrorEnd:
         name = database_and_name(key)[1]
         only_if = [Record(self._record_key, [], call.etag).unchanged]
         commands: list[Command] = [(db, [b"RENAME", self._hidden, name])]
-        if call.only_new and await self.store.present([key]):
+        if call.only_new and await self.store.etags([key]):
             commands = [(db, [b"DEL", self._hidden])]
         elif call.only_new:
             only_if.append(Write(key, None, (), checks_only=True))
@@ -238,8 +244,9 @@ def _decoded(change: Change) -> _Value:
     text = bytes(change.write)
     list(check_nesting(text))
     try:
-        return msgspec.json.decode(text, type=_Value)
-    except msgspec.DecodeError as error:
+        # msgspec does not check the encoding of a raw value.
+        return msgspec.json.decode(text.decode(), type=_Value)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise BadRequest(f"the value of {change.name!r:.200}: {error}") from None
 
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Mapping
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
@@ -61,6 +61,13 @@ class _Copy:
     began: float
     cursor: str = "0"
     offset: int = 0
+    etags: set[str] = field(default_factory=set)
+    """Those of its parts."""
+
+    @property
+    def is_mixed(self) -> bool:
+        """Whether the value has changed during the copy."""
+        return len(self.etags) > 1 or "" in self.etags
 
 
 @dataclass(eq=False)
@@ -79,10 +86,14 @@ class Mirror(Transfer):
         self._copy: _Copy | None = None
         self._rests: dict[str, float] = {}
         """Until when each large value waits."""
+        self._discarded: set[str] = set()
+        """The large values whose last copy was mixed.  The next one is published in any
+        case, or a busy value would never arrive."""
         self._fill: Mirror | None = None
 
     async def run(self, choices: Mapping[str, Choice]) -> None:
         self._stored = await self.target.ask(Load(self.rule))
+        self._discarded.intersection_update(self._record.large)
         self._copy, self._is_live, self._checked_at = None, False, self.world.now()
         if not self.fills:
             self._record, self._seen = await self._begin(choices), set()
@@ -237,12 +248,17 @@ class Mirror(Transfer):
         elif part:
             await self._apply(part.changes, record, is_part=True)
             copy.cursor, copy.offset = part.cursor, part.offset
+            copy.etags.add(part.etag)
             if part.cursor != "0":
                 return False
+            if copy.is_mixed and change.name not in self._discarded:
+                self._discarded.add(change.name)
+                return True
             if part.offset:
                 etag = self._stored.etag
                 await self.target.ask(Publish(self.rule, etag, change.name, self.fills))
         large = dict(record.large)
+        self._discarded.discard(change.name)
         if (latest := large.pop(change.name)) is not change:
             large[change.name] = latest  # It has changed again, and goes last.
         await self._apply(whole, replace(record, large=large))

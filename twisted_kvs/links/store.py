@@ -181,27 +181,28 @@ class Store:
         look = partial(self.node.reads.look, Operation.KEYS, "")
         options = RequestOptions(selection=selection)
         found = await list_database(look, EMPTY_PAYLOAD, options)
-        return _check_fresh(_checked(found, Listed))
+        listed = _checked(found, Listed)
+        return listed if values else _check_fresh(listed)
 
     async def entries(self, prefix: str) -> list[Entry]:
-        """Return all keys with a stored prefix, with their values."""
+        """Return all keys with a stored prefix, with values; they may be stale."""
         found, after = list[Entry](), cast(str | None, "")
         while after is not None:
             page = await self.page(prefix, after, values=True)
             found, after = found + page.entries, page.next
         return found
 
-    async def present(
+    async def etags(
         self, keys: list[str], after: Payload = EMPTY_PAYLOAD
-    ) -> set[str]:
-        """Return those keys that have a value."""
-        found = set()
+    ) -> dict[str, str]:
+        """Return the ETags of those keys that have a value."""
+        found = {}
         for at in range(0, len(keys), KEYS_MAX):
             selection = Selection(keys=tuple(keys[at : at + KEYS_MAX]), values=False)
             options = RequestOptions(selection=selection)
             page = await self.node.reads.look(Operation.KEYS, "", after, options)
             listed = _check_fresh(_checked(page, Listed))
-            found |= {one.key for one in listed.entries if one.etag}
+            found |= {one.key: one.etag for one in listed.entries if one.etag}
         return found
 
 
