@@ -8,8 +8,8 @@ holds that a restore has caused, and to wait until everything has arrived.
 
 from __future__ import annotations
 
+import contextlib  # Trial would take a global ``suppress`` for a list of warnings.
 from collections import Counter
-from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import count
 from typing import Any
@@ -319,7 +319,7 @@ class Play:
         for flow in self._flows.values():
             flow.chosen |= {h.id: h for kind, h in holds.items() if kind in flow.kinds}
         asked = Resume({"shop7": [one.id for one in holds.values()]}, self._choice)
-        with suppress(ConditionFailed):  # The hold has ended meanwhile.
+        with contextlib.suppress(ConditionFailed):  # The hold has ended meanwhile.
             resuming = ensureDeferred(self.chain.shop.links().resume(asked))
             self.chain.machines.wait(resuming, limit_s=5)
         return True

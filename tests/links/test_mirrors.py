@@ -5,14 +5,24 @@ from __future__ import annotations
 from typing import Any
 
 from msgspec import Raw
-from twisted.internet.defer import ensureDeferred
+from twisted.internet.defer import Deferred, ensureDeferred
 
 from tests.links.chain import RULES, ChainCase, Cluster
 from tests.selection import slow
 from twisted_kvs.core.errors import ConditionFailed
 from twisted_kvs.core.link_rules import LinkRules, Rule
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.links.calls import Apply, Call, Change, FindMissing, Follow, Progress
+from twisted_kvs.links import mirrors
+from twisted_kvs.links.calls import (
+    Apply,
+    Call,
+    Change,
+    Follow,
+    ListNames,
+    Names,
+    Progress,
+    ReadPart,
+)
 from twisted_kvs.links.mirror_end import MirrorEnd
 from twisted_kvs.links.store import Store
 from twisted_kvs.simulation.world.redis_client import RefusedCommand
@@ -112,6 +122,25 @@ class MirrorTests(ChainCase):
             counts.add(self.shop("EXISTS", "price:0", "price:250", "price:99"))
         self.assertEqual(counts - {0}, {3})
 
+    def test_a_list_replaced_during_its_copy(self) -> None:
+        """The shop shows no list that is truncated, or a mix of the two."""
+        self.start()
+        self.chain.delay_s = 0.1
+        [line] = self.chain.lines.values()
+        for length in 100, 1500:
+            self.office("RPUSH", "next", *["new"] * length)
+            line.calls.clear()
+            key = f"price:{length}"
+            self.office("RPUSH", key, *["old"] * 2500)
+            self.advance(5, until=lambda: ReadPart in map(type, line.calls))
+            self.advance(0.05)  # The first part is on its way.
+            self.office("RENAME", "next", key)
+            shown = set()
+            for _ in range(40):
+                self.advance(0.05)
+                shown.add((self.shop("LLEN", key), self.shop("LINDEX", key, 0)))
+            self.assertEqual(shown - {(0, None)}, {(length, b"new")})
+
     @slow
     def test_a_busy_large_value(self) -> None:
         """It starves no other key, and readers never see a part of it."""
@@ -147,15 +176,32 @@ class FullCopyTests(ChainCase):
     def test_never_empty(self) -> None:
         """The mirror keeps its keys throughout, and then lacks the deleted ones."""
         self.go_away(20)
-        [line] = self.chain.lines.values()
         self.chain.heal()
         for _ in range(160):
             self.advance(0.05)
             self.assertEqual(self.shop("EXISTS", "price:00000", "price:00019"), 2)
         self.assert_mirrored()
-        # With a checkpoint, a source that is restored meanwhile refuses to answer.
-        asked = [one for one in line.calls if isinstance(one, FindMissing)]
-        self.assertEqual({bool(one.since) for one in asked}, {True})
+
+    def test_a_source_replaced_during_a_sweep(self) -> None:
+        """The shop deletes no key because an empty head office lacks it."""
+        self.patch(mirrors, "SEEN_MAX", 0)  # As in a copy with very many keys.
+        self.go_away(20)
+        list_names, paused = MirrorEnd.list_names, list[Deferred[None]]()
+
+        async def pause_once(end: MirrorEnd, call: ListNames) -> Names:
+            if not paused:
+                paused.append(Deferred())
+                await paused[0]
+            return await list_names(end, call)
+
+        self.patch(MirrorEnd, "list_names", pause_once)
+        self.chain.heal()
+        self.assertTrue(self.advance(10, until=lambda: bool(paused)))
+        self.office.restore()
+        self.advance(1)
+        paused[0].callback(None)
+        self.chain.reach("held")
+        self.assertEqual(len(self.shop("KEYS", "price:*")), 20)
 
     @slow
     def test_cuts_in_the_middle(self) -> None:

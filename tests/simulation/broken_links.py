@@ -35,7 +35,14 @@ MUTATIONS = (
         "a sweep asks the source without its checkpoint",
         "FindMissing(self.rule, record.since, unseen)",
         'FindMissing(self.rule, "", unseen)',
-        f"{_MIRRORS}.FullCopyTests.test_never_empty",
+        f"{_MIRRORS}.FullCopyTests.test_a_source_replaced_during_a_sweep",
+    ),
+    Mutation(
+        "links",
+        "a large value that has changed during its copy is published",
+        "if copy.is_mixed and change.name not in self._discarded:",
+        "if False:",
+        f"{_MIRRORS}.MirrorTests.test_a_list_replaced_during_its_copy",
     ),
     Mutation(
         "links",

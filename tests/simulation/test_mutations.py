@@ -14,7 +14,7 @@ from tests.simulation.mutations import MUTATIONS, PACKAGE, check, concerned, pat
 from twisted_kvs.simulation.histories import SETTINGS
 from twisted_kvs.simulation.testbed import OPERATIONS
 
-RULES = {f"R{number}" for number in range(1, 62)} | {"G2", "G5", "G8"}
+RULES = {f"R{number}" for number in range(1, 62)} | {"G2", "G5", "G8", "links"}
 
 
 def named(words: str) -> Mutation:
