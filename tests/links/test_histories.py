@@ -1,7 +1,7 @@
 """
 Drawn histories of a shop and its head office: writes, faults and restores.
 
-A *history* is a text such as ``"push shop 2; lose 0 2; wait 0.1; kill office 0"``: each
+A *history* is a text such as ``"push shop 2; lose 0 2; wait 0.1; kill shop all"``: each
 step names a method of ``Play``.  To *settle* is to end all faults, to choose for the
 holds that a restore has caused, and to wait until everything has arrived.
 """
@@ -72,6 +72,10 @@ class Flow:
     """Those of them that were not acknowledged, or that a restored source has lost."""
     saved: int = 0
     """How many of them are older than the source's snapshot."""
+    origins: dict[bytes, Name] = field(default_factory=dict)
+    """The node at which each unique element was pushed."""
+    has_diverged: bool = False
+    """Whether a node of the source may have taken pushes without the other's."""
     may_repeat: bool = False
     """Whether a node of the target has been away for ``AWAY_S``."""
     chosen: dict[str, Hold] = field(default_factory=dict)
@@ -101,7 +105,7 @@ class Flow:
         wanted, found = map(Cluster.contents, (self.source, self.target), self.prefixes)
         return "" if found == wanted else f"{self.prefixes[1]} {found}, not {wanted}"
 
-    def check_queue(self, *, is_ordered: bool) -> None:
+    def check_queue(self) -> None:
         """Check the elements that have arrived, and go on from these."""
         found = self.target.queue(self.lists[1])
         told = f"{self.lists[1]} has {found}, of {self.pushed}; {self.chosen}"
@@ -109,9 +113,16 @@ class Flow:
         lost = (Counter(self.pushed) - Counter(self.unsure) - Counter(found)).total()
         assert self.may_repeat or repeats <= self.counted("repeats"), f"repeats: {told}"
         assert lost <= self.counted("lost"), f"lost: {told}"
-        if is_ordered and not (self.may_repeat or self.counted("repeats")):
+        orders = [found]
+        if self.has_diverged:  # Concurrent pushes have no order in the source itself.
+            names = self.source.names
+            orders = [[e for e in found if self.origins.get(e) == n] for n in names]
+        for order in orders:
             rest = iter(self.pushed)
-            assert all(one in rest for one in found), f"out of order: {told}"
+            firsts = [one for one in dict.fromkeys(order) if one in self.origins]
+            checked = firsts if self.may_repeat or self.counted("repeats") else order
+            assert all(one in rest for one in checked), f"out of order: {told}"
+        self.has_diverged = False
         self.pushed, self.unsure, self.gone, self.chosen = found, [], set(), {}
 
 
@@ -136,10 +147,12 @@ class Play:
         }
         """By their source."""
         self._numbers = count(1)
+        self._asked = shop.names[0]
+        """The node of the last transaction."""
         self._looked: dict[Node, object] = {}
         self._whole_at = {shop: 0.0, office: 0.0}
         """When each end last had all of its nodes."""
-        self._is_split = self._has_diverged = False
+        self._is_split = False
         self._choice: Choice | None = None
         """What the operator chooses; None unless an end has been restored."""
         chain.reach("live")
@@ -165,7 +178,8 @@ class Play:
         self.chain.advance(1, until=lambda: bool(cluster.primaries()))
         if not (nodes := cluster.primaries()):
             return False
-        client = cluster.client(nodes[next(self._numbers) % len(nodes)])
+        node = nodes[next(self._numbers) % len(nodes)]
+        client, self._asked = cluster.client(node), node.me
         for words in ("MULTI",), *commands:
             client.ask(*words)
         replies = client.ask("EXEC", limit_s=70)
@@ -212,12 +226,17 @@ class Play:
         flow.pushed += new
         if not self._run(end, ("LPUSH", flow.lists[0], *new)):
             flow.unsure += new
+        if how == "new":
+            flow.origins |= dict.fromkeys(new, self._asked)
 
     def cut(self) -> None:
         self.chain.cut_line()
 
     def heal(self) -> None:
         self.chain.heal()
+
+    def delay(self, seconds: float) -> None:
+        self.chain.delay_s = seconds
 
     def lose(self, skip: int, late_s: float) -> None:
         """Lose the answer of a call after some others; its request arrives late."""
@@ -239,7 +258,8 @@ class Play:
         """Start ``all`` nodes, or only the ``first`` or ``last``."""
         cluster = self._flows[end].source
         names = {"first": cluster.names[:1], "last": cluster.names[-1:]}.get(which)
-        self._has_diverged |= not cluster.nodes() and len(cluster.names) > 1
+        is_alone = bool(names) and len(cluster.names) > 1 and not cluster.nodes()
+        self._flows[end].has_diverged |= is_alone
         cluster.start(*names or ())
 
     def crash(self, end: str, which: str) -> None:
@@ -249,7 +269,7 @@ class Play:
     def split(self) -> None:
         """Partition the shop's nodes, and wait until both are primaries."""
         if len((shop := self.chain.shop).names) > 1:
-            self._is_split = self._has_diverged = True
+            self._is_split = self._flows["shop"].has_diverged = True
             self.chain.machines.network.cut(*shop.names)
             self.chain.advance(5, until=lambda: len(shop.primaries()) > 1)
 
@@ -300,6 +320,7 @@ class Play:
     def _end_faults(self) -> None:
         chain = self.chain
         chain.loses, chain.everywhere = lambda _: None, False
+        self.delay(0.005)
         self.heal()
         self.join()
         for end in chain.shop, chain.office:
@@ -337,7 +358,7 @@ class Play:
                 break
         assert not lacking, lacking
         for flow in flows:
-            flow.check_queue(is_ordered=not self._has_diverged)
+            flow.check_queue()
         self._choice = None
         self.snapshot("shop")
         self.snapshot("office")
@@ -367,6 +388,7 @@ FAULTS = st.one_of(
     step("crash", END, NODE),
     step("split join second_link"),
     step("dial", "0 1"),
+    step("delay", "0.005 0.05"),
     step("forget", END, KEY),
 )
 RESTORES = st.one_of(
@@ -375,13 +397,46 @@ RESTORES = st.one_of(
     step("resume"),
 )
 WAITS = step("wait", "0 0.005 0.01 0.02 0.04 0.1 0.6 2")
+BLANKS = {
+    "end": END,
+    "key": KEY,
+    "kind": "list hash set zset stream",
+    "soon": "0.1 0.15 0.2",
+    "skip": "0 1",
+    "what": "snapshot empty",
+    "choice": "continue fill",
+}
+
+
+def scenes(*texts: str) -> st.SearchStrategy[str]:
+    """Draw steps that chance would seldom put together, and fill in their blanks."""
+    blanks = {name: st.sampled_from(words.split()) for name, words in BLANKS.items()}
+    return st.builds(
+        str.format_map, st.sampled_from(texts), st.fixed_dictionaries(blanks)
+    )
+
+
+FAULT_SCENES = scenes(
+    "lose 0 2; write_all {end}; wait 0.6; write_all {end}; wait 2",
+    "lose {skip} 2; push {end} 2 new; wait 0.6; push {end} 2 new; wait 2",
+    "write_all {end}; wait 0.6; forget {end} {key}; wait 2",
+    "delay 0.05; write {end} {key} {kind}; wait {soon}; expire {end} {key} 0; wait 0.6",
+    "delay 0.05; write {end} {key} {kind}; wait {soon}; write {end} {key} {kind}",
+    "split; wait 2; write office {key} list; push {end} 2 new; wait 2; join",
+)
+RESTORE_SCENES = scenes(
+    "snapshot {end}; write_all {end}; push {end} 2 new; wait 2; "
+    "restore {end} {what} {choice}; wait 2",
+    "cut; push {end} 2 new; snapshot {end}; heal; wait 6; "
+    "restore {end} snapshot {choice}; wait 2",
+)
 
 
 def histories(*kinds: st.SearchStrategy[str]) -> st.SearchStrategy[str]:
     """Draw rounds of writes with a fault, which often meets them under way."""
     faults = st.sampled_from(kinds).flatmap(lambda kind: kind)
     rounds = st.tuples(WRITES, WAITS, WRITES, WAITS, faults, WAITS).map("; ".join)
-    return st.lists(rounds, min_size=4, max_size=9).map("; ".join)
+    return st.lists(rounds, min_size=5, max_size=8).map("; ".join)
 
 
 def _parsed(word: str) -> object:
@@ -416,14 +471,15 @@ class WrittenTests(HistoryCase):
     def test_a_delete_during_a_copy(self) -> None:
         """The link goes on if a large value is deleted between two of its parts."""
         rounds = [
-            f"write office a list; wait {wait_s}; expire office a 0; wait 1"
-            for wait_s in (0.005, 0.01, 0.02, 0.03, 0.04)
+            f"delay 0.05; write {end} a list; wait {wait_s}; expire {end} a 0; wait 2"
+            for end in ("shop", "office")
+            for wait_s in (0.1, 0.15, 0.2)
         ]
         self.play("; ".join(rounds))
 
 
 NODES, SEEDS = st.sampled_from([1, 2]), st.integers(0, 99)
-few = settings(max_examples=max(settings().max_examples // 8, 2))
+few = settings(max_examples=max(settings().max_examples // 14, 2))
 """Each history starts two clusters, and lets them run for many seconds."""
 
 
@@ -432,13 +488,15 @@ class DrawnTests(HistoryCase):
     """Mirrors end equal and never lose a key; elements arrive once and in order."""
 
     @few
-    @given(histories(FAULTS), NODES, NODES, SEEDS)
+    @given(histories(FAULTS, FAULT_SCENES), NODES, NODES, SEEDS)
     def test_faults(self, history: str, shops: int, offices: int, seed: int) -> None:
         """No cut, crash, partition or second link needs an operator."""
         self.play(history, shops, offices, seed)
 
     @few
-    @given(histories(FAULTS, RESTORES), NODES, NODES, SEEDS)
+    @given(
+        histories(FAULTS, FAULT_SCENES, RESTORES, RESTORE_SCENES), NODES, NODES, SEEDS
+    )
     def test_restores(self, history: str, shops: int, offices: int, seed: int) -> None:
         """Only a choice deletes, repeats or loses, and no more than its hold counts."""
         self.play(history, shops, offices, seed)

@@ -63,7 +63,9 @@ class HoldTests(ChainCase):
     def test_a_restored_shop(self) -> None:
         """To continue deletes the sales that the shop has lost."""
         self.shop.restore(self.disks[self.shop])
-        self.assertEqual(self.holds()["push"].examples, ["sale:b"])
+        holds = self.holds()
+        self.assertEqual(len(self.office.contents("shop7:sale:")), 2)
+        self.assertEqual(holds["push"].examples, ["sale:b"])
         self.chain.resume("continue")
         self.chain.reach("live")
         self.assertEqual([*self.office.contents("shop7:sale:")], [b"a"])
