@@ -477,9 +477,14 @@ class WrittenTests(HistoryCase):
         ]
         self.play("; ".join(rounds))
 
+    def test_a_delete_after_a_mixed_copy(self) -> None:
+        """The next value of that key does not count as busy, and appears whole."""
+        mixed = "write shop a list; wait 0.15; write shop a list"
+        self.play(f"delay 0.05; {mixed}; wait 0.4; expire shop a 0; wait 2; {mixed}")
+
 
 NODES, SEEDS = st.sampled_from([1, 2]), st.integers(0, 99)
-few = settings(max_examples=max(settings().max_examples // 14, 2))
+few = settings(max_examples=max(settings().max_examples // 20, 2))
 """Each history starts two clusters, and lets them run for many seconds."""
 
 

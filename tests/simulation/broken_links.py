@@ -74,6 +74,13 @@ MUTATIONS = (
     ),
     Mutation(
         "links",
+        "a new large value counts as busy because a deleted one was",
+        "self._discarded.intersection_update(large)",
+        "pass",
+        "tests.links.test_histories.WrittenTests.test_a_delete_after_a_mixed_copy",
+    ),
+    Mutation(
+        "links",
         "a fill replaces the keys that the shop has",
         "if call.only_new and not call.is_part:",
         "if False:",

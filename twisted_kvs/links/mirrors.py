@@ -93,7 +93,6 @@ class Mirror(Transfer):
 
     async def run(self, choices: Mapping[str, Choice]) -> None:
         self._stored = await self.target.ask(Load(self.rule))
-        self._discarded.intersection_update(self._record.large)
         self._copy, self._is_live, self._checked_at = None, False, self.world.now()
         if not self.fills:
             self._record, self._seen = await self._begin(choices), set()
@@ -221,6 +220,7 @@ class Mirror(Transfer):
 
     async def _copy_part(self) -> None:
         large, now = self._record.large, self.world.now()
+        self._discarded.intersection_update(large)
         if self._copy is None or self._copy.change.name not in large:
             due = (one for one in large.values() if self._rests.get(one.name, 0) <= now)
             change = next(due, None)
