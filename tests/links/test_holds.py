@@ -5,6 +5,7 @@ from __future__ import annotations
 from twisted.internet.defer import ensureDeferred
 
 from tests.links.chain import Chain, ChainCase, Cluster
+from tests.selection import slow
 from twisted_kvs.core.errors import ConditionFailed
 from twisted_kvs.links.calls import Hold
 from twisted_kvs.web.link_api import Resume
@@ -30,6 +31,7 @@ class HoldTests(ChainCase):
         found = self.chain.reach("held", end=end)
         return {one.rule.kind: one.hold for one in found.rules if one.hold}
 
+    @slow
     def test_an_empty_shop(self) -> None:
         """Head office keeps the sales; both ends say what each choice would do."""
         self.shop.restore()
@@ -44,6 +46,7 @@ class HoldTests(ChainCase):
         self.assertEqual(self.office.queue("shop7:jobs"), [b"c"])
         self.assertEqual(len(self.shop.contents("price:")), 2)
 
+    @slow
     def test_a_fill(self) -> None:
         """A new shop gets its keys from head office, and keeps those that it has."""
         self.shop("RPUSH", "sale:list", *range(1500))
@@ -97,6 +100,7 @@ class HoldTests(ChainCase):
         self.assertEqual(self.holds()["send"].repeats, 2)
         self.assertEqual(self.office.queue("orders"), [b"a", b"b", b"c", b"d"])
 
+    @slow
     def test_a_choice_counts_once(self) -> None:
         """After the next replacement the link holds again."""
         self.shop.restore()
@@ -110,6 +114,7 @@ class HoldTests(ChainCase):
         with self.assertRaises(ConditionFailed):
             self.chain.machines.wait(ensureDeferred(late))
 
+    @slow
     def test_restarts_do_not_hold(self) -> None:
         """Neither do many crashes of head office during one cut."""
         self.chain.cut_line()

@@ -8,6 +8,7 @@ from typing import Any
 from twisted.internet.defer import ensureDeferred
 
 from tests.links.chain import ChainCase
+from tests.selection import slow
 from twisted_kvs.core.errors import Forbidden
 from twisted_kvs.core.link_rules import LinkRules, Rule
 from twisted_kvs.core.settings import Settings
@@ -111,6 +112,7 @@ class QueueTests(ChainCase):
         self.advance(5)
         self.assertTrue(self.office.queue("orders") == elements)
 
+    @slow
     def test_a_partition_in_the_shop(self) -> None:
         """Both sides run the link, and no element is lost or arrives twice."""
         self.start(shop_nodes=2)
