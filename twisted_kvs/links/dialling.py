@@ -9,11 +9,14 @@ then goes to the next address of head office.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
 from random import Random
 from typing import Any, cast
 from weakref import WeakSet
 
 from treq.client import HTTPClient
+from twisted.internet import error as errors
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.endpoints import HostnameEndpoint, wrapClientTLS
 from twisted.internet.interfaces import IProtocol, IStreamClientEndpoint
@@ -21,6 +24,7 @@ from twisted.internet.protocol import Protocol, connectionDone
 from twisted.internet.ssl import optionsForClientTLS, trustRootFromCertificates
 from twisted.python.failure import Failure
 from twisted.web.client import URI, Agent, HTTPConnectionPool, ResponseDone
+from twisted.web.http import stringToDatetime
 from twisted.web.http_headers import Headers
 from twisted.web.iweb import IAgentEndpointFactory
 from zope.interface import implementer
@@ -32,6 +36,7 @@ from twisted_kvs.core.errors import (
     Unauthorized,
     error_of,
 )
+from twisted_kvs.web.bodies import Error
 from twisted_kvs.web.link_api import GZIP, PATH
 
 from . import frames
@@ -47,6 +52,8 @@ BYTES_PER_S_MIN = 2000
 """A request gets the time that it needs on such a slow line."""
 _ERROR_BYTES_MAX = 64 * 1024
 _ASK_ANOTHER = {410, 500, 503, 504, 507}
+_UNKNOWN_SCOPE = "but invalid: Expected `str` matching regex"
+"""How an earlier release refuses the token of a link, before it looks at the path."""
 
 
 @implementer(IAgentEndpointFactory)
@@ -139,13 +146,22 @@ class _Body(Protocol):
 class RemoteOffice:
     """The ``End`` at the addresses of a link's file."""
 
-    def __init__(self, file: LinkFile, reactor: Any, rng: Random) -> None:
-        self._reactor = reactor
+    def __init__(
+        self,
+        file: LinkFile,
+        reactor: Any,
+        rng: Random,
+        on_date: Callable[[float], None] = lambda _: None,
+    ) -> None:
+        """:param on_date: called with head office's wall clock at each answer."""
+        self._reactor, self._on_date = reactor, on_date
         # Shops spread over the nodes of head office.
         self._urls = deque(rng.sample(file.office, len(file.office)))
         self._tokens = deque([file.token])
         """The file's token and its renewal; a refused one goes last."""
         self._issued = file.token
+        self._why_refused = ""
+        """Why head office refuses the renewal; the file's token may be long invalid."""
         self._pool = HTTPConnectionPool(reactor)
         self._pool.maxPersistentPerHost = 1
         self._connections = _Connections(file, reactor)
@@ -202,13 +218,21 @@ class RemoteOffice:
         reply = _Reply(self, url, _Body(self._reactor))
         response.deliverBody(reply.body)
         if response.code == 200:
+            self._why_refused = ""
+            with suppress(ValueError, IndexError):  # A proxy may send no date, or any.
+                [date] = response.headers.getRawHeaders(b"date", [])
+                self._on_date(stringToDatetime(date))
             return reply
         try:
             refusal = await reply.refusal(response.code)
         finally:
             reply.body.close()
-        if isinstance(refusal, Unauthorized) and self._tokens[0] == token:
-            self._tokens.rotate()
+        if isinstance(refusal, Unauthorized):
+            if self._tokens[0] == token:
+                self._tokens.rotate()
+            if token != self._issued:
+                self._why_refused = str(refusal)
+            refusal = Unauthorized(self._why_refused or str(refusal))
         if response.code in _ASK_ANOTHER and self._urls[0] == url:
             self._urls.rotate()
         raise refusal
@@ -220,11 +244,25 @@ class RemoteOffice:
         if self._urls[0] == url:
             self._urls.rotate()
             self.close()
-        while reasons := getattr(error, "reasons", None):
-            error = reasons[0].value
-        is_late = type(error).__name__ == "TimeoutError"
-        why = "no answer in time" if is_late else str(error) or type(error).__name__
+        why = _in_words(error)
         return PeerUnreachable(f"head office is unreachable at {url}: {why:.300}")
+
+
+def _in_words(error: BaseException | str) -> str:
+    while reasons := getattr(error, "reasons", None):
+        error = reasons[0].value
+    if type(error).__name__ == "TimeoutError":
+        return "no answer in time"
+    if isinstance(error, errors.ConnectionRefusedError):
+        return "connection refused"
+    if isinstance(error, errors.ConnectionLost):
+        return "connection lost"
+    # pyOpenSSL has only the texts of OpenSSL.
+    if "certificate verify failed" in (text := str(error)):
+        return "its certificate is not from the CA in the link's file, or has expired"
+    if "wrong version number" in text or "record layer failure" in text:
+        return "it does not speak TLS"
+    return text or type(error).__name__
 
 
 class _Reply:
@@ -256,9 +294,12 @@ class _Reply:
             text += data
         try:
             error = _error_of(text)
-        except BadRequest:  # A proxy has answered.
-            return self._office.unreachable(self._url, f"it answers with {status}")
-        if status == 404:
+        except BadRequest:  # A proxy has answered, or the port has not read the path.
+            why = f"it answers with {status}"
+            with suppress(BadRequest):
+                why += f": {frames.decode(text, Error).msg}"
+            return self._office.unreachable(self._url, why)
+        if status == 404 or (status == 401 and _UNKNOWN_SCOPE in str(error)):
             return self._office.unreachable(self._url, "it needs 0.8.0 or later")
         return error
 

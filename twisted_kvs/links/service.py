@@ -38,6 +38,9 @@ from .transfer import World
 LOOK_S = 0.25
 RESTART_S = 5.0
 """The pause after an internal error."""
+SKEW_S = 300.0
+"""A greater difference of the wall clocks is logged; a slow line explains a smaller."""
+_REASONS_MAX = 1000
 _TOKEN = record_key("token", "")
 
 
@@ -62,7 +65,9 @@ class LinkService(TimerService):
         self._store = Store(node)
         self._office: RemoteOffice | None = None
         self._loops: list[Deferred[None]] = []
-        self._next_start = 0.0
+        self._next_start, self._is_skewed = 0.0, False
+        self._reasons: set[str] = set()
+        """Those that the log has for this cut; each address has its own."""
         # The shop's clients and backups can read its keys, but they lack the file.
         key = hashlib.sha256(file.token.encode()).digest()
         self._cipher = Fernet(base64.urlsafe_b64encode(key))
@@ -78,7 +83,9 @@ class LinkService(TimerService):
         ):
             self._stop()
         elif self._office is None and node.runtime.now() >= self._next_start:
-            self._office = RemoteOffice(self._file, self.clock, node.runtime.rng)
+            self._office = RemoteOffice(
+                self._file, self.clock, node.runtime.rng, self._compare_clocks
+            )
             self._run(self._start(self._office))
 
     def _run(self, loop: Coroutine[Any, Any, None]) -> None:
@@ -109,7 +116,24 @@ class LinkService(TimerService):
         await shielded(self._store.write(Write(_TOKEN, msgspec.json.encode(sealed))))
         office.use_token(token)
 
+    def _compare_clocks(self, office_s: float) -> None:
+        ahead_s = self._node.runtime.wall_us() / 1e6 - office_s
+        was_skewed, self._is_skewed = self._is_skewed, abs(ahead_s) > SKEW_S
+        if self._is_skewed and not was_skewed:
+            self._log.warn(
+                "this node's clock is {minutes} minutes {side} that of head office, so "
+                "mirrored keys expire too early or too late; set the clock",
+                minutes=round(abs(ahead_s) / 60),
+                side="ahead of" if ahead_s > 0 else "behind",
+            )
+
     def _say(self, status: RuleStatus) -> None:
+        if status.state == "cut":  # All rules are, for the same reason.
+            if status.reason not in self._reasons and len(self._reasons) < _REASONS_MAX:
+                self._reasons.add(status.reason)
+                self._log.warn("the link is cut: {reason}", reason=status.reason)
+            return
+        self._reasons.clear()
         advice = "; see: kvs link resume" if status.state == "held" else ""
         self._log.emit(
             LogLevel.warn if status.reason else LogLevel.info,
