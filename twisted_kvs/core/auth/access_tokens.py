@@ -200,11 +200,22 @@ def decode_token(
     :param secrets: those of the auth file; one of them must have signed the token.
     :raises Unauthorized: if the token is invalid or revoked.
     """
-    claims = read_claims(text, secrets, _read_claims)
+    claims = read_claims(text, secrets, _read_access_claims)
     if claims.sub in revoked or token_id(claims.sub, text) in revoked:
         raise Unauthorized(f"the token of {claims.sub} is revoked")
     rights = frozenset(claims.scope.split(" "))
     return AccessToken(claims.sub, rights, claims.prefix, claims.exp)
+
+
+def _read_access_claims(data: bytes) -> _Claims:
+    try:
+        return _read_claims(data)
+    except msgspec.ValidationError:
+        if b'"scope":"link"' in data:
+            raise Unauthorized(
+                "the token of a shop is valid only for its link; see: kvs token"
+            ) from None
+        raise
 
 
 def read_claims(
