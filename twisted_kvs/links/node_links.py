@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import DeferredLock, ensureDeferred
 
 from twisted_kvs.core.auth.access_tokens import bearer
-from twisted_kvs.core.auth.link_tokens import decode_link_token
+from twisted_kvs.core.auth.link_tokens import decode_link_token, link_id
 from twisted_kvs.core.errors import BadRequest, ConditionFailed, KVSError
 from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.service.auth_file import AuthFile
@@ -35,10 +35,12 @@ class NodeLinks:
         )
         self._lock = DeferredLock()
         self._links: list[LinkStatus] = []
+        self._was_dialled = False
+        """A proxy has no other sign of shops."""
 
     async def answer_shop(self, authorization: bytes, body: bytes) -> Answer | Stream:
         token = self._auth_file and self._auth_file.decode_link(authorization)
-        text = bearer(authorization)
+        text, self._was_dialled = bearer(authorization), True
         # Without an auth file, any client may use all keys anyway.
         return await self._office.answer(
             token or decode_link_token(text, None), text, body
@@ -47,12 +49,17 @@ class NodeLinks:
     async def _survey(self) -> list[LinkStatus]:
         async with self._lock:
             found = await self._reports.survey()
+            issued = await self._reports.issued() if found else {}
             revoked = self._auth_file.revoked if self._auth_file else frozenset()
-            gone = [
-                one.name for one in found if one.end == "office" and one.name in revoked
+            if self._auth_file:
+                self._auth_file.refuse_older_links(issued)
+            gone = issued.keys() & revoked
+            # A shop whose token is revoked stays stored, to refuse its older files.
+            hidden = gone | {n for n, at in issued.items() if link_id(n, at) in revoked}
+            self._links = [
+                one for one in found if one.end == "shop" or one.name not in hidden
             ]
-            self._links = [one for one in found if one.name not in gone]
-            for name in gone:
+            for name in sorted(gone):
                 await self._office.forget(name)
             return self._links
 
@@ -63,7 +70,8 @@ class NodeLinks:
             with suppress(KVSError):
                 await self._survey()
 
-        if (self._node.linked.any or self._links) and not self._lock.locked:
+        has_links = self._node.linked.any or self._links or self._was_dialled
+        if has_links and not self._lock.locked:
             ensureDeferred(survey())
 
     async def status(self, *, shows_keys: bool) -> list[object]:

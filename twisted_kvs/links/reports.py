@@ -38,6 +38,13 @@ class StoredReport(msgspec.Struct, frozen=True):
     report: Report
 
 
+class _Issued(msgspec.Struct, frozen=True):
+    """A part of what head office stores about a shop."""
+
+    name: str
+    issued: float
+
+
 class LinkStatus(msgspec.Struct, frozen=True):
     """One link, as this cluster knows it."""
 
@@ -97,6 +104,12 @@ class Reports:
         choices = await self._choices(shop)
         choices |= {rule: (hold, choice) for rule, hold in holds.items()}
         await self.store.write(_write(record_key("resume", shop), [*choices.items()]))
+
+    async def issued(self) -> dict[str, float]:
+        """Return for each shop when the newest file that it has used was issued."""
+        entries = await self.store.entries(marked_key(0, SHOPS.encode()))
+        shops = [decoded(entry.value, _Issued) for entry in entries]
+        return {one.name: one.issued for one in shops if one}
 
     async def survey(self) -> list[LinkStatus]:
         """Return this cluster's own link, if it is a shop, and those of its shops."""

@@ -10,7 +10,7 @@ itself.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from datetime import UTC, datetime
 from functools import lru_cache
 
@@ -30,7 +30,7 @@ from twisted_kvs.core.auth.access_tokens import (
 )
 from twisted_kvs.core.auth.link_tokens import LinkToken, decode_link_token
 from twisted_kvs.core.auth.secret_lines import ESCAPE_ADVICE
-from twisted_kvs.core.errors import BadConfiguration
+from twisted_kvs.core.errors import BadConfiguration, Unauthorized
 
 from .text_files import read_text
 
@@ -100,6 +100,7 @@ class AuthFile(Service):
         self._warned: set[str] = set()
         """Names of tokens that expire soon, and that the log has named today."""
         self._day_ends = self._clock.seconds() + DAY_S
+        self._issued: Mapping[str, float] = {}
         content = (
             self._read() if self._is_open else parse_auth_file(read_text(self._path))
         )
@@ -136,7 +137,16 @@ class AuthFile(Service):
 
     def decode_link(self, header: bytes) -> LinkToken | None:
         """Return the token of a link in that header, as ``decode`` does."""
-        return None if self._is_open else self._decode_link(header)
+        if self._is_open:
+            return None
+        token = self._decode_link(header)
+        if token.iat < self._issued.get(token.sub, 0):
+            raise Unauthorized(f"a newer file of {token.sub} has replaced this one")
+        return token
+
+    def refuse_older_links(self, issued: Mapping[str, float]) -> None:
+        """Refuse the tokens of these shops from before these times, also in streams."""
+        self._issued = issued
 
     def sign_link(self, token: LinkToken) -> str:
         """Sign the token of a link with the first secret; empty if there is none."""

@@ -200,7 +200,10 @@ def _identify(given: str, auth: AuthSecrets) -> tuple[str, str]:
     if found := _TOKEN.search(given):
         text = found[0].encode()
         with suppress(Unauthorized):
-            link = decode_link_token(text, auth.secrets)
+            # Its renewals outlive the secret that has signed it.
+            link = decode_link_token(text, None)
+            if text.decode() not in map(link.encode, auth.secrets):
+                warn("no secret of this auth file has signed it; is it the right file?")
             return link.id, f"the link of {link.sub} from {_moment(link.iat)}"
         try:
             one = decode_token(text, auth.secrets)

@@ -39,7 +39,7 @@ class LinkToken(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     @property
     def id(self) -> str:
         """The word by which an auth file revokes this token, with its renewals."""
-        return token_id(self.sub, repr(self.iat).encode())
+        return link_id(self.sub, self.iat)
 
     def renewed(self, now: float) -> LinkToken:
         """Return the token for today, or for this hour if it lasts only days."""
@@ -49,6 +49,11 @@ class LinkToken(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     def encode(self, secret: bytes) -> str:
         return sign_claims(self, secret)
+
+
+def link_id(name: str, issued: float) -> str:
+    """Return the ``id`` of the token that was issued for a shop at this time."""
+    return token_id(name, repr(issued).encode())
 
 
 _decode = msgspec.json.Decoder(LinkToken).decode
