@@ -23,6 +23,7 @@ nox.needs_version = ">=2026.4.10"
 nox.options.sessions = ["lint", "types", "tests"]
 
 GATE = (
+    "tests.process.links.test_first_shop",
     "tests.process.test_access.AccessTests.test_client_library",
     "tests.process.test_clients.PromiseTests",
     "tests.process.test_cluster.RequestsTests.test_causal_reads",
@@ -535,6 +536,16 @@ def hosts(session: nox.Session) -> None:
     chosen = ("KVS_HOST_SEED=1", "KVS_HOST_MINUTES=1.2")
     switch = (*AS_ROOT, "env", "KVS_HOST_TESTS=required", TIMED, *chosen)
     run_tests(session, *switch, PYTHON, *TRIAL, "tests.hosts")
+
+
+@with_tools
+def links(session: nox.Session) -> None:
+    """Link shops to a head office, also behind NAT; needs root, iproute2, nftables."""
+    switch = (*AS_ROOT, "env", "KVS_PROCESS_TESTS=1", "KVS_HOST_TESTS=required")
+    # The tests mostly wait, those with NAT longest.  The gate has test_first_shop.
+    modules = "nat", "dialling", "restores", "tokens", "celery"
+    names = session.posargs or [f"tests.process.links.test_{one}" for one in modules]
+    run_tests(session, *switch, PYTHON, *TRIAL, "-j4", *names)
 
 
 @with_tools

@@ -1,0 +1,1 @@
+"""Links between real nodes; ``.ci/run links`` runs them."""

@@ -1,0 +1,243 @@
+"""A shop in a network namespace, behind a router that translates its addresses."""
+
+from __future__ import annotations
+
+import os
+from functools import partial
+from pathlib import Path
+from secrets import token_hex
+from unittest import SkipTest
+
+from twisted.trial.unittest import FailTest
+
+from tests.hosts.host_case import missing
+from tests.hosts.namespaces import Namespace
+from tests.hosts.network import DIES_WITH_US, NETWORK, Host, Network
+from tests.process.harness import Place, wait_until
+
+from .clusters import Cluster, ShopsCase, change_file, until
+
+JOBS = 2000
+NAT = """
+table ip router {
+    chain out {
+        type nat hook postrouting priority 100;
+        oifname "eth0" masquerade;
+    }
+    chain faults { }
+    chain forward {
+        type filter hook forward priority 0;
+        iifname "eth0" ct state new drop;
+        jump faults;
+    }
+}
+"""
+LOSE_ANSWERS = 'iifname "eth0" meta length > 80 drop'
+"""TCP's acknowledgements are shorter, so requests still arrive whole."""
+
+
+class Router:
+    """The only way out of a shop's network; no connection leads in."""
+
+    def __init__(self, host: Host, shop: Namespace) -> None:
+        self._namespace, self._address, self._changes = host.namespace, host.address, 0
+        host.namespace.links(
+            f"link add name lan type veth peer name eth0 netns {shop.name}",
+            "address add 192.168.1.1/24 dev lan",
+            "link set lan up",
+        )
+        shop.links(
+            "address add 192.168.1.11/24 dev eth0",
+            "link set eth0 up",
+            "route add default via 192.168.1.1",
+        )
+        with host.namespace.inside():
+            Path("/proc/sys/net/ipv4/ip_forward").write_text("1", "ascii")
+        host.namespace.run("nft", "-f", "-", feed=NAT)
+
+    def filter(self, *rules: str) -> None:
+        """Replace the faults of the line; without rules it is whole."""
+        commands = [f"add rule ip router faults {rule}" for rule in rules]
+        feed = "\n".join(["flush chain ip router faults", *commands])
+        self._namespace.run("nft", "-f", "-", feed=feed)
+
+    def change_address(self) -> None:
+        """Take a new public address; the kernel forgets all connections."""
+        self._changes += 1
+        old, self._address = self._address, f"{NETWORK}.{100 + self._changes}"
+        self._namespace.links(
+            f"address delete {old}/24 dev eth0",
+            f"address add {self._address}/24 dev eth0",
+        )
+
+
+class NatTests(ShopsCase):
+    """Head office has TLS, and cannot dial the shop."""
+
+    skip = (
+        None
+        if os.environ.get("KVS_HOST_TESTS")
+        else "makes network namespaces; KVS_HOST_TESTS=1 turns it on"
+    )
+
+    def start_chain(self, *, offices: int, shops: int) -> tuple[Cluster, Cluster]:
+        """Start head office and the shop with so many nodes; wait for their link."""
+        if reason := missing():
+            if os.environ["KVS_HOST_TESTS"] == "required":
+                self.fail(f"required, but not possible here: {reason}")
+            raise SkipTest(f"not possible here: {reason}")
+        self.network = Network(1 + offices)
+        self.addCleanup(self.network.close)
+        inside = Namespace("shop")
+        self.addCleanup(inside.remove)
+        router, *self.hosts = self.network.hosts
+        self.router = Router(router, inside)
+        office = self.prepare_office({host.name: host.place for host in self.hosts})
+        office.start()
+        # Frequent reports would often occupy the connection when answers get lost.
+        change_file(link := self.add_link(), report_s=3)
+        names = [f"192.168.1.11:{8080 + n}" for n in range(shops)]
+        shop = self.prepare_shop(link, names, Place(inside.inside, DIES_WITH_US))
+        shop.start()
+        office.wait_for("live")
+        return office, shop
+
+    def split_office(self) -> None:
+        """Cut the two nodes of head office apart when both have all orders."""
+        self.network.heal()
+        first, second = self.office.nodes
+        # The second node must have received this write, and so all before it.
+        self.office.ask("SET", "joined", mark := token_hex(4), at=first)
+        until(
+            "the second node has all writes",
+            lambda: (
+                self.office.ask("WAIT", 1, 1000, at=first) == 1
+                and self.office.ask("GET", "joined", at=second) == mark
+            ),
+        )
+        self.network.cut(self.hosts[:1], self.hosts[1:])
+
+    def lose_an_answer(
+        self, shop: Cluster, orders: list[str], *rules: str
+    ) -> list[str]:
+        """
+        Send orders until head office has one, but the shop does not know that.
+
+        A head office of two nodes is split just before that order.
+
+        :returns: the orders that were not needed.  The line still loses answers.
+        """
+
+        def has_more_than(length: int) -> bool:
+            return bool(self.office.ask("LLEN", "orders") > length)
+
+        for sent, order in enumerate(orders, 1):
+            self.router.filter(*rules)
+            until("the orders leave", lambda: not shop.queue("orders"))
+            before = self.office.ask("LLEN", "orders")
+            if len(self.hosts) > 1:
+                self.split_office()
+            self.router.filter(*rules, LOSE_ANSWERS)
+            shop.ask("LPUSH", "orders", order)
+            try:
+                wait_until("the order arrives", partial(has_more_than, before), 2)
+            except FailTest:
+                continue  # The link needed a new connection, whose handshake is lost.
+            self.assertEqual(shop.queue("orders"), [order])
+            return orders[sent:]
+        raise FailTest("no order has arrived")
+
+    def test_cuts_and_kills(self) -> None:
+        """Mirrors end equal, and 2,000 jobs arrive once and in order, each way."""
+        office, shop = self.start_chain(offices=1, shops=2)
+        jobs = [f"{n} {'x' * 1000}" for n in range(JOBS)]
+
+        def kill_primary() -> None:
+            first, second = shop.nodes
+            until("the first node runs the link", lambda: "is live" in first.log_text)
+            known = len(second.log_text)
+            first.kill()
+            shop.asked = second
+            self.router.filter()
+            until("the other does", lambda: "is live" in second.log_text[known:])
+            first.start()
+            shop.wait_ready()
+
+        def kill_both_ends() -> None:
+            length = office.ask("LLEN", "orders")
+            self.router.change_address()
+            self.router.filter()
+            until("orders move", lambda: office.ask("LLEN", "orders") > length)
+            shop.kill()
+            office.restart()
+            shop.start()
+
+        faults = (
+            self.router.change_address,
+            office.restart,
+            kill_primary,
+            kill_both_ends,
+        )
+        size = JOBS // len(faults)
+        for turn, fault in enumerate(faults):
+            some = jobs[turn * size : (turn + 1) * size]
+            shop.ask("LPUSH", "orders", *self.lose_an_answer(shop, some))
+            office.ask("LPUSH", "shop37:jobs", *some)
+            for end, prefix in (office, "price:"), (shop, "sale:"):
+                keys = [f"{prefix}{n}" for n in range(50 * turn, 50 * turn + 100)]
+                end.ask("MSET", *[word for key in keys for word in (key, turn)])
+                end.ask("DEL", *keys[:10])
+            fault()
+            self.router.filter()
+            until("the orders leave", lambda: not shop.queue("orders"))
+            office.wait_for("live")
+            shop.wait_for("live")
+        until("the jobs leave", lambda: not office.queue("shop37:jobs"))
+        self.assertEqual(office.queue("orders"), jobs)
+        for node in shop.nodes:
+            shop.asked = node
+            until("the jobs arrive", lambda: shop.ask("LLEN", "jobs") >= JOBS)
+            self.assertEqual(shop.queue("jobs"), jobs)
+            until(
+                "the mirrors are equal",
+                lambda: (
+                    shop.strings("price:") == office.strings("price:")
+                    and shop.strings("sale:") == office.strings("shop37:sale:")
+                ),
+            )
+            self.assertEqual(len(shop.strings("price:")), 210)
+            self.assertEqual(len(shop.strings("sale:")), 210)
+
+    def test_a_silent_line(self) -> None:
+        """Both ends notice a line that drops everything; the shop keeps selling."""
+        office, shop = self.start_chain(offices=1, shops=1)
+        self.router.filter("drop")
+        shop.ask("LPUSH", "orders", "during the cut")
+        office.wait_for("cut")
+        shop.wait_for_reason("head office is unreachable at .*: no answer in time")
+        self.router.change_address()
+        self.router.filter()
+        self.assert_works(shop)
+        self.assertEqual(office.queue("orders").count("during the cut"), 1)
+
+    def test_a_split_office(self) -> None:
+        """An order whose answer is lost arrives on both sides of a partition."""
+        office, shop = self.start_chain(offices=2, shops=1)
+        first, second = (
+            f"ip daddr {host.address} meta l4proto tcp reject with tcp reset"
+            for host in self.hosts
+        )
+        self.router.filter(second)
+        self.router.change_address()
+        self.assert_works(shop)
+        orders = [f"order {n}" for n in range(20)]
+        rest = self.lose_an_answer(shop, orders, second)
+        doubtful = orders[-len(rest) - 1]
+        self.router.change_address()
+        self.router.filter(first)
+        shop.wait_for_reason("a member of head office is away")
+        until("the shop sends it again", lambda: not shop.queue("orders"))
+        self.network.heal()
+        self.router.filter()
+        until("the sides join", lambda: office.queue("orders").count(doubtful) == 2)
+        self.assert_works(shop)
