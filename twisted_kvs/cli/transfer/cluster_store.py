@@ -16,6 +16,7 @@ from twisted_kvs.client import Client, backup, copying
 from twisted_kvs.commands.sequences.stream_ids import ID_BYTES, id_text, parse_id
 from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge, Unanswered
 from twisted_kvs.core.functions import Library
+from twisted_kvs.core.link_rules import RECORDS
 from twisted_kvs.slots import slot_of
 from twisted_kvs.web.commands import COMMANDS_MAX
 
@@ -30,6 +31,8 @@ REQUEST_WORDS, REQUEST_BYTES = 5000, 2**20
 """A request ends with the command that reaches one of these.  More would hold up the
 other clients of the node."""
 _LIMIT = re.compile("limit|too (?:many|large|long|much)")
+_OF_LINKS = RECORDS.encode()
+"""These keys are no data of the application, and clients cannot write them."""
 
 
 class ClusterStore:
@@ -88,7 +91,8 @@ class ClusterStore:
         return requests
 
     def scan(self, db: int, cursor: str) -> tuple[list[bytes], str]:
-        return copying.names(self._client, db, cursor)
+        names, cursor = copying.names(self._client, db, cursor)
+        return [name for name in names if not name.startswith(_OF_LINKS)], cursor
 
     def delivered(self, key: Key, group: bytes, last: int) -> int:
         # An entry of another site may have arrived behind the last delivered id (R50).
@@ -131,7 +135,8 @@ class ClusterStore:
             self.watch(is_source=self._is_source)
             return News(upset="the cluster no longer knows which keys have changed")
         self._checkpoint = changes.checkpoint
-        return News(changes.keys, changes.live)
+        keys = [key for key in changes.keys if not key[1].startswith(_OF_LINKS)]
+        return News(keys, changes.live)
 
     def settle(self) -> list[LeftOut]:
         if copying.catch_up(self._client):
