@@ -34,6 +34,9 @@ HANDSHAKE = 0x16
 PIECE_BYTES = 16 * 1024
 """The most bytes that are encrypted or decrypted at once: one TLS record.  This bounds
 OpenSSL's buffers, which never shrink while the connection is open."""
+PATIENT = b"kvs-link"
+"""A shop offers this protocol beside HTTP (ALPN).  Its handshake then waits while the
+node is busy: a thousand at once would hold up all other clients for seconds."""
 
 
 class TlsFailed(Exception):
@@ -179,6 +182,8 @@ class TlsServer(TlsConnection):
     """An incoming connection that detects from its first byte whether it is TLS."""
 
     _begun = False
+    _held = b""
+    """The input of a handshake that waits."""
 
     def __init__(
         self,
@@ -186,25 +191,41 @@ class TlsServer(TlsConnection):
         context: Callable[[], ssl.SSLContext],
         *,
         refuse: Callable[[], None] | None,
+        defer: Callable[[Callable[[], None]], bool] = lambda _: False,
     ) -> None:
         """
         :param context: returns the server's TLS context; called when TLS begins.
         :param refuse: called when plain text begins; None: plain text is allowed.
+        :param defer: returns whether a ``PATIENT`` handshake must wait; it then calls
+            its argument later.
         """
         super().__init__(protocol)
-        self._context, self._refuse = context, refuse
+        self._context, self._refuse, self._defer = context, refuse, defer
 
     def dataReceived(self, data: bytes) -> None:
         """
         Start TLS if the connection's first byte asks for it, then process the data.
         """
-        if not self._begun:
-            self._begun = True
+        if self._begun:
+            super().dataReceived(data)
+        elif self._held:
+            self._held += data
+            if len(self._held) > PIECE_BYTES:
+                self._begin()
+        else:
+            self._held = data
+            is_patient = data[0] == HANDSHAKE and PATIENT in data
+            if not (is_patient and self._defer(self._begin)):
+                self._begin()
+
+    def _begin(self) -> None:
+        data, self._held, self._begun = self._held, b"", True
+        if data and self.connected:
             if data[0] == HANDSHAKE:
                 self.begin(self._context(), is_server=True)
             elif self._refuse is not None:
                 self._refuse()
-        super().dataReceived(data)
+            super().dataReceived(data)
 
 
 class _TlsClient(TlsConnection):

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from functools import partial
+from collections.abc import Callable
+from functools import cached_property, partial
 
 from twisted.internet.interfaces import IAddress
 from twisted.internet.protocol import Factory
 
+from twisted_kvs.cluster.turn_budget import TurnBudget
 from twisted_kvs.limits.connection_limit import Activity
 from twisted_kvs.peers.tls import TlsServer
 
@@ -22,6 +24,16 @@ class Site(Connections, Factory):
     # The node's start line says more than Twisted's line about a factory.
     noisy = False
 
+    @cached_property
+    def _handshakes(self) -> TurnBudget:
+        """Not the budget of commands, which would queue behind the handshakes."""
+        return TurnBudget(self.reactor)
+
+    def _defer(self, handshake: Callable[[], None]) -> bool:
+        if must_wait := not self._handshakes.has_time():
+            self._handshakes.enqueue(handshake)
+        return must_wait
+
     def _is_working(self) -> bool:
         return self.state.clients.requests.used > 0 and any(
             isinstance(one, Connection) and one.stage is Activity.ANSWERING
@@ -32,8 +44,8 @@ class Site(Connections, Factory):
         connection, certificates = Connection(self), self.certificates
         if certificates is None:
             return connection
-        refuse = partial(connection.refuse_misled, _PLAIN)
         required = certificates.files.required
+        refuse = partial(connection.refuse_misled, _PLAIN) if required else None
         return TlsServer(
-            connection, certificates.server, refuse=refuse if required else None
+            connection, certificates.server, refuse=refuse, defer=self._defer
         )
