@@ -38,6 +38,9 @@ PAUSE_MAX_S = 1.0
 must not hold up the changes that others wait for."""
 TURNS_S = 0.01
 """How long readers may keep the event loop before other requests are answered."""
+CROWD = 50
+"""If so many readers catch up at once, they get ``TURNS_S`` of each reactor turn.  With
+a busy node's usual share they would time out and return, and so keep it busy."""
 
 
 class _Idle(NamedTuple):
@@ -65,6 +68,8 @@ class FeedWaiters:
         """How many commits have passed the idle readers, and the vector after them."""
         self._due: dict[Deferred[None], None] = {}
         self._turns: deque[Deferred[None]] = deque()
+        self._behind = 0
+        """How many of these turns are for readers that are not live yet."""
         self._throttle = throttle
         self._woken_at = self._took_s = 0.0
         """When feed readers were last woken, and how long the event loop has worked for
@@ -135,9 +140,14 @@ class FeedWaiters:
     def turn(self) -> Deferred[None]:
         """Wait until a feed reader may read and send its next page."""
         turn: Deferred[None] = Deferred()
-        self._turns.append(turn)
+        self._turns.append(turn.addBoth(self._count_turn))
+        self._behind += 1
         self._start()
         return turn
+
+    def _count_turn(self, result: Failure | None) -> Failure | None:
+        self._behind -= 1
+        return result
 
     def _start(self) -> None:
         if self._working is None:
@@ -157,7 +167,8 @@ class FeedWaiters:
             if self._due and rest_s <= 0:
                 self._wake()
             elif self._turns:
-                await self._throttle.turn()
+                is_crowd = self._behind >= CROWD
+                await (deferLater(clock, 0) if is_crowd else self._throttle.turn())
                 self._give_turns()
             else:
                 await deferLater(clock, rest_s)
