@@ -10,6 +10,7 @@ from tests.links.chain import ChainCase
 from tests.selection import slow
 from twisted_kvs.cli.transfer.cluster_store import ClusterStore
 from twisted_kvs.client import copying
+from twisted_kvs.core.keys import NAME_BYTES_MAX
 from twisted_kvs.core.settings import MIB, Settings
 from twisted_kvs.simulation.world.redis_client import RefusedCommand
 
@@ -86,6 +87,48 @@ class GuardTests(ChainCase):
             error = self.assertRaises(RefusedCommand, self.shop, *command.split())
             self.assertIn("NOPERM", str(error))
         self.assert_mirrored()
+
+
+class RefusalTests(ChainCase):
+    """What the target of a mirror refuses does no lasting harm."""
+
+    def test_a_long_name(self) -> None:
+        """A name that is too long with the shop's in front can be deleted again."""
+        self.start()
+        name = "sale:".ljust(NAME_BYTES_MAX, "x")
+        self.shop("SET", name, 1)
+        self.shop("SET", "sale:1", 1)
+        self.chain.reach("behind")
+        self.shop("DEL", name)
+        self.chain.reach("live")
+        self.assert_mirrored()
+
+    def test_no_room_for_a_second_copy(self) -> None:
+        """The shop keeps selling, and gets its other prices."""
+        self.start(shop=Settings(data_bytes_max=3 * MIB))
+        for _ in range(20):
+            self.office("RPUSH", "price:large", *["x" * 1000] * 100)
+        self.advance(6)
+        self.office("RPUSH", "price:large", "y")
+        self.advance(10)
+        self.office("SET", "price:1", 1)
+        self.advance(2)
+        self.shop("SET", "sale:1", 1)
+        self.assertEqual(self.shop("GET", "price:1"), b"1")
+        self.assertIn("price:large", self.chain.reach("behind").rules[0].reason)
+        self.office("DEL", "price:large")
+        self.chain.reach("live")
+
+    def test_deleted_during_its_copy(self) -> None:
+        """No part of a large value stays, since nobody else could delete it."""
+        self.start()
+        self.chain.delay_s = 0.2
+        self.office("RPUSH", "price:large", *range(8000))
+        while not self.shop("KEYS", "~link:part:*"):
+            self.advance(0.2)
+        self.office("DEL", "price:large")
+        self.advance(5)
+        self.assertEqual(self.shop("KEYS", "~link:part:*"), [])
 
 
 class MovingTests(SynchronousTestCase):

@@ -36,6 +36,7 @@ from twisted_kvs.core.errors import (
     Unauthorized,
     error_of,
 )
+from twisted_kvs.peers.tls import PATIENT
 from twisted_kvs.web.bodies import Error
 from twisted_kvs.web.link_api import GZIP, PATH
 
@@ -70,7 +71,9 @@ class _Connections:
         endpoint: Any = HostnameEndpoint(self._reactor, host, uri.port, CONNECT_S)
         endpoint = _Endpoint(endpoint, self._open)
         if uri.scheme == b"https":
-            endpoint = wrapClientTLS(optionsForClientTLS(host, self._root), endpoint)
+            offered = [b"http/1.1", PATIENT]
+            options = optionsForClientTLS(host, self._root, acceptableProtocols=offered)
+            endpoint = wrapClientTLS(options, endpoint)
         return cast(IStreamClientEndpoint, endpoint)
 
     def abort(self) -> None:

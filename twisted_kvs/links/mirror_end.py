@@ -21,7 +21,7 @@ from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.crdt.draft import ITEMS_MAX
 from twisted_kvs.core.databases import database_and_name, marked_key
 from twisted_kvs.core.errors import BadCheckpoint, BadRequest, WritesMissing
-from twisted_kvs.core.keys import stored_key
+from twisted_kvs.core.keys import NAME_BYTES_MAX, stored_key
 from twisted_kvs.core.link_rules import PARTS, Rule
 from twisted_kvs.core.messages.requests import NOW, WRITES_MAX, WatchOptions, Write
 from twisted_kvs.core.messages.results import Entry, Watched
@@ -77,6 +77,9 @@ class MirrorEnd:
 
     def _key(self, name: str) -> str:
         return stored_key(self.rule.db, self._prefix + unquote_to_bytes(name))
+
+    def _fits(self, name: str) -> bool:
+        return len(self._prefix + unquote_to_bytes(name)) <= NAME_BYTES_MAX
 
     def _name(self, key: str) -> str:
         return quote(database_and_name(key)[1][len(self._prefix) :], _READABLE)
@@ -203,11 +206,15 @@ class MirrorEnd:
         writes = [
             _write_of(hidden if call.is_part else self._key(one.name), one)
             for one in call.changes
+            # A key whose name is too long here has never arrived.
+            if one.write or call.is_part or self._fits(one.name)
         ]
         if call.only_new and not call.is_part:
             present = await self.store.etags([one.key for one in writes])
             new = [one for one in writes if one.value and one.key not in present]
             writes = [msgspec.structs.replace(one, expects=()) for one in new]
+        if any(one.large for one in call.stored.records) and not call.record.large:
+            writes.append(Write(hidden))  # A copy may have been given up.
         record = Record(self._record_key, call.stored.records, call.stored.etag)
         *earlier, last = _batches(writes)
         for batch in earlier:

@@ -18,7 +18,13 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from twisted_kvs.core.errors import BadRequest, ConditionFailed, TooLarge, WritesMissing
+from twisted_kvs.core.errors import (
+    BadRequest,
+    CapReached,
+    ConditionFailed,
+    TooLarge,
+    WritesMissing,
+)
 
 from .calls import (
     Apply,
@@ -225,13 +231,17 @@ class Mirror(Transfer):
             due = (one for one in large.values() if self._rests.get(one.name, 0) <= now)
             change = next(due, None)
             self._copy = _Copy(change, now) if change else None
+        if not large:
+            self.trouble = ""
         if (copy := self._copy) is None:
             return
         try:
             if not await self._continue(copy):
                 return
             rest_s, self.trouble = REST_FACTOR * (self.world.now() - copy.began), ""
-        except (BadRequest, TooLarge) as error:
+        except (BadRequest, CapReached, TooLarge) as error:
+            # Its parts must not keep the target at its cap.
+            await self._apply([Change(copy.change.name)], self._record, is_part=True)
             rest_s = REFUSED_S
             self.trouble = f"{self.rule.name}{copy.change.name:.200}: {error}"
         self._copy, self._rests[copy.change.name] = None, self.world.now() + rest_s
