@@ -262,6 +262,7 @@ def histories(session: nox.Session) -> None:
     session.run(*SIMULATE, "--small", "--runs=240", "--seed=161")
     names = (
         "tests.simulation.test_convergence",
+        "tests.links.test_histories",
         "tests.simulation.workloads.test_redis_races.HealthyTests"
         ".test_all_histories_are_linearizable",
         "tests.requests.routing.test_policy.RaceTests.test_one_of_several_wins",

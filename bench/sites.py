@@ -76,7 +76,7 @@ def _latencies(lab: Lab, layout: str, plan: Plan) -> Iterator[Row]:
 def _thin_links(lab: Lab, layout: str, plan: Plan) -> Iterator[Row]:
     yield row(
         f"sites.{layout}.idle",
-        f"{layout} nodes: idle traffic on a link, both directions",
+        f"{layout} nodes: idle traffic on a line, both directions",
         measurements.idle_bytes_per_s(lab, THIN, plan.seconds),
         unit=" bytes/s",
         at_most=2000,

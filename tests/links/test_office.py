@@ -134,6 +134,20 @@ class TokenTests(OfficeCase):
             self.assertEqual(reply.status, 401, path)
 
 
+class ReturnTests(OfficeCase):
+    """Many shops return at once."""
+
+    def test_they_take_turns(self) -> None:
+        """The first need not wait, nor does a shop that was not cut."""
+        back = replace(status_report(), is_back=True)
+        clients = [send(self.office, back) for _ in range(40)]
+        self.network.advance(0.1)
+        waits_s = sorted(content(one.reply).get("wait_s", 0) for one in clients)
+        self.assertEqual(waits_s[:9], [0] * 9)
+        self.assertAlmostEqual(waits_s[-1], 1.2, delta=0.15)
+        self.assertNotIn("wait_s", content(self.call(status_report())))
+
+
 class BadBodyTests(OfficeCase):
     """A bad call gets a 4xx, and the node logs no internal error."""
 

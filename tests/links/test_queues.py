@@ -13,6 +13,7 @@ from twisted_kvs.core.errors import Forbidden
 from twisted_kvs.core.link_rules import LinkRules, Rule
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.links.calls import Accept, Call, Offer
+from twisted_kvs.links.office import Office
 
 
 def numbered(first: int, end: int) -> list[bytes]:
@@ -32,6 +33,19 @@ class QueueTests(ChainCase):
         self.assertEqual(self.shop.queue("jobs"), elements)
         self.assertEqual(self.shop("EXISTS", "orders"), 0)
         self.assertEqual(self.office("EXISTS", "shop7:jobs"), 0)
+
+    def test_waits_for_its_turn(self) -> None:
+        """After a cut, nothing moves before the time that head office names."""
+        self.start()
+        self.patch(Office, "_take_turn", lambda _: 10.0)
+        self.chain.cut_line()
+        self.push_both([b"a"])
+        self.advance(1)
+        self.chain.heal()
+        self.advance(8)
+        self.assertEqual(self.office.queue("orders"), [])
+        self.chain.reach("live")
+        self.assert_arrived([b"a"])
 
     def test_after_a_cut(self) -> None:
         """The elements wait in their list, and both ends count them."""

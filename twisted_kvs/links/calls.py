@@ -151,6 +151,8 @@ class Reported(Message, frozen=True):
     """What operators have chosen, by the id of the hold."""
     token: str = ""
     """A renewed token for the shop."""
+    wait_s: float = 0.0
+    """How long the rules must wait after a cut, because many shops return at once."""
 
 
 class Call(Message, Generic[Answer], frozen=True, tag_field="call", tag=str.lower):
@@ -166,6 +168,8 @@ class Report(Call[Reported], frozen=True):
     contact: float
     """When the shop has last reached head office, by the shop's clock; 0: never."""
     rules: Annotated[list[RuleStatus], Meta(max_length=RULES_MAX)]
+    is_back: bool = False
+    """Whether this is the first report after a cut."""
 
 
 class RuleCall(Call[Answer], frozen=True):

@@ -185,16 +185,21 @@ class Link:
             await world.sleep(LOOK_S)
 
     async def _report(self, end: End, rules: list[RuleStatus]) -> None:
-        if end is self.office and self._cut:
+        if is_back := end is self.office and bool(self._cut):
             # If this report arrives, the line is back.
             rules = [replace(one, state="behind", reason="") for one in rules]
-        answer = await end.ask(Report(RELEASE, self.report_s, self.contact, rules))
+        report = Report(RELEASE, self.report_s, self.contact, rules, is_back)
+        answer = await end.ask(report)
         self._chosen[end] = answer.choices
         self._choices.clear()
         for choices in self._chosen.values():
             self._choices.update(choices)
         if end is self.office:
-            self._cut, self.contact = "", self.world.wall_s()
+            self.contact = self.world.wall_s()
+            if answer.wait_s > 0:
+                self._cut = "many shops return at once; this one waits for its turn"
+                await self.world.sleep(min(answer.wait_s, 2 * self.report_s))
+            self._cut = ""
         if answer.token:
             with suppress(KVSError):  # The next report brings it again.
                 await self.on_token(answer.token)

@@ -7,12 +7,14 @@ the keys of that rule.  It can add to a list that it sends to, but never read it
 
 from __future__ import annotations
 
+import math
 from functools import reduce
 from operator import or_
 from typing import Any
 from weakref import WeakKeyDictionary
 
 import msgspec
+from msgspec.structs import replace
 
 from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.errors import BadRequest, Forbidden, KVSError, Unauthorized
@@ -34,6 +36,9 @@ from .store import Store, record_key
 CALLS_MAX = 256
 """Limit for the calls of all shops at once, so that other clients keep most of the
 node's limit for requests."""
+RETURN_S, RETURNS_AT_ONCE = 0.04, 10
+"""After a cut, some shops may start their rules at once, and then one in this time.  If
+all did, their calls would time out, and they would dial again and again."""
 _CALLS = reduce(or_, ANSWERS)
 
 
@@ -50,6 +55,7 @@ class Office:
     def __init__(self, store: Store, auth_file: AuthFile | None) -> None:
         self._store, self._auth_file = store, auth_file
         self._calls = Limited(CALLS_MAX, "requests of shops at once")
+        self._next_return = -math.inf
         self._streams: dict[str, list[_Frames]] = {}
         self._pages: WeakKeyDictionary[Watched, Page] = WeakKeyDictionary()
         self._frames: WeakKeyDictionary[Page, bytes] = WeakKeyDictionary()
@@ -74,7 +80,16 @@ class Office:
             renewed = self._auth_file.sign_link(token.renewed(now))
             if renewed.encode() != text:
                 answer = Reported(answer.choices, renewed)
+        if isinstance(call, Report) and call.is_back:
+            answer = replace(answer, wait_s=self._take_turn())
         return Answer(200, frames.encode(answer), content_type=GZIP)
+
+    def _take_turn(self) -> float:
+        """Return how long a shop that returns now must wait."""
+        now = self._store.node.runtime.now()
+        earliest = now - RETURNS_AT_ONCE * RETURN_S
+        self._next_return = max(self._next_return, earliest) + RETURN_S
+        return max(self._next_return - now, 0.0)
 
     async def _register(self, token: LinkToken) -> None:
         """Store the rules of a new shop, which keeps its keys from being evicted."""

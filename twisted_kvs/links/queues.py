@@ -117,8 +117,8 @@ class Queue(Transfer):
         self._hold = Hold(self.hold_id, repeats=repeats, lost=max(-surplus, 0))
         role = self.target_role if surplus < 0 else self.source_role
         raise WritesMissing(
-            f"{self.source_role} has sent {sent.total} elements, and "
-            f"{self.target_role} has got {sent.total + surplus}"
+            f"{self.source_role} has sent {sent.total} element{'s' * (sent.total != 1)}"
+            f", and {self.target_role} has got {sent.total + surplus}"
             f"{'' if surplus else ' others'}: {role} was restored or replaced, or one "
             "of its nodes is away"
         )

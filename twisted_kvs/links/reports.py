@@ -161,7 +161,11 @@ def _status(
 ) -> LinkStatus:
     report = stored.report if stored else Report("", 1, 0, [])
     is_silent = not stored or now - stored.at > SILENT_REPORTS * report.every_s
-    reason = "the shop does not report" if shop else "the primary does not run the link"
+    reason = (
+        "the shop does not report"
+        if shop
+        else "the primary does not run the link, or cannot write"
+    )
     reported, rules = {one.rule: one for one in report.rules}, []
     for rule in link.rules():
         one = reported.get(rule) or RuleStatus(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import math
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
 from random import Random
@@ -65,6 +66,7 @@ class Transfer:
 
     def interrupt(self) -> None:
         """End a run that waits for changes, so that the next one compares the ends."""
+        self.busy_since = -math.inf  # It is not live until it has compared them.
         if self._feed is not None:
             self._feed.close()
 

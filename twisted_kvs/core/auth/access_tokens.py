@@ -173,7 +173,8 @@ def sign_claims(claims: msgspec.Struct, secret: bytes) -> str:
     text = b"%b.%b" % (signed, _signature(signed, secret))
     if len(text) > TOKEN_BYTES_MAX:
         raise BadConfiguration(
-            f"the prefix is too long: a token has at most {TOKEN_BYTES_MAX} bytes"
+            f"a token has at most {TOKEN_BYTES_MAX} bytes: "
+            "the prefix is too long, or a link has too many rules"
         )
     return text.decode()
 

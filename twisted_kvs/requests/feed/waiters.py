@@ -33,7 +33,7 @@ WAKE_S = 0.005
 """Readers are woken at most this often."""
 SHARE = 0.1
 """If readers take more than this share of the time, they are woken less often."""
-PAUSE_MAX_S = 1.0
+PAUSE_MAX_S = 1.25
 """The longest pause between two wake-ups of feed readers: one reader's long listing
 must not hold up the changes that others wait for."""
 TURNS_S = 0.01
