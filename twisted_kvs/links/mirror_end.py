@@ -19,9 +19,9 @@ from twisted_kvs.commands.list_chunks import ELEMENTS_MAX, Excerpt, part_of
 from twisted_kvs.commands.sequences.stream_ids import id_text, parse_id
 from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.crdt.draft import ITEMS_MAX
-from twisted_kvs.core.databases import database_and_name, marked_key
+from twisted_kvs.core.databases import NAME_BYTES_MAX, database_and_name, marked_key
 from twisted_kvs.core.errors import BadCheckpoint, BadRequest, WritesMissing
-from twisted_kvs.core.keys import NAME_BYTES_MAX, stored_key
+from twisted_kvs.core.keys import stored_key
 from twisted_kvs.core.link_rules import PARTS, Rule
 from twisted_kvs.core.messages.requests import NOW, WRITES_MAX, WatchOptions, Write
 from twisted_kvs.core.messages.results import Entry, Watched

@@ -196,7 +196,7 @@ class Store:
         self, keys: list[str], after: Payload = EMPTY_PAYLOAD
     ) -> dict[str, str]:
         """Return the ETags of those keys that have a value."""
-        found = {}
+        found: dict[str, str] = {}
         for at in range(0, len(keys), KEYS_MAX):
             selection = Selection(keys=tuple(keys[at : at + KEYS_MAX]), values=False)
             options = RequestOptions(selection=selection)
