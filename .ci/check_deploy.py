@@ -22,9 +22,9 @@ import yaml
 from kubernetes_validate.utils import all_versions, major_minor
 from twisted.internet.testing import MemoryReactorClock
 
-from twisted_kvs.groups.layout import lay_out
+from twisted_kvs.groups.processes.layout import lay_out
 from twisted_kvs.service.auth_file import ADD_FILE
-from twisted_kvs.service.options import Configuration, Options
+from twisted_kvs.service.configuration.options import Configuration, Options
 
 PROJECT = Path(__file__).parent.parent
 MANIFESTS = PROJECT / "deploy" / "kubernetes"

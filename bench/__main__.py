@@ -16,7 +16,7 @@ from importlib import import_module
 from pathlib import Path
 from types import FrameType, ModuleType
 
-from twisted_kvs.core.protocol import LAST_RELEASE
+from twisted_kvs.core.formats.protocol import LAST_RELEASE
 
 from . import (
     absence,

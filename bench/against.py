@@ -8,7 +8,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from shutil import unpack_archive
 
-from twisted_kvs.core.protocol import LAST_RELEASE
+from twisted_kvs.core.formats.protocol import LAST_RELEASE
 
 from .load import KEY, REDIS_GET, REDIS_SET, Order, fill, get, put
 from .merging import HGET, HSET, KEYS, fill_hashes

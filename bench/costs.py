@@ -14,7 +14,7 @@ from contextlib import closing
 from dataclasses import dataclass, replace
 from functools import partial
 
-from twisted_kvs.core.protocol import LAST_RELEASE
+from twisted_kvs.core.formats.protocol import LAST_RELEASE
 
 from .alternatives import etcd_put, start_etcd, unpack_release
 from .keyspace import VALUE, WAIT_S, until_compacted

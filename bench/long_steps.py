@@ -15,7 +15,7 @@ from shutil import rmtree
 from threading import Event
 from typing import NamedTuple
 
-from twisted_kvs.core.protocol import LAST_RELEASE
+from twisted_kvs.core.formats.protocol import LAST_RELEASE
 
 from .alternatives import unpack_release
 from .observing import cpu_s, percentile, rss_bytes

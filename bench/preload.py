@@ -19,14 +19,14 @@ from twisted.python.failure import Failure
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.cluster.view import ReplicaCount, View
+from twisted_kvs.core.formats.wire import WireVector
 from twisted_kvs.core.messages.peer import Delta, Standing
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.replica.membership import fresh_state
+from twisted_kvs.core.replica.records.membership import fresh_state
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import CommitResult
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.versions import Version
-from twisted_kvs.core.wire import WireVector
 from twisted_kvs.storage.api import START
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.storage.sqlite.thread import CallersThread

@@ -30,13 +30,13 @@ from typing import Any
 
 from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.errors import KVSError, PeerUnreachable, error_of
-from twisted_kvs.core.link_rules import LinkRules
+from twisted_kvs.core.keys.link_rules import LinkRules
 from twisted_kvs.links import calls, frames
 from twisted_kvs.links.calls import Call, Follow, Page, Stored
 from twisted_kvs.links.dialling import ANSWER_S, CONNECT_S
 from twisted_kvs.links.link import Link
 from twisted_kvs.links.transfer import World
-from twisted_kvs.peers.tls import PATIENT
+from twisted_kvs.peers.sockets.tls import PATIENT
 from twisted_kvs.web.link_api import GZIP, PATH
 
 from .tokens import SECRET

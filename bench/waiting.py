@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from importlib.util import find_spec
 
-from twisted_kvs.core.protocol import LAST_RELEASE
+from twisted_kvs.core.formats.protocol import LAST_RELEASE
 
 from .alternatives import start_redis, unpack_release
 from .observing import cpu_s, median

@@ -13,9 +13,9 @@ from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
 
-from twisted_kvs.client import calls
-from twisted_kvs.client.nodes import Nodes, parse_nodes
-from twisted_kvs.client.session import Send, Session
+from twisted_kvs.client.connections.nodes import Nodes, parse_nodes
+from twisted_kvs.client.protocol import calls
+from twisted_kvs.client.protocol.session import Send, Session
 
 from .alternatives import etcd_put, start_etcd
 from .load import LAST_PAYLOAD, REDIS_SET, Order, fill, key_name, put

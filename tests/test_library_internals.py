@@ -14,7 +14,7 @@ from twisted.internet.testing import MemoryReactor
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.test_tap import run_python
-from twisted_kvs.peers.direct_send import buffered_bytes
+from twisted_kvs.peers.sockets.direct_send import buffered_bytes
 from twisted_kvs.web.port.readers import Bad, WebReader
 
 TIMER = """

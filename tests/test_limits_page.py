@@ -7,32 +7,33 @@ import re
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs import slots
-from twisted_kvs.commands import channel_names, command, globs, list_chunks, meter
+from twisted_kvs.commands import command, list_chunks, meter
 from twisted_kvs.commands.families import consumer_groups
+from twisted_kvs.commands.patterns import channel_names, globs
 from twisted_kvs.commands.scripts import catalog, source
 from twisted_kvs.commands.sequences import consumer_group, sequence
-from twisted_kvs.core import databases, keys, values
+from twisted_kvs.core import values
 from twisted_kvs.core.crdt import draft
+from twisted_kvs.core.keys import databases
+from twisted_kvs.core.keys import validation as keys
 from twisted_kvs.core.messages import requests
 from twisted_kvs.core.messages.peer import REPLY_BYTES_MAX
 from twisted_kvs.core.queries import listing
-from twisted_kvs.core.replica import executed
+from twisted_kvs.core.replica.records import executed
 from twisted_kvs.core.settings import MIB, Settings
 from twisted_kvs.limits import admission, outbox
 from twisted_kvs.lua import process
 from twisted_kvs.requests import pubsub
 from twisted_kvs.requests.queues import blocked
-from twisted_kvs.resp import (
-    channels,
-    overload,
-    reader,
-    tracing,
-)
-from twisted_kvs.resp import connection as redis_connection
+from twisted_kvs.resp import reader, tracing
 from twisted_kvs.resp.commands import listings, multi, sessions, tracking
-from twisted_kvs.resp.tracking import READ_MAX, TRACKED_BYTES_MAX
-from twisted_kvs.web import batches, client_api, commands, parsing
+from twisted_kvs.resp.connection import connection as redis_connection
+from twisted_kvs.resp.connection import overload
+from twisted_kvs.resp.subscriptions import channels
+from twisted_kvs.resp.subscriptions.tracking import READ_MAX, TRACKED_BYTES_MAX
+from twisted_kvs.web import client_api
 from twisted_kvs.web.bulk import lines as bulk_lines
+from twisted_kvs.web.messages import batches, commands, parsing
 from twisted_kvs.web.port import connection as http_connection
 from twisted_kvs.web.port import readers
 

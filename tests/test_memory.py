@@ -16,7 +16,7 @@ from tests.core.replica.test_pending import Disk
 from tests.selection import slow
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.keys import stored_key
+from twisted_kvs.core.keys.validation import stored_key
 from twisted_kvs.core.replica import pending
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.metrics import WriteAges

@@ -13,6 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
 from twisted_kvs.core.causality import Name
+from twisted_kvs.core.formats.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
 from twisted_kvs.core.messages.requests import (
     Operation,
     RequestOptions,
@@ -21,7 +22,6 @@ from twisted_kvs.core.messages.requests import (
     Write,
 )
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
 from twisted_kvs.core.values import JSON, OCTETS, TEXT, Binary, from_stored, pack
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.node import Node

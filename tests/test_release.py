@@ -9,7 +9,7 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.core.protocol import PROTOCOL_VERSION
+from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.release import RELEASE
 from twisted_kvs.storage.api import STORE_FORMAT
 

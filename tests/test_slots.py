@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
-from twisted_kvs.core.keys import stored_key
+from twisted_kvs.core.keys.validation import stored_key
 from twisted_kvs.slots import COUNTS, SlotRange, slot_of, slot_of_key
 
 

@@ -15,8 +15,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
 from twisted_kvs.core.errors import BadConfiguration
+from twisted_kvs.service.configuration.options import Configuration, Options
 from twisted_kvs.service.lifecycle import KVSService, StartFailed
-from twisted_kvs.service.options import Configuration, Options
 from twisted_kvs.tap import INodeReactor, node_service
 
 

@@ -1,7 +1,7 @@
 """
 The metrics of a node: plain numbers, incremented where the work is done.
 
-``web/metrics_api.py`` turns them into Prometheus metrics at each scrape, so counting
+``metrics_api.py`` turns them into Prometheus metrics at each scrape, so counting
 costs a request only a few additions.  The core counts nothing: its results say what it
 did, and its callers count.
 

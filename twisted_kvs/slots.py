@@ -12,8 +12,8 @@ from __future__ import annotations
 from binascii import crc_hqx
 from typing import NamedTuple
 
-from .core.databases import FIRST_PLAIN, database_and_name
-from .core.rows import head_of
+from .core.keys.databases import FIRST_PLAIN, database_and_name
+from .core.keys.rows import head_of
 
 SLOTS = 16384
 COUNTS = (1, 2, 4, 8, 16)

@@ -41,7 +41,7 @@ from tests.process.harness import (
 from tests.process.redis_servers import IN_MEMORY
 from tests.process.test_haproxy import HAPROXY
 from tests.process.timing import PATIENCE_S, TIMED
-from twisted_kvs.service.env_file import read_env_file
+from twisted_kvs.service.configuration.env_file import read_env_file
 
 from .test_applications import CHOSEN, HERE, INTERPRETERS, wait_equal
 

@@ -7,7 +7,7 @@ import os
 from twisted.python.monkey import MonkeyPatcher
 
 from twisted_kvs.cli.demo.node import main
-from twisted_kvs.commands.access import Access
+from twisted_kvs.commands.keyspace.access import Access
 from twisted_kvs.core.errors import MAYBE_EXECUTED, Unanswered
 
 

@@ -11,7 +11,7 @@ from tests.process.asking import ask
 from tests.process.demo import NODES, PORTS, DemoProcess, free_port
 from tests.process.harness import clean_environment, wait_until
 from twisted_kvs.client import Client
-from twisted_kvs.web.activity_api import STEP_S
+from twisted_kvs.web.operators.activity_api import STEP_S
 
 from .case import BrowserCase
 

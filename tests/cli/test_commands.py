@@ -22,7 +22,7 @@ from twisted_kvs.client import Client
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import NotFound
 from twisted_kvs.web.api import Answer
-from twisted_kvs.web.bodies import to_json
+from twisted_kvs.web.messages.bodies import to_json
 
 
 class _WithNodes(SynchronousTestCase):

@@ -23,8 +23,8 @@ from twisted.python.failure import Failure
 from tests.memory_network import MemoryConnector, MemoryNetwork
 from tests.web.fakes import FakeOperations, gate_of, match_of
 from twisted_kvs.client import AsyncClient, Client, TwistedClient
-from twisted_kvs.client.nodes import NodeAddress
-from twisted_kvs.client.session import Resolve
+from twisted_kvs.client.connections.nodes import NodeAddress
+from twisted_kvs.client.protocol.session import Resolve
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.limits.admission import PortState

@@ -5,11 +5,11 @@ from __future__ import annotations
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.client.awaiting import PendingResponse
-from twisted_kvs.client.http1 import Response
-from twisted_kvs.client.nodes import parse_nodes
-from twisted_kvs.client.pool import CLOSED, LATE
-from twisted_kvs.client.session import NoResponse, Send
+from twisted_kvs.client.asynchronous.awaiting import PendingResponse
+from twisted_kvs.client.connections.http1 import Response
+from twisted_kvs.client.connections.nodes import parse_nodes
+from twisted_kvs.client.connections.pool import CLOSED, LATE
+from twisted_kvs.client.protocol.session import NoResponse, Send
 
 HEAD, BODY = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n", b"{}"
 

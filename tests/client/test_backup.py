@@ -11,7 +11,7 @@ from twisted_kvs.client import Unanswered, backup
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 from twisted_kvs.web import client_api
-from twisted_kvs.web.listings import parse_watch_options
+from twisted_kvs.web.messages.listings import parse_watch_options
 
 from .memory import MemoryClient, World
 

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.client.http1 import HEAD_BYTES_MAX, BadResponse, Response
+from twisted_kvs.client.connections.http1 import HEAD_BYTES_MAX, BadResponse, Response
 
 HEAD = b'HTTP/1.1 200 OK\r\nETag: "e"\r\n'
 WHOLE = {

@@ -6,8 +6,13 @@ import json
 from typing import Any
 
 from twisted_kvs.client import Mirror
-from twisted_kvs.client.session import NoResponse, Pause
-from twisted_kvs.client.watching import ChangeFeed, Listen, Receive, StreamSteps
+from twisted_kvs.client.protocol.session import NoResponse, Pause
+from twisted_kvs.client.protocol.watching import (
+    ChangeFeed,
+    Listen,
+    Receive,
+    StreamSteps,
+)
 from twisted_kvs.core.errors import KVSError
 
 from .test_session import SessionCase, response

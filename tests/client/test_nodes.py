@@ -6,7 +6,7 @@ import os
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.client.nodes import Nodes, parse_nodes
+from twisted_kvs.client.connections.nodes import Nodes, parse_nodes
 from twisted_kvs.core.errors import BadName
 
 

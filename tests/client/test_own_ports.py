@@ -11,8 +11,8 @@ from tests.test_tap import configured
 from tests.web.fakes import gate_of
 from twisted_kvs.client import BadRequest, KVSClient, Unanswered
 from twisted_kvs.client.backup import export, load
-from twisted_kvs.client.own_ports import AVOID_S, PROBE_S, OwnPorts
-from twisted_kvs.client.session import ANSWER_S, PAYLOAD_HEADER_BYTES_MAX
+from twisted_kvs.client.connections.own_ports import AVOID_S, PROBE_S, OwnPorts
+from twisted_kvs.client.protocol.session import ANSWER_S, PAYLOAD_HEADER_BYTES_MAX
 from twisted_kvs.core.causality import Actor
 from twisted_kvs.core.payload import Payload, PayloadCodec
 from twisted_kvs.core.settings import Settings

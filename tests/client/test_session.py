@@ -14,12 +14,13 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.pages import PROJECT
 from tests.selection import slow
 from twisted_kvs import client
-from twisted_kvs.client import BadAnswer, NoNodeReached, calls
+from twisted_kvs.client import BadAnswer, NoNodeReached
 from twisted_kvs.client.batch import put
-from twisted_kvs.client.http1 import Response
-from twisted_kvs.client.nodes import Nodes, parse_nodes
-from twisted_kvs.client.pool import LATE
-from twisted_kvs.client.session import (
+from twisted_kvs.client.connections.http1 import Response
+from twisted_kvs.client.connections.nodes import Nodes, parse_nodes
+from twisted_kvs.client.connections.pool import LATE
+from twisted_kvs.client.protocol import calls
+from twisted_kvs.client.protocol.session import (
     ANSWER_S,
     CALLS_MAX,
     LOST_S,
@@ -33,7 +34,7 @@ from twisted_kvs.client.session import (
 from twisted_kvs.core import errors
 from twisted_kvs.core.errors import KVSError, NotFound, StorageFull, Unanswered
 from twisted_kvs.web.api import error_answer
-from twisted_kvs.web.batches import BODY_BYTES_MAX
+from twisted_kvs.web.messages.batches import BODY_BYTES_MAX
 
 from .scripted_node import WRITTEN
 

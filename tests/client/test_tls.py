@@ -10,7 +10,7 @@ from pathlib import Path
 import trustme
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.client import tls, twisted_tls
+from twisted_kvs.client.connections import tls, twisted_tls
 
 
 class TrustTests(SynchronousTestCase):

@@ -9,7 +9,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.client import AsyncClient, Client, TwistedClient
-from twisted_kvs.client.session import Call
+from twisted_kvs.client.protocol.session import Call
 
 KINDS = Client, AsyncClient, partial(TwistedClient, reactor=Clock())
 

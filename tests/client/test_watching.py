@@ -11,8 +11,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
 from twisted_kvs.client import NoNodeReached
+from twisted_kvs.client.protocol.watching import SILENT_S
 from twisted_kvs.client.results import Changes
-from twisted_kvs.client.watching import SILENT_S
 from twisted_kvs.core.errors import BadCheckpoint, NotServing, Unauthorized
 
 from .feed_nodes import BEAT_S, Feeds

@@ -18,8 +18,8 @@ from twisted_kvs.core.messages.peer import Delta, Standing
 from twisted_kvs.core.messages.results import Read
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
-from twisted_kvs.core.replica.membership import fresh_state
 from twisted_kvs.core.replica.outcomes import Minted, PushResult, Stage
+from twisted_kvs.core.replica.records.membership import fresh_state
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit, CommitResult
 from twisted_kvs.core.versions import Version

@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.errors import BadConfiguration
-from twisted_kvs.core.link_rules import KINDS, RULES_MAX, LinkRules, Rule
+from twisted_kvs.core.keys.link_rules import KINDS, RULES_MAX, LinkRules, Rule
 
 
 class RuleTests(SynchronousTestCase):

@@ -14,8 +14,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests import strategies as kvs
 from tests.laws import LatticeLaws
 from twisted_kvs.core.causality import Actor, Dot, covers, join, make_actor
+from twisted_kvs.core.keys.rows import ADDED_MAX
 from twisted_kvs.core.names import name_order, parse_name
-from twisted_kvs.core.rows import ADDED_MAX
 from twisted_kvs.core.versions import (
     SEAL_TS,
     Antichain,

@@ -5,8 +5,8 @@ from __future__ import annotations
 import math
 
 from tests.selection import slow
-from twisted_kvs.core.rows import is_internal
-from twisted_kvs.replication import row_sweeper
+from twisted_kvs.core.keys.rows import is_internal
+from twisted_kvs.replication.compaction import row_sweeper
 from twisted_kvs.storage.api import START, VersionSummary
 
 from .capped import CAP, VALUE, CappedCase

@@ -6,7 +6,7 @@ import math
 from typing import Any
 
 from tests.selection import slow
-from twisted_kvs.core.replica.eviction import has_deferred_delete
+from twisted_kvs.core.replica.operations.eviction import has_deferred_delete
 
 from .capped import CappedCase
 

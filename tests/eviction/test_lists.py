@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.selection import slow
-from twisted_kvs.core.rows import RECEIPTS
+from twisted_kvs.core.keys.rows import RECEIPTS
 
 from .capped import CAP, VALUE, CappedCase
 

@@ -9,10 +9,10 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
 from twisted_kvs.core.causality import Actor
-from twisted_kvs.core.rows import ROWS, rows_of
+from twisted_kvs.core.keys.rows import ROWS, rows_of
 from twisted_kvs.core.settings import PageSize
-from twisted_kvs.replication import row_sweeper
-from twisted_kvs.replication.orphans import MANY, Orphan, Orphans
+from twisted_kvs.replication.compaction import row_sweeper
+from twisted_kvs.replication.compaction.orphans import MANY, Orphan, Orphans
 from twisted_kvs.storage.api import VersionSummary
 
 from .capped import VALUE, CappedCase

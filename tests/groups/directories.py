@@ -11,10 +11,10 @@ from typing import NamedTuple
 from tests.storage.commits import NAME, A, Commits, hash_of, listed, run_of
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name
+from twisted_kvs.core.keys.rows import BULK_SEALS, CATALOG
 from twisted_kvs.core.replica.state import ReplicaState
-from twisted_kvs.core.rows import BULK_SEALS, CATALOG
 from twisted_kvs.core.versions import Version
-from twisted_kvs.groups.splitting import directory_of, prepare
+from twisted_kvs.groups.processes.splitting import directory_of, prepare
 from twisted_kvs.slots import WHOLE, SlotRange
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.storage.sqlite.thread import CallersThread

@@ -13,9 +13,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.memory_network import MemoryNetwork, MemoryTransport
 from tests.test_tap import configured
-from twisted_kvs.groups.child import GroupProcess
-from twisted_kvs.groups.layout import lay_out
 from twisted_kvs.groups.links import Links
+from twisted_kvs.groups.processes.child import GroupProcess
+from twisted_kvs.groups.processes.layout import lay_out
 from twisted_kvs.slots import SlotRange
 from twisted_kvs.tap import INodeReactor, node_service
 

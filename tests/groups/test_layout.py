@@ -13,7 +13,7 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.cluster.view import View
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.core.settings import MIB
-from twisted_kvs.groups.layout import GroupLayout, first_view, lay_out
+from twisted_kvs.groups.processes.layout import GroupLayout, first_view, lay_out
 from twisted_kvs.service.announcing import show_endpoint
 from twisted_kvs.slots import SlotRange
 

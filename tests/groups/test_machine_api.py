@@ -8,7 +8,7 @@ from prometheus_client.openmetrics import parser as openmetrics
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests.selection import slow
-from twisted_kvs.web.activity_api import STEP_S
+from twisted_kvs.web.operators.activity_api import STEP_S
 
 from .machines import Machine, MachinesCase, key_in
 

@@ -10,8 +10,8 @@ from twisted.internet.task import deferLater
 from twisted_kvs.groups import links
 from twisted_kvs.groups.links import CALL_S
 from twisted_kvs.requests import pubsub
-from twisted_kvs.resp import channels
-from twisted_kvs.resp.master import PROBE_KEPT_S
+from twisted_kvs.resp.subscriptions import channels
+from twisted_kvs.resp.topology.master import PROBE_KEPT_S
 
 from .machines import Machine, key_in
 from .redis_clients import GroupClient, GroupClientsCase

@@ -25,13 +25,13 @@ from twisted_kvs import clock
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadConfiguration, DiskFull, KVSError, StoreRefused
-from twisted_kvs.groups.splitting import directory_of, prepare
+from twisted_kvs.groups.processes.splitting import directory_of, prepare
+from twisted_kvs.service.configuration.options import directory_name
 from twisted_kvs.service.open_cluster import OPEN_FILE
-from twisted_kvs.service.options import directory_name
 from twisted_kvs.slots import SlotRange
 from twisted_kvs.storage.journal import JOURNAL_FILE, JournalRecord
 from twisted_kvs.storage.sqlite import split_copy
-from twisted_kvs.storage.sqlite.schema import FORMAT_KEPT
+from twisted_kvs.storage.sqlite.tables.schema import FORMAT_KEPT
 
 from .directories import SECRETS, Held, StoppedMachine
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from zipfile import ZipFile
 
 from tests.process.harness import PROJECT
-from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
+from twisted_kvs.core.formats.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
 
 from .case import IMAGE, KubernetesCase
 

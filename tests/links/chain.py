@@ -20,17 +20,17 @@ from twisted.trial.unittest import FailTest, SynchronousTestCase
 from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import KVSError, PeerUnreachable, error_of
-from twisted_kvs.core.link_rules import LinkRules
+from twisted_kvs.core.keys.link_rules import LinkRules
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.links import frames
 from twisted_kvs.links.calls import ANSWERS, Call, Choice, Follow, Page
-from twisted_kvs.links.ends import LocalEnd, ReadAhead
+from twisted_kvs.links.ends.local import LocalEnd, ReadAhead
+from twisted_kvs.links.ends.reports import LinkStatus, Reports
+from twisted_kvs.links.ends.store import Store, shielded
 from twisted_kvs.links.link import Link
 from twisted_kvs.links.node_links import NodeLinks
-from twisted_kvs.links.reports import LinkStatus, Reports
 from twisted_kvs.links.service import world_of
-from twisted_kvs.links.store import Store, shielded
 from twisted_kvs.node import Node
 from twisted_kvs.resp.port import RedisPort
 from twisted_kvs.simulation.world.cluster import SimulatedCluster

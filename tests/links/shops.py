@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from tests.groups.machines import Collector, Machine, MachinesCase, Reply
 from twisted_kvs import tap
 from twisted_kvs.core.auth.link_tokens import LinkToken
-from twisted_kvs.core.link_rules import LinkRules, Rule
+from twisted_kvs.core.keys.link_rules import LinkRules, Rule
 from twisted_kvs.links import frames
 from twisted_kvs.links.calls import Hold, Report, RuleStatus
 

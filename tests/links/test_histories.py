@@ -27,8 +27,11 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import ConditionFailed
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.links import mirror_end, mirrors, queue_end, queues, store
+from twisted_kvs.links import mirrors, queues
 from twisted_kvs.links.calls import Call, Choice, Hold, Report
+from twisted_kvs.links.ends import mirrors as mirror_end
+from twisted_kvs.links.ends import queues as queue_end
+from twisted_kvs.links.ends import store
 from twisted_kvs.node import Node
 from twisted_kvs.requests.feed import watching
 from twisted_kvs.simulation.world.redis_client import RefusedCommand

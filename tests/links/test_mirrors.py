@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred, ensureDeferred
 from tests.links.chain import RULES, ChainCase, Cluster
 from tests.selection import slow
 from twisted_kvs.core.errors import ConditionFailed
-from twisted_kvs.core.link_rules import LinkRules, Rule
+from twisted_kvs.core.keys.link_rules import LinkRules, Rule
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.links import mirrors
 from twisted_kvs.links.calls import (
@@ -23,8 +23,8 @@ from twisted_kvs.links.calls import (
     Progress,
     ReadPart,
 )
-from twisted_kvs.links.mirror_end import MirrorEnd
-from twisted_kvs.links.store import Store
+from twisted_kvs.links.ends.mirrors import MirrorEnd
+from twisted_kvs.links.ends.store import Store
 from twisted_kvs.simulation.world.redis_client import RefusedCommand
 
 

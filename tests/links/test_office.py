@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from tests.groups.machines import MachinesCase, Reply
 from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
-from twisted_kvs.core.link_rules import KINDS, Rule
+from twisted_kvs.core.keys.link_rules import KINDS, Rule
 from twisted_kvs.links import calls, frames
 from twisted_kvs.links.node_links import SURVEY_S
 from twisted_kvs.web.link_api import BODY_BYTES_MAX

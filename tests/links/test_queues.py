@@ -10,7 +10,7 @@ from twisted.internet.defer import ensureDeferred
 from tests.links.chain import ChainCase
 from tests.selection import slow
 from twisted_kvs.core.errors import Forbidden
-from twisted_kvs.core.link_rules import LinkRules, Rule
+from twisted_kvs.core.keys.link_rules import LinkRules, Rule
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.links.calls import Accept, Call, Offer
 from twisted_kvs.links.office import Office

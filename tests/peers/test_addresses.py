@@ -10,7 +10,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.errors import PeerUnreachable
-from twisted_kvs.peers.addresses import (
+from twisted_kvs.peers.sockets.addresses import (
     FRESH_S,
     HOSTS_MAX,
     LOOKUPS_MAX,

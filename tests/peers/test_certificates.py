@@ -16,7 +16,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.certificates import EXPIRED, write_certificate
 from tests.selection import slow
 from twisted_kvs.core.errors import BadConfiguration
-from twisted_kvs.peers.certificates import Certificates, TlsFiles, shake_hands
+from twisted_kvs.peers.sockets.certificates import Certificates, TlsFiles, shake_hands
 
 SOON, LATER, LAST = (datetime(year, 1, 1, tzinfo=UTC) for year in (2070, 2080, 2090))
 

@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadPeerMessage
-from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
+from twisted_kvs.core.formats.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
 from twisted_kvs.peers.envelope import (
     BODY_BYTES_MAX,
     HEADER_BYTES_MAX,

@@ -10,7 +10,7 @@ from twisted.internet.protocol import Protocol
 from twisted.internet.testing import StringTransport
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.peers.tls import PATIENT, PIECE_BYTES, TlsServer
+from twisted_kvs.peers.sockets.tls import PATIENT, PIECE_BYTES, TlsServer
 
 
 def hello(*protocols: str) -> bytes:

@@ -7,8 +7,8 @@ from twisted.internet.defer import Deferred
 from tests.peers.peer_case import ANSWER, Peer, PeerCase
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadPeerMessage, PeerUnreachable
-from twisted_kvs.peers.addresses import FRESH_S, RETRY_S
 from twisted_kvs.peers.api import Reply
+from twisted_kvs.peers.sockets.addresses import FRESH_S, RETRY_S
 from twisted_kvs.peers.transport import CONNECTION_IDLE_S
 
 

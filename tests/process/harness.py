@@ -26,7 +26,7 @@ from unittest import SkipTest
 from twisted.trial.unittest import FailTest, SynchronousTestCase
 
 from twisted_kvs.core.causality import Name
-from twisted_kvs.service.options import directory_name
+from twisted_kvs.service.configuration.options import directory_name
 
 from .asking import Answer, ask, status
 from .timing import PATIENCE_S, TIMED, limit_s

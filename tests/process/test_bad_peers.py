@@ -13,9 +13,9 @@ import msgspec
 
 from twisted_kvs.core.auth.secrets import Secrets
 from twisted_kvs.core.causality import Name
+from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.messages.codec import Codec
 from twisted_kvs.core.messages.peer import Refused
-from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.peers.envelope import BODY_BYTES_MAX, NONCE_BYTES, Signer, peer_path
 
 from .asking import Answer, ask, get, put, replicas, send_form, status, update_view

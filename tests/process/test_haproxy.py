@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.names import dns
 
-from twisted_kvs.service.env_file import read_env_file
+from twisted_kvs.service.configuration.env_file import read_env_file
 
 from .harness import ProcessCase, clean_environment, free_names, wait_until
 

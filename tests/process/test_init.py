@@ -7,7 +7,7 @@ import socket
 from click.testing import CliRunner
 
 from twisted_kvs.cli.main import main
-from twisted_kvs.service.options import Options
+from twisted_kvs.service.configuration.options import Options
 
 from .harness import ProcessCase
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from twisted_kvs.core.protocol import PROTOCOL_VERSION
+from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
 from twisted_kvs.peers.envelope import peer_path
 
 from .asking import ask, get, put

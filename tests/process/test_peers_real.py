@@ -26,16 +26,16 @@ from tests.process.timing import PATIENCE_S, limit_s
 from tests.selection import slow
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import PeerTimedOut, PeerUnreachable
+from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.messages.codec import Codec
 from twisted_kvs.core.messages.peer import PartAnswer, Push
-from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.metrics import Kind
-from twisted_kvs.peers.certificates import Certificates, TlsFiles
 from twisted_kvs.peers.envelope import PEER_HEADER, PEER_PREFIX, Signer, peer_path
 from twisted_kvs.peers.gate import PeerGate
-from twisted_kvs.peers.tls import connect_secured
+from twisted_kvs.peers.sockets.certificates import Certificates, TlsFiles
+from twisted_kvs.peers.sockets.tls import connect_secured
 from twisted_kvs.peers.transport import PooledTransport
 from twisted_kvs.web.api import Answer
 from twisted_kvs.web.peer_api import PeerApi

@@ -9,9 +9,9 @@ from threading import Thread
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.cli.transfer import redis_connection
-from twisted_kvs.cli.transfer.migration import Move, Moved
+from twisted_kvs.cli.transfer.loads.migration import Move, Moved
+from twisted_kvs.cli.transfer.redis.source import read_redis
 from twisted_kvs.cli.transfer.redis_connection import RedisTls, parse_url
-from twisted_kvs.cli.transfer.redis_source import read_redis
 from twisted_kvs.core.errors import BadRequest
 
 

@@ -10,7 +10,7 @@ from tests.groups.directories import StoppedMachine
 from tests.storage.commits import fields
 from twisted_kvs.client import Client, backup
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
+from twisted_kvs.core.formats.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
 
 from .asking import ask, get, put, status
 from .harness import (

@@ -10,7 +10,11 @@ from itertools import count, cycle
 from threading import Event, Lock, Thread
 
 from twisted_kvs.client import Client
-from twisted_kvs.core.protocol import LAST_RELEASE, PROTOCOL_MIN, PROTOCOL_VERSION
+from twisted_kvs.core.formats.protocol import (
+    LAST_RELEASE,
+    PROTOCOL_MIN,
+    PROTOCOL_VERSION,
+)
 from twisted_kvs.core.release import RELEASE
 from twisted_kvs.storage.api import STORE_FORMAT
 

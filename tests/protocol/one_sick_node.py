@@ -32,7 +32,7 @@ from twisted_kvs.simulation.world.redis_client import (
     RefusedCommand,
     SimulatedRedisClient,
 )
-from twisted_kvs.storage.sqlite.schema import BUSY_MS
+from twisted_kvs.storage.sqlite.tables.schema import BUSY_MS
 from twisted_kvs.web.answers import Answers
 
 PRIMARY, SUCCESSOR, LAST = ROLES = range(3)

@@ -6,8 +6,8 @@ from math import inf
 
 from tests.eviction.capped import VALUE, CappedCase
 from tests.selection import slow
+from twisted_kvs.core.keys.rows import is_internal
 from twisted_kvs.core.queries.listing import DELETED_MAX
-from twisted_kvs.core.rows import is_internal
 
 
 @slow

@@ -19,7 +19,7 @@ from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.versions import Version, dominates, maximal
 from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world.cluster import Client, SimulatedCluster
-from twisted_kvs.storage.sqlite.memory import MemoryStorage
+from twisted_kvs.storage.sqlite.in_memory.store import MemoryStorage
 from twisted_kvs.web.answers import Answers
 
 

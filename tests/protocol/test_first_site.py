@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.resp.test_sites import LOCAL_S, SitesCase
 from tests.selection import slow
-from twisted_kvs.replication.handover import RETURN_S
+from twisted_kvs.replication.failover.handover import RETURN_S
 from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.excuses.promises import HANDOVER
 from twisted_kvs.simulation.violation import Violation

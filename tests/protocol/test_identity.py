@@ -16,7 +16,7 @@ from twisted_kvs.core.causality import make_actor
 from twisted_kvs.core.messages.peer import Hello, Standing
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.replica.writers import Writer
+from twisted_kvs.core.replica.records.writers import Writer
 from twisted_kvs.core.versions import Version, insert
 from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.simulation import Simulation

@@ -10,7 +10,7 @@ from __future__ import annotations
 from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.causality import Name, covers
-from twisted_kvs.core.keys import NO_KEY
+from twisted_kvs.core.keys.validation import NO_KEY
 from twisted_kvs.core.payload import Checkpoint, Payload
 from twisted_kvs.core.queries.feed import Feed
 from twisted_kvs.core.versions import Version

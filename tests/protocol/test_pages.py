@@ -18,7 +18,7 @@ from twisted_kvs.core.crdt.cells import FOLDED
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.pages.tree import PageTree
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.replica.eviction import evict
+from twisted_kvs.core.replica.operations.eviction import evict
 from twisted_kvs.core.settings import PageSize
 from twisted_kvs.simulation.checks.pages import trees_in
 from twisted_kvs.web.answers import Answers

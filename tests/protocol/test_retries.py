@@ -11,7 +11,7 @@ from twisted_kvs.core.messages.forwards import Forward
 from twisted_kvs.core.messages.peer import Refused
 from twisted_kvs.core.messages.requests import Operation, RequestOptions, Write
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.replica.executed import forwarding_id
+from twisted_kvs.core.replica.records.executed import forwarding_id
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
 from twisted_kvs.web.answers import Answers
 

@@ -8,7 +8,7 @@ from tests.protocol.test_speculation import SpeculationCase
 from tests.resp.test_sites import SitesCase
 from tests.selection import slow
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.replication import handover
+from twisted_kvs.replication.failover import handover
 from twisted_kvs.simulation.world import disk
 from twisted_kvs.simulation.world.redis_client import (
     SimulatedRedisClient,

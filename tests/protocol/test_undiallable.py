@@ -18,10 +18,10 @@ from tests.web.test_metrics_api import MetricsCase
 from twisted_kvs.cli.admin.status_table import status_table
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.core.errors import PeerTimedOut
+from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.messages.peer import NextPart
-from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.node import Node
-from twisted_kvs.replication import polls
+from twisted_kvs.replication.messaging import polls
 from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world.network import NAT
 

@@ -39,10 +39,10 @@ from twisted_kvs.cli import client_options
 from twisted_kvs.cli.main import main
 from twisted_kvs.client import Client
 from twisted_kvs.core.causality import Name
-from twisted_kvs.peers.certificates import Certificates
-from twisted_kvs.service import options, variables
-from twisted_kvs.web import bodies
-from twisted_kvs.web.batches import KeyWrite
+from twisted_kvs.peers.sockets.certificates import Certificates
+from twisted_kvs.service.configuration import options, variables
+from twisted_kvs.web.messages import bodies
+from twisted_kvs.web.messages.batches import KeyWrite
 
 FILE = Path(__file__).with_name("surface.txt")
 REFERENCE = PROJECT / "docs/reference/python-api.md"

@@ -12,7 +12,7 @@ import msgspec
 from tests.protocol.test_crdts import MergingCase
 from tests.selection import slow
 from twisted_kvs.core.crdt.contents import plain_of
-from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
+from twisted_kvs.core.formats.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
 from twisted_kvs.core.versions import Antichain, winner
 
 CHANGES = (

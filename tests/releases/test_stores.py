@@ -15,22 +15,22 @@ from tests.storage.commits import listed
 from tests.storage.sqlite.test_split_copy import run_sql
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name, covers
+from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
+from twisted_kvs.core.keys.rows import RECEIPTS, head_of
 from twisted_kvs.core.messages.requests import NO_OPTIONS, Operation
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.protocol import PROTOCOL_VERSION
-from twisted_kvs.core.rows import RECEIPTS, head_of
 from twisted_kvs.core.versions import Version
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.resp.port import RedisPort
-from twisted_kvs.service.options import directory_name
+from twisted_kvs.service.configuration.options import directory_name
 from twisted_kvs.simulation.world.cluster import EPOCH_US, SimulatedCluster
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 from twisted_kvs.storage.api import STORE_FORMAT
-from twisted_kvs.storage.sqlite.schema import FORMAT_KEPT
 from twisted_kvs.storage.sqlite.store import SqliteStorage
+from twisted_kvs.storage.sqlite.tables.schema import FORMAT_KEPT
 from twisted_kvs.storage.sqlite.thread import CallersThread
 from twisted_kvs.web.answers import Answers
-from twisted_kvs.web.bodies import stamp
+from twisted_kvs.web.messages.bodies import stamp
 
 from .make_store import (
     ANSWERS,

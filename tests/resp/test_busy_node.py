@@ -8,7 +8,8 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from tests.selection import slow
-from twisted_kvs.commands import keyspace, meter
+from twisted_kvs.commands import meter
+from twisted_kvs.commands.keyspace import keyspace
 from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.core.messages.requests import Operation, RequestOptions, Write
 from twisted_kvs.core.messages.results import Result

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from twisted_kvs.resp import channels, connection
-from twisted_kvs.resp.channels import CHANNELS_MAX
+from twisted_kvs.resp.connection import connection
+from twisted_kvs.resp.subscriptions import channels
+from twisted_kvs.resp.subscriptions.channels import CHANNELS_MAX
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
 from .redis_case import RedisCase

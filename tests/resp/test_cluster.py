@@ -7,7 +7,7 @@ from typing import Any
 
 from tests.selection import slow
 from twisted_kvs.core.messages.peer import RedisAddress
-from twisted_kvs.resp.master import PROBE_KEPT_S
+from twisted_kvs.resp.topology.master import PROBE_KEPT_S
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
 from .redis_case import OneNodeCase

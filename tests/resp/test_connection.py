@@ -6,9 +6,9 @@ from tests.selection import slow
 from twisted_kvs.commands import meter
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.limits.connection_limit import SURPLUS_MAX
-from twisted_kvs.resp.closing import FINISH_S
-from twisted_kvs.resp.connection import COMMAND_S, RedisConnection
-from twisted_kvs.resp.overload import PATIENCE_S
+from twisted_kvs.resp.connection.closing import FINISH_S
+from twisted_kvs.resp.connection.connection import COMMAND_S, RedisConnection
+from twisted_kvs.resp.connection.overload import PATIENCE_S
 from twisted_kvs.simulation.world.redis_client import (
     RefusedCommand,
     SimulatedRedisClient,

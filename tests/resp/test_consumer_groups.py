@@ -6,7 +6,7 @@ from tests.resp.redis_case import OneNodeCase, RedisCase
 from tests.resp.test_sites import LOCAL_S, SitesCase
 from tests.selection import slow
 from twisted_kvs.commands.sequences import consumer_group
-from twisted_kvs.core.rows import ROWS
+from twisted_kvs.core.keys.rows import ROWS
 from twisted_kvs.core.versions import has_any_value
 from twisted_kvs.node import Node
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient

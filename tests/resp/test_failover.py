@@ -13,7 +13,7 @@ from tests.resp.test_order import NODES, OrderCase
 from tests.selection import slow
 from twisted_kvs.core.errors import Unanswered
 from twisted_kvs.core.messages.peer import Refused
-from twisted_kvs.replication import handover
+from twisted_kvs.replication.failover import handover
 from twisted_kvs.simulation.world.cluster import STOPPED_S, Process
 from twisted_kvs.simulation.world.redis_client import (
     SimulatedRedisClient,

@@ -9,7 +9,7 @@ from tests.selection import slow
 from twisted_kvs.commands import meter
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.replica.state import Commit
-from twisted_kvs.replication import handover
+from twisted_kvs.replication.failover import handover
 from twisted_kvs.requests.write import long_writes
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 

@@ -19,7 +19,7 @@ from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.settings import MIB
 from twisted_kvs.core.values import from_stored
 from twisted_kvs.limits.refused_writes import LOG_INTERVAL_S
-from twisted_kvs.replication import large_values
+from twisted_kvs.replication.pushes import large_values
 from twisted_kvs.web.answers import Answers
 
 from .redis_case import RedisCase

@@ -9,7 +9,12 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.resp.test_long_steps import outcome, send_together
 from tests.resp.test_sites import SitesCase
 from tests.selection import slow
-from twisted_kvs.commands.list_reads import ListReads, RequestReads, carried, carrying
+from twisted_kvs.commands.node_state.list_reads import (
+    ListReads,
+    RequestReads,
+    carried,
+    carrying,
+)
 from twisted_kvs.commands.sequences import sequence
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.messages.requests import ListRead

@@ -12,8 +12,8 @@ from tests.selection import slow
 from twisted_kvs.commands import meter
 from twisted_kvs.commands.families import lists
 from twisted_kvs.commands.sequences import row_buffer, sequence
+from twisted_kvs.core.keys.rows import ROWS, is_internal
 from twisted_kvs.core.replica import pending
-from twisted_kvs.core.rows import ROWS, is_internal
 from twisted_kvs.node import Node
 
 

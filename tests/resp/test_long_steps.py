@@ -13,10 +13,10 @@ from twisted_kvs.cluster import slices
 from twisted_kvs.commands import meter
 from twisted_kvs.core.causality import leq, make_actor
 from twisted_kvs.core.names import parse_name
-from twisted_kvs.core.replica import snapshot_view
-from twisted_kvs.core.replica.long_batch import LongBatch
+from twisted_kvs.core.replica.operations import snapshot_view
+from twisted_kvs.core.replica.operations.long_batch import LongBatch
 from twisted_kvs.core.versions import Version
-from twisted_kvs.replication.causal_delivery import _count_ready
+from twisted_kvs.replication.pushes.causal_delivery import _count_ready
 from twisted_kvs.requests.local import long_steps
 from twisted_kvs.requests.write import long_writes
 from twisted_kvs.simulation.checks.errors import no_failures

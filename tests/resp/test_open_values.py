@@ -14,7 +14,8 @@ from tests.requests.test_door import traced
 from tests.resp.test_early_answers import EarlyCase
 from tests.resp.test_pages import TINY, WHOLE, PagesCase, comparable, draw_command
 from tests.selection import slow
-from twisted_kvs.commands import meter, open_values
+from twisted_kvs.commands import meter
+from twisted_kvs.commands.node_state import open_values
 from twisted_kvs.core.auth.access_tokens import AccessToken, decode_header, encode_token
 from twisted_kvs.core.crdt.contents import Content, ValueKind, pack_content
 from twisted_kvs.core.errors import ValueDamaged

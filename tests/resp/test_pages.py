@@ -9,14 +9,15 @@ from typing import Any, TypeAlias
 from tests.resp.redis_case import RedisCase
 from tests.selection import slow
 from twisted_kvs.cluster import slices
-from twisted_kvs.commands import keyspace, meter
+from twisted_kvs.commands import meter
+from twisted_kvs.commands.keyspace import keyspace
 from twisted_kvs.core.crdt.contents import ValueKind, content_of
 from twisted_kvs.core.crdt.draft import ITEMS_MAX
 from twisted_kvs.core.crdt.state import History, State
+from twisted_kvs.core.keys.rows import rows_of
 from twisted_kvs.core.pages import summaries
 from twisted_kvs.core.pages.paths import is_full, pages_of
 from twisted_kvs.core.pages.tree import PageTree
-from twisted_kvs.core.rows import rows_of
 from twisted_kvs.core.settings import PageSize
 from twisted_kvs.lua.process import LuaProcess
 from twisted_kvs.simulation.world.redis_client import RefusedCommand, encode_command

@@ -10,7 +10,7 @@ from tests.selection import slow
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.messages.peer import Publish
 from twisted_kvs.requests import pubsub
-from twisted_kvs.resp import channels
+from twisted_kvs.resp.subscriptions import channels
 from twisted_kvs.simulation.world.redis_client import (
     SimulatedRedisClient,
     encode_command,

@@ -10,9 +10,9 @@ from twisted.internet.defer import Deferred
 from tests.resp.test_failover import FailoverCase
 from tests.selection import slow
 from twisted_kvs.commands import steps
-from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.keyspace.keyspace import Keyspace
+from twisted_kvs.commands.keyspace.receipts import MustLeaveSite
 from twisted_kvs.commands.meter import RunLong
-from twisted_kvs.commands.receipts import MustLeaveSite
 from twisted_kvs.core.errors import CapReached, Overloaded
 from twisted_kvs.core.messages.requests import Step
 from twisted_kvs.core.pages.tree import NotReady

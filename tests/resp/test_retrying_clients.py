@@ -6,9 +6,9 @@ Clients send commands again by themselves after a closed connection, and after
 from __future__ import annotations
 
 from tests.selection import slow
-from twisted_kvs.resp import connection
-from twisted_kvs.resp.closing import FINISH_S, QUIET_S
-from twisted_kvs.resp.connection import RedisConnection
+from twisted_kvs.resp.connection import connection
+from twisted_kvs.resp.connection.closing import FINISH_S, QUIET_S
+from twisted_kvs.resp.connection.connection import RedisConnection
 from twisted_kvs.simulation.world.redis_client import (
     SimulatedRedisClient,
     encode_command,

@@ -13,8 +13,8 @@ from twisted_kvs.commands.table import KEY_COMMANDS, UNNAMED
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.messages.requests import Operation, Write
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.resp.interpreter import Interpreter
-from twisted_kvs.resp.routing import CROSS_SLOT
+from twisted_kvs.resp.running.interpreter import Interpreter
+from twisted_kvs.resp.topology.routing import CROSS_SLOT
 from twisted_kvs.slots import slot_of
 
 OWN, NEIGHBOUR, FOREIGN = key_in(0, 2), key_in(0, 2, "n"), key_in(1, 2)

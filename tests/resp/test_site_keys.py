@@ -8,7 +8,7 @@ from twisted.logger import capturedLogs, formatEvent
 from tests.resp.test_sites import LOCAL_S, PLAIN, SitesCase
 from tests.selection import slow
 from twisted_kvs.cli.admin.status_table import status_table
-from twisted_kvs.commands.libraries import patterns_for
+from twisted_kvs.commands.patterns.libraries import patterns_for
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.cluster.view import ID_STEP, View
 

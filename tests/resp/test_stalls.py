@@ -17,20 +17,23 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.selection import slow
 from twisted_kvs.cluster.slices import Slices
 from twisted_kvs.cluster.turn_budget import TurnBudget
-from twisted_kvs.commands import command, keyspace, meter
+from twisted_kvs.commands import command, meter
 from twisted_kvs.commands.command import Trait
 from twisted_kvs.commands.families import geo, items
+from twisted_kvs.commands.keyspace import keyspace
 from twisted_kvs.commands.scripts.extras import EXTRAS
 from twisted_kvs.commands.table import KEY_COMMANDS
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.settings import PageSize, Settings
-from twisted_kvs.replication import row_sweeper
+from twisted_kvs.replication.compaction import row_sweeper
 from twisted_kvs.requests.steps import session
 from twisted_kvs.requests.write import long_writes
-from twisted_kvs.resp import client, interpreter, pipeline, tracking, wire
+from twisted_kvs.resp import client, wire
 from twisted_kvs.resp.commands import multi
 from twisted_kvs.resp.commands.introspection import SUBCOMMANDS
 from twisted_kvs.resp.commands.table import COMMANDS
+from twisted_kvs.resp.running import interpreter, pipeline
+from twisted_kvs.resp.subscriptions import tracking
 from twisted_kvs.simulation.world.clocks import ProcessClock
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
 from twisted_kvs.simulation.world.disk import SimulatedDisk

@@ -9,7 +9,7 @@ from twisted.internet.task import deferLater
 from tests.selection import slow
 from twisted_kvs.core.auth.access_tokens import AccessToken, decode_header, encode_token
 from twisted_kvs.core.messages.results import Replied, WriteOutcome
-from twisted_kvs.resp import tracking
+from twisted_kvs.resp.subscriptions import tracking
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient as Line
 
 from .redis_case import OneNodeCase, RedisCase

@@ -6,7 +6,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.messages.peer import RedisAddress
 from twisted_kvs.service.announcing import find_redis_address
-from twisted_kvs.service.options import Options
+from twisted_kvs.service.configuration.options import Options
 
 
 def found(me: str, endpoint: str, **settings: str) -> RedisAddress:

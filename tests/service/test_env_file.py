@@ -6,7 +6,7 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.service.options import Configuration, Options
+from twisted_kvs.service.configuration.options import Configuration, Options
 
 
 class EnvFileTests(SynchronousTestCase):

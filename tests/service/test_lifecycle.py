@@ -24,8 +24,10 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.cluster.view import ReplicaCount, View
 from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.core.release import RELEASE
-from twisted_kvs.core.replica.membership import fresh_state
+from twisted_kvs.core.replica.records.membership import fresh_state
 from twisted_kvs.core.replica.state import ReplicaState
+from twisted_kvs.service.configuration.options import Options
+from twisted_kvs.service.configuration.variables import DRAIN_DEFAULT_S
 from twisted_kvs.service.lifecycle import (
     STOP_S,
     GossipService,
@@ -37,9 +39,7 @@ from twisted_kvs.service.lifecycle import (
     start_lines,
 )
 from twisted_kvs.service.listening import PortService
-from twisted_kvs.service.logs import as_text
-from twisted_kvs.service.options import Options
-from twisted_kvs.service.variables import DRAIN_DEFAULT_S
+from twisted_kvs.service.log.formats import as_text
 
 
 class FakeStorage:

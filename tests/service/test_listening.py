@@ -10,7 +10,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadConfiguration
-from twisted_kvs.service import listening, options
+from twisted_kvs.service import listening
+from twisted_kvs.service.configuration import options
+from twisted_kvs.service.configuration.options import Configuration, Options
 from twisted_kvs.service.healthcheck import where
 from twisted_kvs.service.listening import (
     BACKLOG,
@@ -19,7 +21,6 @@ from twisted_kvs.service.listening import (
     find_endpoint,
     find_redis_endpoint,
 )
-from twisted_kvs.service.options import Configuration, Options
 
 
 class ListeningTests(SynchronousTestCase):

@@ -8,8 +8,8 @@ from threading import Event, Semaphore, Thread, current_thread
 from twisted.logger import Logger, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.service import log_queue
-from twisted_kvs.service.log_queue import ERRORS_SPARED, Line, LogQueue, LogTarget
+from twisted_kvs.service.log import queue as log_queue
+from twisted_kvs.service.log.queue import ERRORS_SPARED, Line, LogQueue, LogTarget
 
 PATIENCE_S = 30.0
 

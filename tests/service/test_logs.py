@@ -16,8 +16,7 @@ from twisted.python.log import textFromEventDict
 from twisted.trial.unittest import SynchronousTestCase
 from twisted.web._newclient import HTTPClientParser
 
-from twisted_kvs.service.log_queue import LogQueue
-from twisted_kvs.service.logs import (
+from twisted_kvs.service.log.formats import (
     LEVELS,
     LoggedService,
     LogStyle,
@@ -25,6 +24,7 @@ from twisted_kvs.service.logs import (
     find_observer,
     syslog_target,
 )
+from twisted_kvs.service.log.queue import LogQueue
 
 
 class Untellable:

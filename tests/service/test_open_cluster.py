@@ -7,12 +7,12 @@ from pathlib import Path
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.causality import Name
+from twisted_kvs.service.configuration.options import Options
 from twisted_kvs.service.open_cluster import (
     FORMAT_WITHOUT_TOKENS,
     remember,
     starts_open,
 )
-from twisted_kvs.service.options import Options
 from twisted_kvs.storage.api import STORE_FORMAT
 
 MEMBERS = ("kvs-0.kvs:8080", "kvs-1.kvs:8080", "kvs-2.kvs:8080")

@@ -15,13 +15,13 @@ from twisted_kvs.cli.main import main
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.settings import MIB, Settings
-from twisted_kvs.service.logs import LogStyle
-from twisted_kvs.service.options import (
+from twisted_kvs.service.configuration.options import (
     Configuration,
     Options,
     directory_name,
 )
-from twisted_kvs.service.variables import DRAIN_DEFAULT_S
+from twisted_kvs.service.configuration.variables import DRAIN_DEFAULT_S
+from twisted_kvs.service.log.formats import LogStyle
 
 VIEW = "10.0.0.21:8080,10.0.0.22:8080"
 CLUSTER = {"K": "2", "VIEW": VIEW, "IPPORT": "10.0.0.22:8080"}

@@ -8,8 +8,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.auth.secrets import Secrets
 from twisted_kvs.core.causality import Name
-from twisted_kvs.groups.splitting import prepare
-from twisted_kvs.service.options import Configuration, Options
+from twisted_kvs.groups.processes.splitting import prepare
+from twisted_kvs.service.configuration.options import Configuration, Options
 from twisted_kvs.storage.sqlite.directory import StoreDirectory
 
 ME = Name("127.0.0.1:8080")

@@ -9,9 +9,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.service.test_options import parsed
 from twisted_kvs.core.errors import BadConfiguration
-from twisted_kvs.groups.directory import MachineDirectory
-from twisted_kvs.groups.layout import lay_out
-from twisted_kvs.service.site_names import similar_sites
+from twisted_kvs.groups.processes.directory import MachineDirectory
+from twisted_kvs.groups.processes.layout import lay_out
+from twisted_kvs.service.configuration.site_names import similar_sites
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.storage.sqlite.thread import CallersThread
 

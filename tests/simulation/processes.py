@@ -16,20 +16,20 @@ from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector
 from twisted_kvs.core.cluster.view import ReplicaCount, View
+from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.messages.peer import Delta, PeerAnswer, PeerRequest, Vectors
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
-from twisted_kvs.core.protocol import PROTOCOL_VERSION
-from twisted_kvs.core.replica.membership import fresh_state
+from twisted_kvs.core.replica.records.membership import fresh_state
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.versions import Version
 from twisted_kvs.peers.api import Reply
+from twisted_kvs.replication.catch_up.deltas import DeltaReceiver, DeltaSender
+from twisted_kvs.replication.catch_up.lost_writes import LostWrites
 from twisted_kvs.replication.catch_up_state import OwnStanding
-from twisted_kvs.replication.deltas import DeltaReceiver, DeltaSender
-from twisted_kvs.replication.lost_writes import LostWrites
-from twisted_kvs.replication.messenger import Messenger
-from twisted_kvs.replication.polls import Polls
+from twisted_kvs.replication.messaging.messenger import Messenger
+from twisted_kvs.replication.messaging.polls import Polls
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.committer import Committer

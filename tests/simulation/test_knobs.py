@@ -5,10 +5,11 @@ import contextlib
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.replication import row_sweeper
+from twisted_kvs.replication.compaction import row_sweeper
 from twisted_kvs.simulation.drawing import draw
 from twisted_kvs.simulation.knobs import KNOBS, turned
-from twisted_kvs.storage.sqlite import write_buffer, writing
+from twisted_kvs.storage.sqlite import writing
+from twisted_kvs.storage.sqlite.tables import write_buffer
 
 
 class KnobTests(SynchronousTestCase):
@@ -31,14 +32,14 @@ class KnobTests(SynchronousTestCase):
     def test_same_name(self) -> None:
         """The constant of another module stays as it is."""
         usual = row_sweeper.SLICE_ROWS
-        with turned((("storage.sqlite.hiding.SLICE_ROWS", 1),), Settings()):
+        with turned((("storage.sqlite.queries.hiding.SLICE_ROWS", 1),), Settings()):
             self.assertEqual(row_sweeper.SLICE_ROWS, usual)
 
     def test_for_one_history(self) -> None:
         """A constant also changes where it is imported, until the history fails."""
         usual, knobs = (
             write_buffer.SMALL_ROWS,
-            (("storage.sqlite.write_buffer.SMALL_ROWS", 2),),
+            (("storage.sqlite.tables.write_buffer.SMALL_ROWS", 2),),
         )
         with contextlib.suppress(KeyError), turned(knobs, Settings()):
             self.assertEqual(

@@ -5,8 +5,8 @@ from __future__ import annotations
 from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.errors import BadRequest
+from twisted_kvs.core.formats.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
 from twisted_kvs.core.names import parse_name
-from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
 from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
 

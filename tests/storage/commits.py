@@ -14,8 +14,8 @@ from twisted_kvs.core.cluster.view import (
     ReplicaCount,
     ViewRecord,
 )
+from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.gc.fence import Fence, LiveDots
-from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.replica.stage_changes import StagePart, ValidateStage
 from twisted_kvs.core.replica.state import Commit, Pasts, ReplicaState
 from twisted_kvs.core.versions import SEAL_TS, Version, version_hash

@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.internet.defer import Deferred
 
 from twisted_kvs.core.replica.state import Commit, CommitResult, ReplicaState
-from twisted_kvs.storage.sqlite.memory import MemoryStorage
+from twisted_kvs.storage.sqlite.in_memory.store import MemoryStorage
 
 
 class ManualStorage(MemoryStorage):

@@ -33,9 +33,9 @@ from twisted_kvs.core.gc.usage import readable_bytes, usage_of
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.replica.state import Commit, CommitResult, ReplicaState
 from twisted_kvs.core.versions import Version, insert, maximal, visible
-from twisted_kvs.storage.sqlite import schema, write_buffer
 from twisted_kvs.storage.sqlite.snapshot import SqliteSnapshot
 from twisted_kvs.storage.sqlite.store import SqliteStorage
+from twisted_kvs.storage.sqlite.tables import schema, write_buffer
 from twisted_kvs.storage.sqlite.thread import CallersThread
 
 from .commits import (

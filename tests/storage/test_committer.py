@@ -15,7 +15,7 @@ from twisted_kvs.core.cluster.view import ReplicaCount, View
 from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.replica.membership import fresh_state
+from twisted_kvs.core.replica.records.membership import fresh_state
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.settings import Settings

@@ -14,7 +14,7 @@ from twisted_kvs.core.versions import Version
 from twisted_kvs.requests.local.summarizer import Summarizer
 from twisted_kvs.simulation.checks import monitor
 from twisted_kvs.storage.api import END
-from twisted_kvs.storage.sqlite import key_counts as readable
+from twisted_kvs.storage.sqlite.queries import key_counts as readable
 
 from .commits import A, B
 from .sqlite.test_store import SqliteCase

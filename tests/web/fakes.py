@@ -38,9 +38,9 @@ from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.api import Answer, Stream
 from twisted_kvs.web.client_api import ClientApi
 from twisted_kvs.web.dispatch import Dispatcher
-from twisted_kvs.web.health_api import HealthApi
 from twisted_kvs.web.link_api import LinkApi
-from twisted_kvs.web.operator_api import OperatorApi
+from twisted_kvs.web.operators.health_api import HealthApi
+from twisted_kvs.web.operators.operator_api import OperatorApi
 from twisted_kvs.web.peer_api import PeerApi
 from twisted_kvs.web.port.request import Match
 from twisted_kvs.web.port.request import Operation as RouteOperation

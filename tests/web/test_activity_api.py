@@ -6,7 +6,7 @@ import msgspec
 
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.metrics import Kind
-from twisted_kvs.web.activity_api import (
+from twisted_kvs.web.operators.activity_api import (
     SAMPLES_KEPT,
     STEP_S,
     DatabaseCount,

@@ -15,7 +15,7 @@ from twisted_kvs.requests.local import consumer_lag
 from twisted_kvs.resp.port import RedisPort
 from twisted_kvs.service.auth_file import AuthFile
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
-from twisted_kvs.web import backlog_metrics
+from twisted_kvs.web.operators import backlog_metrics
 
 LAG, PENDING = "kvs_consumer_group_lag_entries", "kvs_consumer_group_pending_entries"
 

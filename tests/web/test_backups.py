@@ -19,17 +19,17 @@ from tests.selection import slow
 from tests.web.fakes import RawClient, Received, match_of
 from twisted_kvs.core.causality import COUNTER_MAX
 from twisted_kvs.core.crdt.contents import ValueKind, content_of, kind_of, plain_of
-from twisted_kvs.core.databases import database_and_name
 from twisted_kvs.core.errors import TooLarge
-from twisted_kvs.core.keys import RESERVED, stored_key
+from twisted_kvs.core.keys.databases import database_and_name
+from twisted_kvs.core.keys.validation import RESERVED, stored_key
 from twisted_kvs.core.messages.requests import HIDDEN_MAX, TTL_S_MAX
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.replica.hidden_siblings import hidden_versions
+from twisted_kvs.core.replica.operations.hidden_siblings import hidden_versions
 from twisted_kvs.core.values import VALUE_BYTES_MAX, from_stored, merges, to_stored
 from twisted_kvs.core.versions import Version, rank, visible, winner
 from twisted_kvs.web.answers import Answers
-from twisted_kvs.web.bodies import stamp
-from twisted_kvs.web.listings import parse_watch_options
+from twisted_kvs.web.messages.bodies import stamp
+from twisted_kvs.web.messages.listings import parse_watch_options
 
 REPLICA, PROXY = 0, 3
 JSON, LINES = "application/json", "application/x-ndjson"

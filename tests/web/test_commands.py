@@ -14,7 +14,7 @@ from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.messages.requests import RequestOptions, Step, StepKind
 from twisted_kvs.core.messages.results import WriteOutcome
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.web.commands import COMMANDS_MAX, WORDS_MAX
+from twisted_kvs.web.messages.commands import COMMANDS_MAX, WORDS_MAX
 
 INCR = ["INCR", "n"]
 READ = ["LRANGE", "jobs", 0, -1]

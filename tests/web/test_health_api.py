@@ -7,7 +7,7 @@ import json
 from tests.web.fakes import FakeOperations, match_of
 from tests.web.port.site_case import Answer, ServerCase
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.web.health_api import HealthApi
+from twisted_kvs.web.operators.health_api import HealthApi
 from twisted_kvs.web.port.request import HttpRequest, Route
 
 GET = b"GET %b HTTP/1.1\r\nHost: x\r\n\r\n"

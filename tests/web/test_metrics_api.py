@@ -11,17 +11,17 @@ from tests.simulation.cluster_case import ClusterCase
 from tests.web.fakes import RawClient, Received
 from twisted_kvs.core.messages.codec import Codec
 from twisted_kvs.metrics import Outcome, Traffic
-from twisted_kvs.peers.certificates import Certificates
 from twisted_kvs.peers.envelope import Signer
 from twisted_kvs.peers.gate import PeerGate
+from twisted_kvs.peers.sockets.certificates import Certificates
 from twisted_kvs.resp.port import RedisPort
 from twisted_kvs.service.auth_file import AuthFile
 from twisted_kvs.service.group_counts import GroupCounts, PublicPorts
 from twisted_kvs.service.turns import TurnProbe
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 from twisted_kvs.slots import WHOLE
-from twisted_kvs.web.activity_api import ActivityApi
-from twisted_kvs.web.metrics_api import MetricsApi
+from twisted_kvs.web.operators.activity_api import ActivityApi
+from twisted_kvs.web.operators.metrics_api import MetricsApi
 from twisted_kvs.web.port.site import Site
 from twisted_kvs.web.root import make_port
 

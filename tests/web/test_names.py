@@ -15,11 +15,11 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.selection import slow
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.errors import Forbidden
-from twisted_kvs.core.keys import stored_key
+from twisted_kvs.core.keys.validation import stored_key
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.web.answers import Answers
-from twisted_kvs.web.listings import listed_names, parse_watch_options
-from twisted_kvs.web.names import fields_of, key_in_path
+from twisted_kvs.web.messages.listings import listed_names, parse_watch_options
+from twisted_kvs.web.messages.names import fields_of, key_in_path
 
 from .test_backups import JSON, NAMES, ODD, PROXY, REPLICA, BackupCase
 

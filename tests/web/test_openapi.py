@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.simulation.cluster_case import ClusterCase
 from tests.web.fakes import FakeOperations, RawClient, Received, match_of
-from twisted_kvs.web import bodies
+from twisted_kvs.web.messages import bodies
 from twisted_kvs.web.openapi import BY_ROUTE
 
 PATH = b"/v1/openapi.json"

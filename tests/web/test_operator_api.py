@@ -15,8 +15,8 @@ from twisted_kvs.core.release import RELEASE
 from twisted_kvs.service.group_counts import GroupCounts, PublicPorts
 from twisted_kvs.slots import SlotRange
 from twisted_kvs.web.api import Answer
-from twisted_kvs.web.metrics_api import MetricsApi
-from twisted_kvs.web.operator_api import describe_groups, describe_sites
+from twisted_kvs.web.operators.metrics_api import MetricsApi
+from twisted_kvs.web.operators.operator_api import describe_groups, describe_sites
 from twisted_kvs.web.port.request import HttpRequest
 
 

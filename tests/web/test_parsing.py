@@ -19,7 +19,7 @@ from twisted_kvs.core.errors import (
 )
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.values import VALUE_BYTES_MAX
-from twisted_kvs.web import parsing
+from twisted_kvs.web.messages import parsing
 
 MIB = 2**20
 

@@ -15,9 +15,9 @@ from tests.memory_network import MemoryNetwork
 from tests.peers.peer_case import ANSWER, ASK, KEY, ME, PEER, Peer
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import Removed
+from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.messages.codec import Codec
 from twisted_kvs.core.messages.peer import PeerAnswer, PeerRequest, Refused
-from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.limits.admission import PEER_REQUESTS_MAX
 from twisted_kvs.peers.envelope import PEER_HEADER, Signer, peer_path
 from twisted_kvs.peers.gate import COMPLAINT_INTERVAL_S

@@ -11,13 +11,13 @@ from tests.web.fakes import RawClient, match_of
 from tests.web.test_backups import JSON, PROXY, REPLICA, line
 from tests.web.test_kinds import KindCase
 from tests.web.test_metrics_api import MetricsCase
-from twisted_kvs.core.rows import RECEIPTS, ROWS
+from twisted_kvs.core.keys.rows import RECEIPTS, ROWS
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.requests.queues.confirmations import Confirmations
 from twisted_kvs.requests.queues.redelivery import REPEATED_S, Redelivery
 from twisted_kvs.resp.port import RedisPort
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
-from twisted_kvs.web.names import cursor_of
+from twisted_kvs.web.messages.names import cursor_of
 
 JOBS = [job.decode() for job in jobs("j", 1200, 10)]
 

@@ -18,9 +18,14 @@ from typing import Any, Protocol
 import click
 
 from twisted_kvs.client import Client, NoNodeReached
-from twisted_kvs.client.nodes import NODES_DEFAULT
-from twisted_kvs.client.pool import NO_CA, NO_TLS, OTHER_NAME, OUT_OF_DATE, UNTRUSTED
-from twisted_kvs.core.databases import DATABASES
+from twisted_kvs.client.connections.nodes import NODES_DEFAULT
+from twisted_kvs.client.connections.pool import (
+    NO_CA,
+    NO_TLS,
+    OTHER_NAME,
+    OUT_OF_DATE,
+    UNTRUSTED,
+)
 from twisted_kvs.core.errors import (
     BadConfiguration,
     BadPayload,
@@ -30,7 +35,8 @@ from twisted_kvs.core.errors import (
     TooLarge,
     Unauthorized,
 )
-from twisted_kvs.service.env_values import find_path, unquoted
+from twisted_kvs.core.keys.databases import DATABASES
+from twisted_kvs.service.configuration.env_values import find_path, unquoted
 
 from .exact_json import parse_number
 from .names import typed

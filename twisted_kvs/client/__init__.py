@@ -41,8 +41,8 @@ from twisted_kvs.core.errors import (
 from .blocking import Client
 from .errors import BadAnswer, GatewayFailed, NoNode, NoNodeReached, NoReplicaReached
 from .mirror import Mirror
+from .protocol.session import TIMEOUT_S
 from .results import Changes, Fate, Found, Value, Version, Versions, Written
-from .session import TIMEOUT_S
 
 if TYPE_CHECKING:
     from .asyncio_client import AsyncClient

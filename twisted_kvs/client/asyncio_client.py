@@ -7,25 +7,17 @@ from collections.abc import Callable, Iterable
 from socket import SOCK_STREAM
 from typing import Any, AnyStr, TypeVar, cast
 
-from . import listing
 from .arguments import Text
-from .async_methods import StepsMethod, _AsyncMethods
-from .awaiting import AsyncWatchStream, PendingResponse, run
-from .http1 import Response
+from .asynchronous.awaiting import AsyncWatchStream, PendingResponse, run
+from .asynchronous.methods import StepsMethod, _AsyncMethods
+from .connections.http1 import Response
+from .connections.nodes import NodeAddress
+from .connections.pool import addresses
+from .connections.tls import trust
 from .mirror import Mirror
-from .nodes import NodeAddress
-from .pool import addresses
+from .protocol import listing
+from .protocol.session import CALLS_MAX, NoResponse, Outcome, Resolve, Send, Step, Steps
 from .results import Value
-from .session import (
-    CALLS_MAX,
-    NoResponse,
-    Outcome,
-    Resolve,
-    Send,
-    Step,
-    Steps,
-)
-from .tls import trust
 
 PIECE_BYTES = 2**17
 _T = TypeVar("_T")

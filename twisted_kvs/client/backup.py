@@ -16,9 +16,12 @@ from typing import NamedTuple, cast
 from twisted_kvs.core.errors import BadRequest, KVSError, Unanswered
 
 from .blocking import BlockingConnection, Client, WatchStream
+from .connections.http1 import BadResponse
+from .connections.pool import reason
 from .copying import catch_up, libraries
-from .http1 import BadResponse
-from .pool import reason
+from .protocol.sequences import ElementPages, shaped
+from .protocol.session import PAYLOAD_HEADER_BYTES_MAX, Call, Pause, Steps
+from .protocol.watching import ChangeFeed
 from .results import (
     Changes,
     Loaded,
@@ -30,9 +33,6 @@ from .results import (
     kind_of,
     lacks_elements,
 )
-from .sequences import ElementPages, shaped
-from .session import PAYLOAD_HEADER_BYTES_MAX, Call, Pause, Steps
-from .watching import ChangeFeed
 
 LOAD_S = 60.0
 """Timeout for each send of a bulk load, and for its answer.  An overloaded node may

@@ -10,10 +10,10 @@ from typing import Generic, Self, TypeVar
 from twisted_kvs import clock
 
 from .arguments import Duration, seconds, variable, whole_number
-from .nodes import Nodes, parse_nodes
-from .pool import Idle, Pool
+from .connections.nodes import Nodes, parse_nodes
+from .connections.pool import Idle, Pool
+from .protocol.session import CALLS_MAX, TIMEOUT_S, Session
 from .results import Value
-from .session import CALLS_MAX, TIMEOUT_S, Session
 
 _Connection = TypeVar("_Connection", bound=Idle)
 _Semaphore = TypeVar("_Semaphore")

@@ -12,17 +12,16 @@ from threading import BoundedSemaphore, Thread
 from typing import AnyStr, TypeVar
 
 from . import batch as writes
-from . import calls, listing, merging
 from .arguments import Duration, Text
 from .base import _BaseClient
+from .connections.http1 import BadResponse, Response
+from .connections.nodes import NodeAddress
+from .connections.pool import CLOSED, addresses, reason
 from .errors import NoNodeReached
-from .http1 import BadResponse, Response
-from .merging import Word, Words
 from .mirror import Mirror
-from .nodes import NodeAddress
-from .pool import CLOSED, addresses, reason
-from .results import Changes, Found, Value, Versions, Written
-from .session import (
+from .protocol import calls, listing, merging
+from .protocol.merging import Word, Words
+from .protocol.session import (
     ANSWER_S,
     NoResponse,
     Outcome,
@@ -32,8 +31,8 @@ from .session import (
     Steps,
     listed,
 )
-from .updating import Merge, update
-from .watching import (
+from .protocol.updating import Merge, update
+from .protocol.watching import (
     ChangeFeed,
     Listen,
     Receive,
@@ -41,6 +40,7 @@ from .watching import (
     StreamStep,
     StreamSteps,
 )
+from .results import Changes, Found, Value, Versions, Written
 
 PIECE_BYTES = 2**17
 WAIT_MAX_S = 86400.0
@@ -390,7 +390,7 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if not node.tls:
             return plain
-        from .tls import trust
+        from .connections.tls import trust
 
         try:
             return trust(self._ca).wrap_socket(plain, server_hostname=node.host)
@@ -486,7 +486,7 @@ class BlockingConnection:
         """Whether a response has begun, or the node has closed; does not block."""
         if self.is_open():
             return False
-        from .tls import receive_at_once
+        from .connections.tls import receive_at_once
 
         early = receive_at_once(self._socket, PIECE_BYTES)
         self._early = early or b""

@@ -14,9 +14,9 @@ from typing import NamedTuple, cast
 from twisted_kvs.core.errors import BadRequest, NotFound, Unanswered
 
 from .blocking import Client, WatchStream
+from .protocol.session import Call, NodeAnswer, quote
+from .protocol.watching import ChangeFeed
 from .results import Value, decode_key, decode_value, encode_fields, to_base64
-from .session import Call, NodeAnswer, quote
-from .watching import ChangeFeed
 
 READ_S, WRITE_S = 10.0, 30.0
 """The additional timeouts.  A write goes to no second node, so it waits longer."""

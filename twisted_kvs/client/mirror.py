@@ -9,9 +9,9 @@ from threading import Lock
 from twisted_kvs.core.errors import BadCheckpoint, KVSError
 
 from .arguments import Text
+from .protocol.session import Pause, Session
+from .protocol.watching import PAUSE_MAX_S, ChangeFeed, StreamSteps
 from .results import Found, Value
-from .session import Pause, Session
-from .watching import PAUSE_MAX_S, ChangeFeed, StreamSteps
 
 
 class Mirror(Mapping[str, Value]):

@@ -31,13 +31,13 @@ from twisted.web.iweb import IResponse
 
 from twisted_kvs.core.errors import BadRequest, InternalError, NotFound, Unanswered
 
-from . import batch, calls, results
-from .awaiting import raise_late, run
-from .http1 import BODY_BYTES_MAX, Response
-from .nodes import NodeAddress, Nodes, parse_nodes
-from .pool import reason
-from .results import Value, Write, Written
-from .session import (
+from . import batch, results
+from .asynchronous.awaiting import raise_late, run
+from .connections.http1 import BODY_BYTES_MAX, Response
+from .connections.nodes import NodeAddress, Nodes, parse_nodes
+from .connections.pool import reason
+from .protocol import calls
+from .protocol.session import (
     CALLS_MAX,
     TIMEOUT_S,
     NoResponse,
@@ -48,6 +48,7 @@ from .session import (
     Step,
     Steps,
 )
+from .results import Value, Write, Written
 
 ANSWER_BYTES_MAX = BODY_BYTES_MAX
 ServerFailed = InternalError

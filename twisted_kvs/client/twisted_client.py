@@ -33,24 +33,16 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from . import listing
 from .arguments import Duration, Text
-from .async_methods import StepsMethod, _AsyncMethods
-from .awaiting import AsyncWatchStream, PendingResponse, raise_late, run
-from .http1 import Response
+from .asynchronous.awaiting import AsyncWatchStream, PendingResponse, raise_late, run
+from .asynchronous.methods import StepsMethod, _AsyncMethods
+from .connections.http1 import Response
+from .connections.nodes import NodeAddress
+from .connections.pool import reason
 from .mirror import Mirror
-from .nodes import NodeAddress
-from .pool import reason
+from .protocol import listing
+from .protocol.session import TIMEOUT_S, NoResponse, Outcome, Resolve, Send, Step, Steps
 from .results import Value
-from .session import (
-    TIMEOUT_S,
-    NoResponse,
-    Outcome,
-    Resolve,
-    Send,
-    Step,
-    Steps,
-)
 
 _T = TypeVar("_T")
 _C = TypeVar("_C", bound="TwistedConnection")
@@ -169,7 +161,7 @@ class TwistedClient(
         if not node.tls:
             return cast(_C, await endpoint.connect(_Connections(protocol)))
         # Imports pyOpenSSL.
-        from .twisted_tls import connect
+        from .connections.twisted_tls import connect
 
         secured = await connect(
             endpoint,
@@ -237,7 +229,7 @@ class TwistedConnection(Protocol):
         # Twisted sets it at the beginning only.
         self.connected = 0
         if self._secured is not None:
-            from .twisted_tls import explain
+            from .connections.twisted_tls import explain
 
             secured, self._secured = self._secured, None
             secured.errback(ConnectionError(explain(reason.value)))

@@ -20,7 +20,7 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.cluster.liveness import Liveness
 from twisted_kvs.core.cluster.view import View
 from twisted_kvs.core.errors import NotServing, Removed
-from twisted_kvs.core.protocol import PROTOCOL_MIN
+from twisted_kvs.core.formats.protocol import PROTOCOL_MIN
 from twisted_kvs.core.replica.replica import Replica
 
 from .runtime import Runtime

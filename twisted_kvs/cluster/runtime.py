@@ -16,7 +16,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from twisted_kvs.clock import Stalls
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.protocol import PROTOCOL_VERSION
+from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.settings import Settings
 
 from .slices import Slices

@@ -10,8 +10,8 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
-from twisted_kvs.core.databases import DATABASES
-from twisted_kvs.core.keys import stored_key
+from twisted_kvs.core.keys.databases import DATABASES
+from twisted_kvs.core.keys.validation import stored_key
 from twisted_kvs.core.values import Converted, to_stored
 
 from .meter import WORD_US, Meter

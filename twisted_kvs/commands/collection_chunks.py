@@ -27,8 +27,8 @@ from twisted_kvs.core.crdt.draft import BYTES_MAX, ITEMS_MAX
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.values import CRDT
 
-from .keyspace import Keyspace
-from .pages import PagedItems
+from .keyspace.keyspace import Keyspace
+from .keyspace.pages import PagedItems
 
 PORTION_ITEMS, PORTION_BYTES = 900, 256 * 1024
 """A portion that is read ends with the page that reaches this many items or bytes.  So

@@ -15,7 +15,7 @@ from msgspec import Struct
 
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.errors import TooLarge
-from twisted_kvs.core.keys import stored_key
+from twisted_kvs.core.keys.validation import stored_key
 from twisted_kvs.core.messages.requests import StepKind
 from twisted_kvs.metrics import Kind
 

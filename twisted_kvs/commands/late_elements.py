@@ -13,13 +13,13 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from twisted_kvs.core.crdt.cells import STAMP_BYTES, TAG_BYTES, is_process, make_tag
-from twisted_kvs.core.crdt.lanes import ENDLESS
-from twisted_kvs.core.crdt.positions import context_of, outermost, tag_of
+from twisted_kvs.core.crdt.sequences.lanes import ENDLESS
+from twisted_kvs.core.crdt.sequences.positions import context_of, outermost, tag_of
 from twisted_kvs.core.crdt.state import History
 from twisted_kvs.core.messages.requests import Horizons, ListRead
 
-from .keyspace import Keyspace
-from .list_reads import Ranges, RequestReads, carried, carrying, united
+from .keyspace.keyspace import Keyspace
+from .node_state.list_reads import Ranges, RequestReads, carried, carrying, united
 from .sequences.sequence import SequenceDraft, SequenceView
 from .sequences.tracks import Element
 

@@ -23,10 +23,10 @@ from twisted_kvs.core.crdt.contents import (
     kind_of,
     pack_content,
 )
-from twisted_kvs.core.crdt.lanes import lanes_of
-from twisted_kvs.core.crdt.positions import INLINE, LAST_ID, at_distance
-from twisted_kvs.core.databases import in_words
+from twisted_kvs.core.crdt.sequences.lanes import lanes_of
+from twisted_kvs.core.crdt.sequences.positions import INLINE, LAST_ID, at_distance
 from twisted_kvs.core.errors import BadRequest
+from twisted_kvs.core.keys.databases import in_words
 from twisted_kvs.core.pages.paths import from_cursor, to_cursor
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 
@@ -35,16 +35,16 @@ from .collection_chunks import PORTION_BYTES, PORTION_ITEMS, Portion, is_portion
 from .families.items import PART_LEAVES, listed
 from .families.lists import span
 from .families.streams import STREAM
-from .keyspace import Keyspace
+from .keyspace.keyspace import Keyspace
+from .keyspace.pages import PagedItems
 from .late_elements import note_read
 from .meter import Meter
-from .pages import PagedItems
+from .node_state.store_view import Edit, StoreView
 from .replies import RedisError, Reply
 from .sequences.copies import GROUP_COPY, GroupCopy, copies_in, copy_in
 from .sequences.group_pages import group_page
 from .sequences.stream_ids import ID_BYTES, id_at, id_text, last_id
 from .sequences.tracks import Element
-from .store_view import Edit, StoreView
 
 ELEMENTS_MAX, EXCERPT_BYTES = 1000, 256 * 1024
 """An excerpt ends after this many elements, or with the one that reaches this many

@@ -31,12 +31,12 @@ from typing import NamedTuple
 
 from .auth.secrets import MessageMac, Secrets
 from .causality import COUNTER_MAX, EMPTY, Actor, VersionVector, join, leq
-from .databases import in_words, is_marked
 from .errors import BadCheckpoint, BadPayload, TooLarge
+from .formats.wire import Counter
 from .gc.retired_actors import is_marker
+from .keys.databases import in_words, is_marked
 from .lru_cache import LruCache
 from .names import is_actor
-from .wire import Counter
 
 TOKEN_BYTES_MAX = 64 * 1024
 """Limit for a client's token; headers and query strings have a lower one."""

@@ -47,14 +47,14 @@ from .crdt.contents import ONLY, kind_of
 from .crdt.evictions import overtaken
 from .crdt.join import Dated, join_values
 from .crdt.state import State
-from .databases import STORED_KEY_MAX
 from .errors import ValueDamaged
+from .formats.wire import Counter, WireVector
 from .freed import fingerprint, unpack_freed
+from .keys.databases import STORED_KEY_MAX
+from .keys.rows import ADDED_MAX
 from .names import name_order
-from .rows import ADDED_MAX
 from .settings import LARGE_BYTES
 from .values import DAMAGED, EMPTIED, FREED, Value, merges
-from .wire import Counter, WireVector
 
 SEAL_TS = -1
 """Timestamp of a seal: lower than that of any client's write, so a seal loses against

@@ -23,19 +23,23 @@ from twisted.logger import Logger
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, Name, leq
-from twisted_kvs.core.crdt.consumer_groups import cursors_of
 from twisted_kvs.core.crdt.contents import content_of, is_paged, kind_of
-from twisted_kvs.core.crdt.lanes import lanes_of
+from twisted_kvs.core.crdt.sequences.consumer_groups import cursors_of
+from twisted_kvs.core.crdt.sequences.lanes import lanes_of
 from twisted_kvs.core.errors import CapReached, Overloaded, StorageFull
 from twisted_kvs.core.messages.peer import Cap
 from twisted_kvs.core.queries.linked_keys import LinkedKeys
-from twisted_kvs.core.replica.eviction import evict, has_deferred_delete, is_evicting
+from twisted_kvs.core.replica.operations.eviction import (
+    evict,
+    has_deferred_delete,
+    is_evicting,
+)
 from twisted_kvs.core.settings import MIB
 from twisted_kvs.core.values import EMPTIED, merges
 from twisted_kvs.core.versions import Antichain, Version, visible
 from twisted_kvs.replication.catch_up_state import OwnStanding
-from twisted_kvs.replication.compactor import Compactor
-from twisted_kvs.replication.messenger import Messenger
+from twisted_kvs.replication.compaction.compactor import Compactor
+from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.replica_set import TIER, ReplicaSet
 from twisted_kvs.storage.api import END, Expiry, VersionSummary, is_full
 

@@ -31,8 +31,8 @@ from twisted_kvs.core.messages.peer import (
     Evicted,
 )
 from twisted_kvs.core.versions import Version, has_crdt
-from twisted_kvs.replication.messenger import Messenger
-from twisted_kvs.replication.outage_compaction import AbsenceCompaction
+from twisted_kvs.replication.compaction.during_outage import AbsenceCompaction
+from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.api import (
     OUTLINES_MAX,

@@ -16,8 +16,8 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Actor, Name
 from twisted_kvs.core.errors import PeerError
 from twisted_kvs.core.messages.peer import READS_SENT_MAX, Hello, HelloAnswer
-from twisted_kvs.core.replica.recent_reads import ReadTimes
-from twisted_kvs.replication.messenger import Messenger
+from twisted_kvs.core.replica.records.recent_reads import ReadTimes
+from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.replica_set import ReplicaSet
 
 RETURN_S = 1.5

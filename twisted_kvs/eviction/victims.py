@@ -15,9 +15,9 @@ from collections.abc import Iterator
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Actor
+from twisted_kvs.core.keys.rows import RECEIPTS, ROWS, head_of, is_internal, outside
 from twisted_kvs.core.queries.linked_keys import LinkedKeys
-from twisted_kvs.core.replica.recent_reads import RecentReads
-from twisted_kvs.core.rows import RECEIPTS, ROWS, head_of, is_internal, outside
+from twisted_kvs.core.replica.records.recent_reads import RecentReads
 from twisted_kvs.core.versions import visible
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.api import (

@@ -16,7 +16,7 @@ from typing import NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from twisted_kvs.core.errors import Overloaded, TooLarge
-from twisted_kvs.core.functions import Library
+from twisted_kvs.core.formats.functions import Library
 from twisted_kvs.core.messages.requests import (
     Hidden,
     Operation,

@@ -18,12 +18,12 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from twisted_kvs.core.errors import KVSError
-from twisted_kvs.web.activity_api import RecentActivity
 from twisted_kvs.web.api import Answer, error_answer
-from twisted_kvs.web.bodies import NodeDetails, Replicas, to_json
-from twisted_kvs.web.conflicts_api import LostWrites
-from twisted_kvs.web.group_metrics import join_metrics
-from twisted_kvs.web.parsing import parse_group
+from twisted_kvs.web.messages.bodies import NodeDetails, Replicas, to_json
+from twisted_kvs.web.messages.parsing import parse_group
+from twisted_kvs.web.operators.activity_api import RecentActivity
+from twisted_kvs.web.operators.conflicts_api import LostWrites
+from twisted_kvs.web.operators.group_metrics import join_metrics
 from twisted_kvs.web.port.request import HttpRequest
 
 from .links import Links, Procedure, gather

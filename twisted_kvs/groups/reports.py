@@ -18,7 +18,11 @@ from msgspec.structs import replace
 from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.limits.refused_commands import Refusal
 from twisted_kvs.requests.status.outage_trends import full_in_s
-from twisted_kvs.web.activity_api import ActivitySample, DatabaseCount, RecentActivity
+from twisted_kvs.web.operators.activity_api import (
+    ActivitySample,
+    DatabaseCount,
+    RecentActivity,
+)
 
 Fields: TypeAlias = dict[str, Any]
 _Rules: TypeAlias = Mapping[str, Callable[[list[Any]], Any]]

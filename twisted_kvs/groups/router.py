@@ -15,7 +15,7 @@ from typing import TypeAlias
 
 from twisted.internet.defer import Deferred
 
-from twisted_kvs.core.keys import RESERVED
+from twisted_kvs.core.keys.validation import RESERVED
 from twisted_kvs.slots import slot_of_key
 from twisted_kvs.web.api import Answer
 from twisted_kvs.web.port.request import HttpRequest, Match, Route

@@ -23,8 +23,8 @@ from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.core.messages.peer import CountSubscribers
 from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.requests.steps.session import RedisSession
-from twisted_kvs.resp.master import PROBE_KEPT_S, QUESTION_S, Address, Master
-from twisted_kvs.resp.shards import Shard, Shards
+from twisted_kvs.resp.topology.master import PROBE_KEPT_S, QUESTION_S, Address, Master
+from twisted_kvs.resp.topology.shards import Shard, Shards
 
 from .catalogs import spread_catalog
 from .links import Links, Procedure, gather

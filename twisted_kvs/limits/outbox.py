@@ -14,7 +14,7 @@ from collections.abc import Callable
 
 from twisted.internet.interfaces import ITransport
 
-from twisted_kvs.peers.tls import TlsConnection, sender_of
+from twisted_kvs.peers.sockets.tls import TlsConnection, sender_of
 
 from .admission import Limited
 

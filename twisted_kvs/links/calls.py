@@ -12,7 +12,7 @@ from typing import Annotated, ClassVar, Generic, Literal, Protocol, TypeAlias, T
 from msgspec import Meta, Raw, Struct
 
 from twisted_kvs.core.errors import KVSError
-from twisted_kvs.core.link_rules import RULES_MAX, Rule, RuleKind
+from twisted_kvs.core.keys.link_rules import RULES_MAX, Rule, RuleKind
 
 Answer = TypeVar("Answer")
 State: TypeAlias = Literal["live", "behind", "cut", "held"]

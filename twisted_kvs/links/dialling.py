@@ -36,16 +36,16 @@ from twisted_kvs.core.errors import (
     Unauthorized,
     error_of,
 )
-from twisted_kvs.peers.tls import PATIENT
-from twisted_kvs.web.bodies import Error
+from twisted_kvs.peers.sockets.tls import PATIENT
 from twisted_kvs.web.link_api import GZIP, PATH
+from twisted_kvs.web.messages.bodies import Error
 
 from . import frames
 from .calls import ANSWERS, Answer, Call, Follow, Page
-from .ends import ReadAhead
+from .ends.local import ReadAhead
+from .ends.mirrors import CHECKPOINT_S
+from .ends.store import shielded
 from .link_file import LinkFile
-from .mirror_end import CHECKPOINT_S
-from .store import shielded
 
 CONNECT_S, ANSWER_S = 10.0, 20.0
 """The limits for a connection, and for the beginning and each piece of an answer."""

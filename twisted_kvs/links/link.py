@@ -21,7 +21,7 @@ from twisted_kvs.core.errors import (
     Unauthorized,
     WritesMissing,
 )
-from twisted_kvs.core.link_rules import LinkRules, Rule
+from twisted_kvs.core.keys.link_rules import LinkRules, Rule
 from twisted_kvs.core.release import RELEASE
 
 from .calls import Choice, Closed, End, Hold, Report, RuleStatus, State

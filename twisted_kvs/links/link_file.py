@@ -9,8 +9,8 @@ import msgspec
 from twisted.internet.ssl import Certificate
 
 from twisted_kvs.core.errors import BadConfiguration
-from twisted_kvs.core.link_rules import LinkRules
-from twisted_kvs.service.text_files import read_text
+from twisted_kvs.core.keys.link_rules import LinkRules
+from twisted_kvs.service.configuration.text_files import read_text
 
 from .link import REPORT_S
 

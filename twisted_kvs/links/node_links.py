@@ -16,9 +16,9 @@ from twisted_kvs.service.auth_file import AuthFile
 from twisted_kvs.web.api import Answer, Stream
 from twisted_kvs.web.link_api import LinkFigures, Resume
 
+from .ends.reports import LinkStatus, Reports
+from .ends.store import Store
 from .office import Office
-from .reports import LinkStatus, Reports
-from .store import Store
 
 SURVEY_S = 15.0
 """How often a cluster with links reads their status, for the metrics."""

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.errors import BadRequest, Forbidden, KVSError, Unauthorized
-from twisted_kvs.core.link_rules import LinkRules
+from twisted_kvs.core.keys.link_rules import LinkRules
 from twisted_kvs.core.messages.requests import Write
 from twisted_kvs.core.messages.results import Watched
 from twisted_kvs.core.queries.linked_keys import SHOPS, SHOPS_VERSION
@@ -29,9 +29,9 @@ from twisted_kvs.web.link_api import GZIP
 
 from . import frames
 from .calls import ANSWERS, Call, Follow, Page, Report, Reported, RuleCall
-from .ends import LocalEnd, Pages
-from .reports import Reports
-from .store import Store, record_key
+from .ends.local import LocalEnd, Pages
+from .ends.reports import Reports
+from .ends.store import Store, record_key
 
 CALLS_MAX = 256
 """Limit for the calls of all shops at once, so that other clients keep most of the

@@ -28,11 +28,11 @@ from twisted_kvs.requests.api import NodeApi
 
 from .calls import RuleStatus
 from .dialling import RemoteOffice
-from .ends import LocalEnd
+from .ends.local import LocalEnd
+from .ends.reports import Reports, StoredReport
+from .ends.store import Store, record_key, shielded
 from .link import Link
 from .link_file import LinkFile
-from .reports import Reports, StoredReport
-from .store import Store, record_key, shielded
 from .transfer import World
 
 LOOK_S = 0.25

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import NamedTuple
 
-from twisted_kvs.core.link_rules import Rule
+from twisted_kvs.core.keys.link_rules import Rule
 
 from .calls import Choice, End, Feed, Follow, Hold
 

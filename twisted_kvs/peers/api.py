@@ -12,8 +12,8 @@ from msgspec import Struct
 from twisted.internet.defer import Deferred
 
 from twisted_kvs.core.causality import Name
+from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.messages.peer import PeerAnswer, PeerRequest
-from twisted_kvs.core.protocol import PROTOCOL_VERSION
 
 
 class Reply(Struct, frozen=True, gc=False):

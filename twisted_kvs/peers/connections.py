@@ -26,10 +26,10 @@ from zope.interface import implementer
 
 from twisted_kvs.core.errors import BadPeerMessage, PeerTimedOut
 
-from .direct_send import EagerSender
 from .envelope import PEER_HEADER
 from .frames import OFFER, Frames
-from .tls import TlsConnection, sender_of
+from .sockets.direct_send import EagerSender
+from .sockets.tls import TlsConnection, sender_of
 
 UPLOAD_PIECE_BYTES = 64 * 1024
 """Bodies are written in pieces of this size; each one sent counts as progress."""

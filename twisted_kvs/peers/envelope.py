@@ -31,9 +31,13 @@ import msgspec
 from twisted_kvs.core.auth.secrets import MessageMac
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadPeerMessage
+from twisted_kvs.core.formats.protocol import (
+    LAST_RELEASE,
+    PROTOCOL_MIN,
+    PROTOCOL_VERSION,
+)
 from twisted_kvs.core.messages.peer import MESSAGE_BYTES_MAX
 from twisted_kvs.core.names import is_name
-from twisted_kvs.core.protocol import LAST_RELEASE, PROTOCOL_MIN, PROTOCOL_VERSION
 
 from .frames import REQUEST_BYTES_MAX, Frames
 

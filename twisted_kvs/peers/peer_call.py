@@ -37,15 +37,15 @@ from twisted_kvs.core.names import split_name
 from twisted_kvs.core.settings import transfer_s
 from twisted_kvs.metrics import Traffic
 
-from .addresses import AddressBook
 from .api import Reply
-from .certificates import Certificates
 from .connections import Lost, PeerConnection, PeerConnections, PeerPool, Upload
 from .deadlines import Alarm, Deadlines
 from .envelope import Envelope, Signer, peer_path
 from .frames import REQUEST_BYTES_MAX
 from .gate import PeerWarnings
-from .tls import OneProtocol, TlsFailed, connect_secured
+from .sockets.addresses import AddressBook
+from .sockets.certificates import Certificates
+from .sockets.tls import OneProtocol, TlsFailed, connect_secured
 from .treq_request import post
 
 _HEAD = b"POST %b HTTP/1.1\r\nHost: %b\r\nKVS-Peer: %b\r\n"

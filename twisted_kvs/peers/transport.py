@@ -22,6 +22,7 @@ from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import PeerTimedOut, PeerUnreachable
+from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.messages.codec import Codec
 from twisted_kvs.core.messages.forwards import Forward
 from twisted_kvs.core.messages.peer import (
@@ -34,18 +35,17 @@ from twisted_kvs.core.messages.peer import (
     Pull,
     Push,
 )
-from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.metrics import Traffic
 
-from .addresses import AddressBook, Lookup, thread_lookup
 from .api import Reply
-from .certificates import Certificates
 from .connections import PeerConnections, PeerPool
 from .deadlines import Alarm
 from .envelope import NONCE_BYTES, Signer
 from .gate import PeerWarnings
 from .peer_call import PeerCall, Question, Wiring
+from .sockets.addresses import AddressBook, Lookup, thread_lookup
+from .sockets.certificates import Certificates
 
 CONNECTIONS_KEPT_MAX = 16
 """Limit for idle connections per peer; requests in progress may use more."""

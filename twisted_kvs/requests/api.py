@@ -20,12 +20,12 @@ from twisted_kvs.cluster.sites import Sites
 from twisted_kvs.commands.command import RedisCall
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.cluster.view import View
+from twisted_kvs.core.formats.wire import WireVector
 from twisted_kvs.core.messages.peer import PeerAnswer, PeerRequest
 from twisted_kvs.core.messages.requests import WatchOptions
 from twisted_kvs.core.payload import Payload, PayloadCodec
 from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.core.wire import WireVector
 from twisted_kvs.lua.process import LuaProcess
 
 from .feed.watching import CHECKPOINT_S, Watch

@@ -24,9 +24,11 @@ from twisted_kvs.commands.command import RedisCall, Trait
 from twisted_kvs.commands.table import is_simple, traits_of
 from twisted_kvs.core.causality import VersionVector, leq
 from twisted_kvs.core.crdt.contents import has_rows
-from twisted_kvs.core.databases import in_words
 from twisted_kvs.core.errors import BadRequest, Removed
-from twisted_kvs.core.keys import RESERVED, stored_key
+from twisted_kvs.core.formats.wire import WireVector
+from twisted_kvs.core.keys.databases import in_words
+from twisted_kvs.core.keys.rows import CATALOG
+from twisted_kvs.core.keys.validation import RESERVED, stored_key
 from twisted_kvs.core.messages.peer import NOT_SERVING, Refused, Standing
 from twisted_kvs.core.messages.requests import Operation, RequestOptions, meets
 from twisted_kvs.core.messages.results import (
@@ -38,10 +40,8 @@ from twisted_kvs.core.messages.results import (
 )
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.queries.linked_keys import LinkedKeys
-from twisted_kvs.core.rows import CATALOG
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import visible
-from twisted_kvs.core.wire import WireVector
 from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet

@@ -40,7 +40,7 @@ from twisted_kvs.core.messages.peer import (
     SubscriberCounts,
 )
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.replication.messenger import Messenger
+from twisted_kvs.replication.messaging.messenger import Messenger
 
 from .early_answers.unsettled import UnsettledWrites
 from .steps.sending import StepRequests

@@ -35,7 +35,7 @@ from twisted_kvs.core.messages.peer import (
     Refused,
 )
 from twisted_kvs.replication.catch_up_state import OwnStanding
-from twisted_kvs.replication.messenger import Messenger
+from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.replica_set import ReplicaSet
 
 

@@ -14,7 +14,7 @@ from twisted.internet.interfaces import IPushProducer
 
 from twisted_kvs.core.errors import BadRequest, Unanswered
 
-from .connection import RedisConnection
+from .connection.connection import RedisConnection
 from .port import RedisPort
 from .wire import encode
 

@@ -19,8 +19,8 @@ import re
 from msgspec import Struct
 
 from twisted_kvs.core.crdt.contents import plain_of
-from twisted_kvs.core.databases import DATABASES, marked_key
 from twisted_kvs.core.errors import KVSError, TooLarge
+from twisted_kvs.core.keys.databases import DATABASES, marked_key
 from twisted_kvs.core.messages.requests import WRITES_MAX, Write
 from twisted_kvs.core.values import CRDT, DAMAGED, from_stored, to_stored
 from twisted_kvs.metrics import Kind

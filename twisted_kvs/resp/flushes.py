@@ -19,9 +19,9 @@ from twisted.internet.defer import ensureDeferred, gatherResults
 
 from twisted_kvs.commands.command import RedisCall
 from twisted_kvs.commands.steps import StepPlan, plan
-from twisted_kvs.core.databases import database_and_name
 from twisted_kvs.core.errors import Unanswered
-from twisted_kvs.core.keys import stored_key
+from twisted_kvs.core.keys.databases import database_and_name
+from twisted_kvs.core.keys.validation import stored_key
 from twisted_kvs.core.messages.requests import WRITES_MAX
 from twisted_kvs.core.messages.results import Entry
 from twisted_kvs.core.queries.linked_keys import LinkedKeys

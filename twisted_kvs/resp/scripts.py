@@ -20,7 +20,7 @@ from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.lua.process import LuaProcess
 
-from .shards import Shards
+from .topology.shards import Shards
 
 KEPT_BYTES_MAX = 16 * 2**20
 _ENTRY_BYTES = 300

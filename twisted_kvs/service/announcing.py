@@ -15,7 +15,7 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.messages.peer import RedisAddress
 from twisted_kvs.core.names import is_ip, is_name, split_name
 
-from .options import Configuration
+from .configuration.options import Configuration
 
 _PORT = re.compile(r"tcp6?:(?:.*:)??(?:port=)?([0-9]{1,5})(?::|$)")
 _INTERFACE = re.compile(r":interface=((?:\\.|[^:])*)")

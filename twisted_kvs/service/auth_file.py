@@ -32,7 +32,7 @@ from twisted_kvs.core.auth.link_tokens import LinkToken, decode_link_token
 from twisted_kvs.core.auth.secret_lines import ESCAPE_ADVICE
 from twisted_kvs.core.errors import BadConfiguration, Unauthorized
 
-from .text_files import read_text
+from .configuration.text_files import read_text
 
 LOOK_S = 1.0
 """How often the node rereads the auth file.  It cannot watch for changes instead:

@@ -29,13 +29,13 @@ from twisted.python.failure import Failure
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadRequest, PeerError, PeerUnreachable
+from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.messages.peer import Hello, Join, PeerRequest
 from twisted_kvs.core.names import split_name
-from twisted_kvs.core.protocol import PROTOCOL_VERSION
-from twisted_kvs.peers.addresses import AddressBook, thread_lookup
 from twisted_kvs.peers.api import PeerTransport, Reply
-from twisted_kvs.peers.certificates import Certificates
-from twisted_kvs.peers.tls import OneProtocol, TlsFailed, connect_secured
+from twisted_kvs.peers.sockets.addresses import AddressBook, thread_lookup
+from twisted_kvs.peers.sockets.certificates import Certificates
+from twisted_kvs.peers.sockets.tls import OneProtocol, TlsFailed, connect_secured
 from twisted_kvs.slots import SlotRange
 
 LOOK_S = 2.0

@@ -49,8 +49,8 @@ from twisted_kvs.core.release import RELEASE
 from twisted_kvs.core.replica.state import ReplicaState
 
 from .announcing import show_endpoint
-from .options import Configuration
-from .variables import DRAIN_DEFAULT_S
+from .configuration.options import Configuration
+from .configuration.variables import DRAIN_DEFAULT_S
 
 STOP_S = 3.4
 """Time limit for a node's shutdown after the drain, without its three waits; the
@@ -165,7 +165,7 @@ class GossipService(Service):
     """
     Starts a gossip round every interval, with random jitter.
 
-    A round is ``Node.beat``, in which ``replication/exchange.py`` picks the peer.
+    A round is ``Node.beat``, in which ``gossip/exchange.py`` picks the peer.
 
     The first round starts after a random part of the interval, so that nodes that were
     started together do not gossip in step.  If a round raises, the exception is logged

@@ -16,10 +16,10 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadConfiguration, BadName
 from twisted_kvs.core.names import is_ip, is_loopback, split_name
 
-from .addresses import REDIS_PORT, parse_address, without_password
+from .configuration.addresses import REDIS_PORT, parse_address, without_password
+from .configuration.options import Configuration
+from .configuration.variables import IN_CONTAINER
 from .lifecycle import one_line
-from .options import Configuration
-from .variables import IN_CONTAINER
 
 BACKLOG = 1024
 """The listen backlog: connections that the kernel accepts while the node is busy.  With

@@ -21,7 +21,7 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.names import split_name
 from twisted_kvs.storage.sqlite.directory import sync_directory
 
-from .options import Configuration
+from .configuration.options import Configuration
 
 FORMAT_WITHOUT_TOKENS = 2
 """Format of the stores of the last release that had no access tokens."""

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from twisted_kvs.core.names import is_loopback
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.peers.certificates import Certificates
+from twisted_kvs.peers.sockets.certificates import Certificates
 
-from .options import Configuration
-from .variables import IN_CONTAINER
+from .configuration.options import Configuration
+from .configuration.variables import IN_CONTAINER
 
 
 def start_warnings(

@@ -19,8 +19,8 @@ import msgspec
 
 from twisted_kvs.core.causality import Name, covers
 from twisted_kvs.core.errors import Overloaded, Removed
+from twisted_kvs.core.formats.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.versions import visible
 from twisted_kvs.node import Node

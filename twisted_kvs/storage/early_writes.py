@@ -27,12 +27,12 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twisted_kvs.core.causality import Name
+from twisted_kvs.core.formats.wire import WireVector
 from twisted_kvs.core.gc.retired_actors import has_marker
 from twisted_kvs.core.messages.retired_markers import convert_pasts
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.settings import LARGE_BYTES, MIB, Settings
 from twisted_kvs.core.versions import Version
-from twisted_kvs.core.wire import WireVector
 from twisted_kvs.metrics import Fallback
 
 from .journal import JournalRecord

@@ -16,12 +16,12 @@ import msgspec
 from twisted.internet.defer import Deferred
 
 from twisted_kvs.core.causality import Actor, actor_name
-from twisted_kvs.core.databases import in_words, is_marked
 from twisted_kvs.core.errors import (
     ConditionFailed,
     KVSError,
     NotFound,
 )
+from twisted_kvs.core.keys.databases import in_words, is_marked
 from twisted_kvs.core.messages.requests import (
     NO_OPTIONS,
     Operation,
@@ -46,12 +46,12 @@ from twisted_kvs.core.versions import etag_of_name
 from twisted_kvs.requests.api import NodeApi
 
 from .api import Answer, Stream, error_answer
-from .bodies import Ran, listing_of, stamp, to_json, versions_of
 from .bulk.target import LoadTarget
-from .commands import Planned, results_of
-from .database_lists import list_database
-from .feed import LINES, FeedLines
-from .kinds import show
+from .messages.bodies import Ran, listing_of, stamp, to_json, versions_of
+from .messages.commands import Planned, results_of
+from .messages.database_lists import list_database
+from .messages.feed import LINES, FeedLines
+from .messages.kinds import show
 
 INERT = (
     ("Content-Security-Policy", "default-src 'none'; sandbox"),

@@ -26,7 +26,7 @@ from twisted_kvs.core.errors import InternalError
 from twisted_kvs.metrics import Kind
 
 from .api import Stream, error_answer
-from .names import database_of, key_in
+from .messages.names import database_of, key_in
 from .port.answering import respond
 from .port.request import HttpRequest, Reply, Right, Route
 from .rendering import Rendering

@@ -21,14 +21,14 @@ from werkzeug import exceptions
 from werkzeug.routing import Rule
 
 from twisted_kvs.core.errors import BadRequest, KVSError, MethodNotAllowed, NotFound
-from twisted_kvs.core.keys import RESERVED
+from twisted_kvs.core.keys.validation import RESERVED
 from twisted_kvs.metrics import Kind
 from twisted_kvs.peers.envelope import PEER_PREFIX
 
 from .api import Answer
 from .app import answers, app
-from .names import key_in_path, refuse_database
-from .parsing import KEYS, parse_path, parse_query
+from .messages.names import key_in_path, refuse_database
+from .messages.parsing import KEYS, parse_path, parse_query
 from .port.answering import refusal
 from .port.request import HttpRequest, Right, Route
 from .rendering import render

@@ -16,8 +16,8 @@ from twisted_kvs.metrics import Kind
 
 from .api import Answer, Stream
 from .app import answers, app
-from .bodies import Success, to_json
-from .parsing import parse_query
+from .messages.bodies import Success, to_json
+from .messages.parsing import parse_query
 from .port.request import HttpRequest, Right
 
 PATH, GZIP = "/v1/link", "application/gzip"

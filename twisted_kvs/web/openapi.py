@@ -18,9 +18,9 @@ from typing import Annotated, NamedTuple, TypeAlias, get_args
 import msgspec
 
 from twisted_kvs.core import errors
-from twisted_kvs.core.databases import DATABASES, NAME_BYTES_MAX
 from twisted_kvs.core.errors import KVSError
-from twisted_kvs.core.keys import KEY_CODE_POINTS_MAX
+from twisted_kvs.core.keys.databases import DATABASES, NAME_BYTES_MAX
+from twisted_kvs.core.keys.validation import KEY_CODE_POINTS_MAX
 from twisted_kvs.core.messages.requests import (
     DELIMITERS_MAX,
     KEYS_MAX,
@@ -32,16 +32,16 @@ from twisted_kvs.core.values import MEDIA_TYPE_MAX
 from twisted_kvs.metrics import Kind
 from twisted_kvs.slots import COUNTS
 
-from . import bodies, parsing
-from .activity_api import RecentActivity
-from .batches import STAMP, BatchWrite
-from .commands import Commands
-from .conditions import COPIES_MAX
-from .conflicts_api import LostWrites
-from .console_api import ConsoleCommand, ConsoleReply
-from .health_api import NotReady
-from .kinds import KindName
 from .link_api import GZIP, Resume
+from .messages import bodies, parsing
+from .messages.batches import STAMP, BatchWrite
+from .messages.commands import Commands
+from .messages.conditions import COPIES_MAX
+from .messages.kinds import KindName
+from .operators.activity_api import RecentActivity
+from .operators.conflicts_api import LostWrites
+from .operators.console_api import ConsoleCommand, ConsoleReply
+from .operators.health_api import NotReady
 from .port.answering import DETAILED
 from .port.request import Right, Route
 

@@ -14,7 +14,7 @@ from twisted.python.failure import Failure
 from twisted.web.resource import Resource
 
 from twisted_kvs.core.errors import KVSError
-from twisted_kvs.core.keys import RESERVED
+from twisted_kvs.core.keys.validation import RESERVED
 
 from .port.answering import refusal
 from .port.request import HttpRequest, Operation

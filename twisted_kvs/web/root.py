@@ -6,23 +6,23 @@ from collections.abc import Callable, Sequence
 
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.metrics import Traffic
-from twisted_kvs.peers.certificates import Certificates
 from twisted_kvs.peers.gate import PeerGate
+from twisted_kvs.peers.sockets.certificates import Certificates
 from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.service.auth_file import AuthFile
 from twisted_kvs.service.group_counts import GroupCounts
 from twisted_kvs.service.turns import TurnProbe
 
-from .activity_api import ActivityApi
 from .answers import Answers
-from .backlog_metrics import BacklogCollector
 from .client_api import ClientApi
-from .console_api import RunCommand
 from .dispatch import Dispatcher
-from .health_api import HealthApi
 from .link_api import LinkApi, LinksApi
-from .metrics_api import MetricsApi, NodeCollector
-from .operator_api import OperatorApi
+from .operators.activity_api import ActivityApi
+from .operators.backlog_metrics import BacklogCollector
+from .operators.console_api import RunCommand
+from .operators.health_api import HealthApi
+from .operators.metrics_api import MetricsApi, NodeCollector
+from .operators.operator_api import OperatorApi
 from .other_groups import OtherGroups, TokenParts
 from .peer_api import PeerApi
 from .port.client_gate import ClientGate

@@ -11,7 +11,7 @@ from pathlib import Path
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.cli.commands.backup import _naming_lines, arriving
-from twisted_kvs.cli.transfer.backup_files import (
+from twisted_kvs.cli.transfer.backups.files import (
     BackupChain,
     choose,
     increment_head,
@@ -19,8 +19,8 @@ from twisted_kvs.cli.transfer.backup_files import (
     place_of,
     read_backup,
 )
-from twisted_kvs.cli.transfer.foreign_files import describe
-from twisted_kvs.client.http1 import BODY_BYTES_MAX
+from twisted_kvs.cli.transfer.backups.foreign_files import describe
+from twisted_kvs.client.connections.http1 import BODY_BYTES_MAX
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.errors import BadRequest, Unanswered
 from twisted_kvs.core.payload import Checkpoint, PayloadCodec

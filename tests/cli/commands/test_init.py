@@ -27,14 +27,14 @@ from twisted_kvs.cli.admin.certificate_authority import (
     make_key,
 )
 from twisted_kvs.cli.main import main
-from twisted_kvs.client import tls, twisted_tls
+from twisted_kvs.client.connections import tls, twisted_tls
 from twisted_kvs.core.auth.access_tokens import RIGHTS, decode_header
 from twisted_kvs.core.errors import BadConfiguration, Unauthorized
-from twisted_kvs.peers import certificates
-from twisted_kvs.peers.certificates import Certificates
+from twisted_kvs.peers.sockets import certificates
+from twisted_kvs.peers.sockets.certificates import Certificates
 from twisted_kvs.service.auth_file import read_auth_file
-from twisted_kvs.service.env_file import read_env_file
-from twisted_kvs.service.options import Configuration, Options
+from twisted_kvs.service.configuration.env_file import read_env_file
+from twisted_kvs.service.configuration.options import Configuration, Options
 
 
 @slow

@@ -16,10 +16,14 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
 from twisted_kvs.cli.main import main
-from twisted_kvs.commands.key_patterns import doubts, parse_patterns
+from twisted_kvs.commands.patterns.key_patterns import doubts, parse_patterns
 from twisted_kvs.core.names import parse_name
-from twisted_kvs.groups.layout import check_names
-from twisted_kvs.service.options import Configuration, Options, directory_name
+from twisted_kvs.groups.processes.layout import check_names
+from twisted_kvs.service.configuration.options import (
+    Configuration,
+    Options,
+    directory_name,
+)
 
 DOCKER_LINE_BYTES_MAX = 64 * 1024 - 1
 SIGNS = "'\"#$ ,\\;`=~%!&|(){}[]*?/-\n\t\r\xa0\xe4\u2028\u2019\u65e5\udcff"

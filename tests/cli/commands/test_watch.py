@@ -14,7 +14,7 @@ from tests.client.memory import PORT, MemoryClient, World
 from twisted_kvs.cli.commands.watch import is_abandoned
 from twisted_kvs.cli.main import main
 from twisted_kvs.client import backup
-from twisted_kvs.client.sequences import ElementPages
+from twisted_kvs.client.protocol.sequences import ElementPages
 from twisted_kvs.core.errors import BadRequest, Unanswered
 
 NODE = f"10.0.0.21:{PORT}"

@@ -9,8 +9,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_kvs.cli.demo.node import CuttableTransport, DistantTransport
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import PeerTimedOut, PeerUnreachable
+from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.messages.peer import NextPart, PeerRequest, Refused
-from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.peers.api import Reply
 
 

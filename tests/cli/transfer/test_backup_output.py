@@ -11,12 +11,12 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.cli.transfer.backup_output import replace_file
+from twisted_kvs.cli.transfer.backups.output import replace_file
 from twisted_kvs.core.errors import BadRequest, Unanswered
 
 WRITER = """
 import os, resource, sys
-from twisted_kvs.cli.transfer.backup_output import replace_file
+from twisted_kvs.cli.transfer.backups.output import replace_file
 
 def pieces():
     yield bytes(100_000)

@@ -18,8 +18,9 @@ from tests.cli.machines import CommandsCase
 from tests.groups.machines import Machine, key_in
 from tests.selection import slow
 from twisted_kvs.cli.commands import backup as command
-from twisted_kvs.cli.transfer import backup_index, capped_restore, resumed_loads
-from twisted_kvs.cli.transfer.backup_files import increment_head
+from twisted_kvs.cli.transfer.backups import index as backup_index
+from twisted_kvs.cli.transfer.backups.files import increment_head
+from twisted_kvs.cli.transfer.loads import capped_restore, resumed_loads
 from twisted_kvs.client import Client, backup
 from twisted_kvs.client.results import Loaded
 from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token

@@ -9,15 +9,15 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.client.memory import MemoryClient, World
 from tests.selection import slow
-from twisted_kvs.cli.transfer import audit, following
-from twisted_kvs.cli.transfer.cluster_store import ClusterStore
-from twisted_kvs.cli.transfer.comparison import Comparison
-from twisted_kvs.cli.transfer.following import Follower
-from twisted_kvs.cli.transfer.migration import Move
+from twisted_kvs.cli.transfer.live import audit, following
+from twisted_kvs.cli.transfer.live.cluster_store import ClusterStore
+from twisted_kvs.cli.transfer.live.comparison import Comparison
+from twisted_kvs.cli.transfer.live.following import Follower
+from twisted_kvs.cli.transfer.live.verification import Verification
+from twisted_kvs.cli.transfer.loads.migration import Move
 from twisted_kvs.cli.transfer.progress import Progress
 from twisted_kvs.cli.transfer.redis_connection import Words
 from twisted_kvs.cli.transfer.stores import News
-from twisted_kvs.cli.transfer.verification import Verification
 from twisted_kvs.client import Client
 from twisted_kvs.core.errors import BadRequest, KVSError, Unanswered
 

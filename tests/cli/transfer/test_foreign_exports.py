@@ -8,10 +8,10 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.cli.transfer.backup_files import in_utf_8
-from twisted_kvs.cli.transfer.foreign_exports import read_export
-from twisted_kvs.cli.transfer.foreign_files import is_export
-from twisted_kvs.cli.transfer.migration import LeftOut, Moved
+from twisted_kvs.cli.transfer.backups.files import in_utf_8
+from twisted_kvs.cli.transfer.backups.foreign_files import is_export
+from twisted_kvs.cli.transfer.loads.foreign_exports import read_export
+from twisted_kvs.cli.transfer.loads.migration import LeftOut, Moved
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.values import from_stored
 

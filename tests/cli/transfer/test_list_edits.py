@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.cli.transfer.list_edits import edits
+from twisted_kvs.cli.transfer.live.list_edits import edits
 
 _ELEMENTS = st.lists(st.integers(0, 3), max_size=30)
 

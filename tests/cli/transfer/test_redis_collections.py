@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from tests.resp.redis_case import OneNodeCase
-from twisted_kvs.cli.transfer import redis_collections
-from twisted_kvs.cli.transfer.redis_collections import SourceCollection
+from twisted_kvs.cli.transfer.redis import collections as redis_collections
+from twisted_kvs.cli.transfer.redis.collections import SourceCollection
 from twisted_kvs.cli.transfer.redis_connection import Words
 from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.errors import TooLarge

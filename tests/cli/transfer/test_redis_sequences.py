@@ -9,10 +9,10 @@ from typing import Any
 
 from tests.resp.redis_case import OneNodeCase
 from tests.resp.test_consumer_groups import ask, read
-from twisted_kvs.cli.transfer import redis_groups
+from twisted_kvs.cli.transfer.redis import consumer_groups as redis_groups
+from twisted_kvs.cli.transfer.redis.sequences import SourceSequence
 from twisted_kvs.cli.transfer.redis_connection import Refusal, Words
 from twisted_kvs.cli.transfer.redis_format import as_commands
-from twisted_kvs.cli.transfer.redis_sequences import SourceSequence
 from twisted_kvs.commands.sequences.copies import GroupCopy
 from twisted_kvs.commands.sequences.stream_ids import id_at
 from twisted_kvs.core.crdt.contents import ValueKind

@@ -7,7 +7,7 @@ from itertools import islice
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.cli.transfer import resumed_loads
+from twisted_kvs.cli.transfer.loads import resumed_loads
 from twisted_kvs.client.results import Loaded
 from twisted_kvs.core.errors import BadRequest, KVSError, Unanswered
 

@@ -13,7 +13,7 @@ from twisted_kvs.commands.sequences.tracks import Element, merged, split
 from twisted_kvs.core.crdt.cells import make_tag
 from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.crdt.join import Dated, join_values
-from twisted_kvs.core.crdt.lanes import (
+from twisted_kvs.core.crdt.sequences.lanes import (
     LANE_MARK,
     Lane,
     Runs,
@@ -24,7 +24,12 @@ from twisted_kvs.core.crdt.lanes import (
     pack_lane,
     without,
 )
-from twisted_kvs.core.crdt.positions import INLINE, at_distance, between, outermost
+from twisted_kvs.core.crdt.sequences.positions import (
+    INLINE,
+    at_distance,
+    between,
+    outermost,
+)
 from twisted_kvs.core.crdt.state import History, State
 
 WRITERS = [bytes([n]) * 8 for n in (1, 3, 5)]

@@ -10,7 +10,7 @@ from tests.core.replica_case import ReplicaCase, Station
 from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.gc.bulk_seals import BulkSeal
 from twisted_kvs.core.queries.feed import Feed
-from twisted_kvs.core.replica.returned_writes import ReturnedWrites
+from twisted_kvs.core.replica.operations.returned_writes import ReturnedWrites
 from twisted_kvs.core.versions import version_hash
 from twisted_kvs.simulation.checks.invariants import minted
 

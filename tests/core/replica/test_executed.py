@@ -6,7 +6,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.causality import Name, make_actor
 from twisted_kvs.core.messages.requests import Executed
-from twisted_kvs.core.replica.executed import (
+from twisted_kvs.core.replica.records.executed import (
     ALL_LONG_BYTES_MAX,
     CLIENTS_S,
     LONG_BYTES_MAX,

@@ -15,11 +15,11 @@ import redis
 from tests.hosts.clocks import TWISTD, WallClock
 from tests.process.asking import Answer, ask
 from twisted_kvs.core.auth.link_tokens import DAY_S
-from twisted_kvs.core.link_rules import Rule
+from twisted_kvs.core.keys.link_rules import Rule
 from twisted_kvs.links import frames
 from twisted_kvs.links.calls import Batch, Follow, ListNames, Offer
-from twisted_kvs.links.mirror_end import CHECKPOINT_S
-from twisted_kvs.links.store import record_key
+from twisted_kvs.links.ends.mirrors import CHECKPOINT_S
+from twisted_kvs.links.ends.store import record_key
 from twisted_kvs.web.app import app
 from twisted_kvs.web.link_api import PATH
 from twisted_kvs.web.port.request import Right

@@ -13,7 +13,7 @@ from twisted.internet.defer import ensureDeferred
 from twisted.logger import Logger
 from twisted.scripts.twistd import run
 
-from twisted_kvs.core import protocol
+from twisted_kvs.core.formats import protocol
 from twisted_kvs.core.messages import peer as messages
 
 protocol.PROTOCOL_VERSION += 1  # Before other modules read it.

@@ -15,7 +15,7 @@ from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.values import from_stored
 from twisted_kvs.core.versions import winner
-from twisted_kvs.service.options import directory_name
+from twisted_kvs.service.configuration.options import directory_name
 from twisted_kvs.storage.early_writes import commit_journal
 from twisted_kvs.storage.sqlite.directory import check_directory
 from twisted_kvs.storage.sqlite.store import SqliteStorage

@@ -9,7 +9,8 @@ from twisted.logger import capturedLogs, formatEvent
 
 from tests.resp.redis_case import RedisCase
 from tests.selection import slow
-from twisted_kvs.core.databases import marked_key
+from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
+from twisted_kvs.core.keys.databases import marked_key
 from twisted_kvs.core.messages.losses import (
     BYTES_MAX,
     LOSSES_MAX,
@@ -19,7 +20,6 @@ from twisted_kvs.core.messages.losses import (
     Losses,
     newest,
 )
-from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.queries.losers import lost_versions
 from twisted_kvs.requests.status import conflicts
 from twisted_kvs.simulation.world.redis_client import RefusedCommand

@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
-from twisted_kvs.replication.compactor import Compactor
+from twisted_kvs.replication.compaction.compactor import Compactor
 from twisted_kvs.simulation.control.comparison import compare
 from twisted_kvs.simulation.control.forgetting import ForgottenEvictions
 from twisted_kvs.simulation.control.plans import (

@@ -13,10 +13,10 @@ from tests.selection import slow
 from tests.simulation.excuses.test_excuses import ExcuseCase
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.core.errors import Overloaded, Removed, SlowDisk, Unanswered
-from twisted_kvs.core.replica.executed import ExecutedRequests
+from twisted_kvs.core.replica.records.executed import ExecutedRequests
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.settings import PageSize, Settings
-from twisted_kvs.replication.compactor import Compactor
+from twisted_kvs.replication.compaction.compactor import Compactor
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.requests.routing.router import Router
 from twisted_kvs.requests.write.writes import WriteRequests

@@ -20,7 +20,7 @@ from twisted_kvs.core.errors import (
     PeerUnreachable,
 )
 from twisted_kvs.core.messages.peer import NextPart, PeerAnswer, PeerRequest, Refused
-from twisted_kvs.core.replica.membership import fresh_state
+from twisted_kvs.core.replica.records.membership import fresh_state
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.peers.api import Reply
 from twisted_kvs.simulation.world.disk import EARLY_EVERY, SimulatedDisk

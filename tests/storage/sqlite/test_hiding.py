@@ -14,15 +14,16 @@ from tests.selection import slow
 from tests.storage.commits import A, B, C, fields, hash_of, tombstone, version
 from twisted_kvs.core.causality import Actor
 from twisted_kvs.core.crdt.contents import ONLY, Content, ValueKind
+from twisted_kvs.core.keys.rows import rows_of
 from twisted_kvs.core.messages.requests import Selection
 from twisted_kvs.core.queries import listing
 from twisted_kvs.core.replica.crdt_editor import CrdtEditor
 from twisted_kvs.core.replica.pending import PendingSiblings
-from twisted_kvs.core.rows import rows_of
 from twisted_kvs.core.versions import Version, visible
-from twisted_kvs.storage.sqlite import hiding, marks, schema
 from twisted_kvs.storage.sqlite.directory import DATABASE_FILE
+from twisted_kvs.storage.sqlite.queries import hiding
 from twisted_kvs.storage.sqlite.split_copy import narrow_database
+from twisted_kvs.storage.sqlite.tables import marks, schema
 
 from . import test_store
 

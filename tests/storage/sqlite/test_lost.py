@@ -16,7 +16,7 @@ from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.storage.api import START
 from twisted_kvs.storage.faults import is_damage
 from twisted_kvs.storage.sqlite.file_space import MaintenanceTask
-from twisted_kvs.storage.sqlite.schema import PAGE_BYTES
+from twisted_kvs.storage.sqlite.tables.schema import PAGE_BYTES
 
 from .test_store import SqliteCase
 

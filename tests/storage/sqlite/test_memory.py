@@ -14,7 +14,7 @@ from tests.storage.contract import StorageCase
 from twisted_kvs.core.settings import MIB
 from twisted_kvs.core.versions import Version
 from twisted_kvs.storage.api import SnapshotLost
-from twisted_kvs.storage.sqlite.memory import MemoryStorage
+from twisted_kvs.storage.sqlite.in_memory.store import MemoryStorage
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 
 

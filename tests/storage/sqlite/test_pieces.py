@@ -17,7 +17,7 @@ from twisted_kvs.core.gc.usage import usage_of
 from twisted_kvs.core.settings import MIB
 from twisted_kvs.core.values import CRDT, DAMAGED
 from twisted_kvs.storage.api import START, Expiry
-from twisted_kvs.storage.sqlite import pieces
+from twisted_kvs.storage.sqlite.tables import pieces
 from twisted_kvs.storage.sqlite.thread import CallersThread
 
 from .test_split_copy import narrowed, run_sql

@@ -9,15 +9,15 @@ import msgspec
 
 from twisted_kvs.core.causality import Actor, Dot
 from twisted_kvs.core.crdt.contents import ValueKind
-from twisted_kvs.core.databases import marked_key
 from twisted_kvs.core.gc.key_counts import KeyCount
 from twisted_kvs.core.gc.usage import TOMBSTONE_BYTES, Usage
+from twisted_kvs.core.keys.databases import marked_key
+from twisted_kvs.core.keys.rows import rows_of
 from twisted_kvs.core.replica.crdt_editor import CrdtEditor
-from twisted_kvs.core.rows import rows_of
 from twisted_kvs.core.versions import Antichain, Version
 from twisted_kvs.storage.api import OUTLINES_MAX, START, Expiry
 from twisted_kvs.storage.sqlite.directory import DATABASE_FILE
-from twisted_kvs.storage.sqlite.schema import read_meta
+from twisted_kvs.storage.sqlite.tables.schema import read_meta
 
 from . import test_store as test_sqlite
 

@@ -31,14 +31,15 @@ from tests.storage.test_agreement import (
 )
 from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.core.gc.bulk_seals import BulkSeal, bulk_key, bulk_value
+from twisted_kvs.core.keys.rows import CATALOG
 from twisted_kvs.core.replica.state import GraveyardChanges
-from twisted_kvs.core.rows import CATALOG
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import SEAL_TS, Version
-from twisted_kvs.storage.sqlite import schema, split_copy
+from twisted_kvs.storage.sqlite import split_copy
 from twisted_kvs.storage.sqlite.directory import DATABASE_FILE
 from twisted_kvs.storage.sqlite.split_copy import narrow_database
 from twisted_kvs.storage.sqlite.store import SqliteStorage
+from twisted_kvs.storage.sqlite.tables import schema
 from twisted_kvs.storage.sqlite.thread import CallersThread
 
 

@@ -42,10 +42,11 @@ from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.core.replica.state import Commit, CommitResult
 from twisted_kvs.storage.api import START, SnapshotLost
-from twisted_kvs.storage.sqlite import schema, store
+from twisted_kvs.storage.sqlite import store
 from twisted_kvs.storage.sqlite.file_space import WAL_BYTES_MAX
-from twisted_kvs.storage.sqlite.queries import SMALL_VALUE_BYTES
+from twisted_kvs.storage.sqlite.queries.lookups import SMALL_VALUE_BYTES
 from twisted_kvs.storage.sqlite.store import SqliteStorage
+from twisted_kvs.storage.sqlite.tables import schema
 from twisted_kvs.storage.sqlite.thread import CallersThread, CallRunner, StoreThread
 
 T = TypeVar("T")

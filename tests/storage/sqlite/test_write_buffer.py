@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from tests.storage.commits import A, dots, hash_of, listed, run_of, version
 from twisted_kvs.core.values import DAMAGED
-from twisted_kvs.storage.sqlite import write_buffer
+from twisted_kvs.storage.sqlite.tables import write_buffer
 
 from . import test_store as test_sqlite
 

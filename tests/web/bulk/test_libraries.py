@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.resp.test_functions import library
-from twisted_kvs.cli.transfer.backup_index import SKIPPED, indexed
+from twisted_kvs.cli.transfer.backups.index import SKIPPED, indexed
 
 from .test_loads import BulkCase, put, text
 

@@ -17,9 +17,9 @@ from tests.peers.peer_case import ANSWER, ASK, KEY
 from tests.selection import slow
 from tests.web.fakes import TAG, FakeOperations, match_of
 from twisted_kvs.core.causality import Name
+from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.messages.codec import Codec
 from twisted_kvs.core.messages.peer import PeerAnswer, PeerRequest
-from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.peers.envelope import Signer, peer_path

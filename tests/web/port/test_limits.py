@@ -21,8 +21,8 @@ from tests.web.port.site_case import (
     ServerCase,
     put,
 )
+from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.messages.peer import Refused
-from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.limits.admission import PEER_REQUESTS_MAX
 from twisted_kvs.limits.connection_limit import ConnectionLimit

@@ -8,7 +8,7 @@ from zope.interface import implementer
 from tests.web.port.site_case import ServerCase, put
 from twisted_kvs.core.errors import NotFound
 from twisted_kvs.metrics import Kind
-from twisted_kvs.service.logs import as_json
+from twisted_kvs.service.log.formats import as_json
 from twisted_kvs.web.port.request import HttpRequest, Route
 
 

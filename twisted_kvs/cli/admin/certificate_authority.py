@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from twisted_kvs.core.errors import BadConfiguration
-from twisted_kvs.peers.certificates import shake_hands
+from twisted_kvs.peers.sockets.certificates import shake_hands
 from twisted_kvs.text import repaired_pem
 
 CA_LIFE = timedelta(days=3650)

@@ -31,7 +31,11 @@ from urllib.parse import quote
 
 import msgspec
 
-from twisted_kvs.commands.key_patterns import VARIABLES, PatternSettings, parse_patterns
+from twisted_kvs.commands.patterns.key_patterns import (
+    VARIABLES,
+    PatternSettings,
+    parse_patterns,
+)
 from twisted_kvs.core.auth.access_tokens import (
     RIGHTS,
     AccessToken,
@@ -43,10 +47,14 @@ from twisted_kvs.core.auth.secrets import parse_secret_file
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadConfiguration, KVSError, Unauthorized
 from twisted_kvs.core.names import PORT_MAX, is_loopback, parse_name, split_name
-from twisted_kvs.groups.layout import check_names
-from twisted_kvs.service.env_file import find_repeats, read_env_file, replace_settings
-from twisted_kvs.service.env_values import unquoted
-from twisted_kvs.service.options import directory_name, parse_site
+from twisted_kvs.groups.processes.layout import check_names
+from twisted_kvs.service.configuration.env_file import (
+    find_repeats,
+    read_env_file,
+    replace_settings,
+)
+from twisted_kvs.service.configuration.env_values import unquoted
+from twisted_kvs.service.configuration.options import directory_name, parse_site
 from twisted_kvs.slots import COUNTS
 from twisted_kvs.text import decode
 

@@ -11,12 +11,12 @@ from typing import Annotated
 
 import msgspec
 
-from twisted_kvs.commands.key_patterns import PatternSettings, parse_patterns
+from twisted_kvs.commands.patterns.key_patterns import PatternSettings, parse_patterns
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.core.names import PORT_MAX, is_ip, split_name
-from twisted_kvs.service.addresses import REDIS_PORT
-from twisted_kvs.service.options import REPLICAS_MAX
+from twisted_kvs.service.configuration.addresses import REDIS_PORT
+from twisted_kvs.service.configuration.options import REPLICAS_MAX
 from twisted_kvs.slots import SlotRange
 
 PLAN, CLIENT_ENV, NODE_ENV = "cluster.json", "client.env", "node.env"

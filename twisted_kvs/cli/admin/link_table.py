@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, TypeAlias
 
-from twisted_kvs.core.link_rules import Rule
+from twisted_kvs.core.keys.link_rules import Rule
 
 Fields: TypeAlias = Mapping[str, Any]
 SHOWN_MAX = 20

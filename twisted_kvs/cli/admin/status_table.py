@@ -10,7 +10,7 @@ from typing import TypeVar
 import msgspec
 
 from twisted_kvs.client import Value
-from twisted_kvs.commands.key_patterns import PatternSettings
+from twisted_kvs.commands.patterns.key_patterns import PatternSettings
 from twisted_kvs.core.causality import Actor, actor_name
 from twisted_kvs.core.errors import KVSError
 

@@ -22,7 +22,7 @@ from attrs import define
 
 from twisted_kvs.cli.client_options import Incomplete, asks
 from twisted_kvs.cli.terminal import echo, is_terminal, standard_input
-from twisted_kvs.cli.transfer.backup_files import (
+from twisted_kvs.cli.transfer.backups.files import (
     PIECE_BYTES,
     Backup,
     BackupChain,
@@ -36,29 +36,29 @@ from twisted_kvs.cli.transfer.backup_files import (
     place_of,
     read_backup,
 )
-from twisted_kvs.cli.transfer.backup_output import replace_file
-from twisted_kvs.cli.transfer.capped_restore import GONE, CappedRestore
-from twisted_kvs.cli.transfer.earlier_releases import Downgrade
-from twisted_kvs.cli.transfer.foreign_exports import read_export
-from twisted_kvs.cli.transfer.foreign_files import (
+from twisted_kvs.cli.transfer.backups.foreign_files import (
     HEAD_BYTES,
     describe,
     is_export,
     is_rdb,
 )
-from twisted_kvs.cli.transfer.migration import Move, Outcome
+from twisted_kvs.cli.transfer.backups.output import replace_file
+from twisted_kvs.cli.transfer.loads.capped_restore import GONE, CappedRestore
+from twisted_kvs.cli.transfer.loads.earlier_releases import Downgrade
+from twisted_kvs.cli.transfer.loads.foreign_exports import read_export
+from twisted_kvs.cli.transfer.loads.migration import Move, Outcome
+from twisted_kvs.cli.transfer.loads.resumed_loads import load_patiently
+from twisted_kvs.cli.transfer.loads.target_status import TargetStatus
 from twisted_kvs.cli.transfer.progress import Progress
-from twisted_kvs.cli.transfer.rdb_files import serving
+from twisted_kvs.cli.transfer.redis.rdb_files import serving
+from twisted_kvs.cli.transfer.redis.source import read_redis
 from twisted_kvs.cli.transfer.redis_connection import looks_like_url, parse_url
 from twisted_kvs.cli.transfer.redis_format import as_commands
-from twisted_kvs.cli.transfer.redis_source import read_redis
-from twisted_kvs.cli.transfer.resumed_loads import load_patiently
-from twisted_kvs.cli.transfer.target_status import TargetStatus
 from twisted_kvs.client import Client, KVSError, backup
 from twisted_kvs.client.copying import expiries
 from twisted_kvs.client.results import Loaded
 from twisted_kvs.core.errors import BadRequest, Unanswered
-from twisted_kvs.core.functions import FUNCTIONS_PROTOCOL
+from twisted_kvs.core.formats.functions import FUNCTIONS_PROTOCOL
 
 from .moving import Moving, parse_tls, tls_options
 

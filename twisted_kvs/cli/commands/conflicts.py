@@ -15,9 +15,9 @@ from twisted_kvs.cli.names import name_fields, sent, shown
 from twisted_kvs.cli.terminal import echo, warn
 from twisted_kvs.cli.values import ValueCommand, json_option, parse_value, raw_option
 from twisted_kvs.client import Client, Value
-from twisted_kvs.client.calls import versions_path
+from twisted_kvs.client.protocol.calls import versions_path
+from twisted_kvs.client.protocol.session import quote
 from twisted_kvs.client.results import decode_key, kind_of, lacks_elements
-from twisted_kvs.client.session import quote
 from twisted_kvs.core.errors import NotFound
 
 SHOWN_CHARACTERS = 60

@@ -18,12 +18,16 @@ from twisted_kvs.cli.admin.placement import holders
 from twisted_kvs.cli.admin.status_table import describe_similar
 from twisted_kvs.cli.client_options import GivenPath, one_line_errors
 from twisted_kvs.cli.terminal import echo, own_command, warn
-from twisted_kvs.commands.key_patterns import PatternSettings, doubts, parse_patterns
-from twisted_kvs.commands.libraries import BY_NAME, patterns_for
+from twisted_kvs.commands.patterns.key_patterns import (
+    PatternSettings,
+    doubts,
+    parse_patterns,
+)
+from twisted_kvs.commands.patterns.libraries import BY_NAME, patterns_for
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.core.names import PORT_MAX, is_ip, parse_names, split_name
-from twisted_kvs.service.site_names import similar_sites
+from twisted_kvs.service.configuration.site_names import similar_sites
 from twisted_kvs.slots import COUNTS
 
 if TYPE_CHECKING:
@@ -244,7 +248,7 @@ def _choose_plan(
     """Return the plan of the first call; options of a later one must agree with it."""
     from twisted_kvs.cli.admin.cluster_files import parse_host
     from twisted_kvs.cli.admin.cluster_plan import PLAN, ClusterPlan
-    from twisted_kvs.service.options import REPLICAS_MAX
+    from twisted_kvs.service.configuration.options import REPLICAS_MAX
 
     options = options | {
         "groups": options["groups"] and int(options["groups"]),
@@ -370,7 +374,7 @@ def _about_url(files: ClusterFiles, plan: ClusterPlan) -> Iterator[str]:
 def _parse_sites(given: Sequence[str]) -> tuple[tuple[Name, ...], dict[Name, str]]:
     """Return the nodes in arguments such as ``[SITE=]NODE,...``, and their sites."""
     from twisted_kvs.cli.admin.cluster_files import by_turns
-    from twisted_kvs.service.options import parse_site
+    from twisted_kvs.service.configuration.options import parse_site
 
     parts = [text.rpartition("=") for text in given]
     sites: dict[Name, str] = {}

@@ -13,8 +13,8 @@ from twisted_kvs.cli.names import name_fields, sent, shown
 from twisted_kvs.cli.terminal import echo, warn
 from twisted_kvs.cli.values import ValueCommand, json_option, parse_value, raw_option
 from twisted_kvs.client import Client, Found, KVSError, Value, Written, backup
+from twisted_kvs.client.protocol.session import quote
 from twisted_kvs.client.results import decode_key, decode_names, encode_value
-from twisted_kvs.client.session import quote
 from twisted_kvs.core.errors import BadRequest
 
 from .conflicts import ConflictFilter

@@ -13,11 +13,11 @@ from twisted_kvs.cli.admin.link_table import describe_holds
 from twisted_kvs.cli.client_options import BadInput, GivenPath, asks, one_line_errors
 from twisted_kvs.cli.terminal import echo
 from twisted_kvs.client import Client
-from twisted_kvs.client.nodes import parse_nodes
+from twisted_kvs.client.connections.nodes import parse_nodes
 from twisted_kvs.core.auth.access_tokens import check_name, parse_auth_file
 from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.errors import BadConfiguration
-from twisted_kvs.core.link_rules import LinkRules
+from twisted_kvs.core.keys.link_rules import LinkRules
 
 from .token import DAYS_DEFAULT, DAYS_MAX, auth_file_option
 
@@ -90,7 +90,7 @@ def add(
     connects.  If head office has no auth file, give --auth-file ''.
     """
     from twisted_kvs.links.link_file import LinkFile, parse_link_file
-    from twisted_kvs.service.text_files import read_text
+    from twisted_kvs.service.configuration.text_files import read_text
 
     with one_line_errors():
         check_name(name)
@@ -133,7 +133,7 @@ def _cluster_of(auth_file: str) -> tuple[tuple[str, ...], str | None]:
 
 
 def _secret(auth_file: str, name: str) -> bytes:
-    from twisted_kvs.service.text_files import read_text
+    from twisted_kvs.service.configuration.text_files import read_text
 
     auth = parse_auth_file(read_text(auth_file))
     if name in auth.revoked:

@@ -16,7 +16,7 @@ from typing import cast
 import click
 
 from twisted_kvs.cli.client_options import one_line_errors
-from twisted_kvs.client.nodes import DEMO_NODES, DEMO_PORT
+from twisted_kvs.client.connections.nodes import DEMO_NODES, DEMO_PORT
 from twisted_kvs.simulation.fault_kinds import FAULTS
 
 DEMO_REPLICAS = 3

@@ -13,17 +13,17 @@ import click
 
 from twisted_kvs.cli.client_options import Incomplete
 from twisted_kvs.cli.terminal import echo, is_terminal
-from twisted_kvs.cli.transfer.cluster_store import ClusterStore
-from twisted_kvs.cli.transfer.comparison import Comparison
-from twisted_kvs.cli.transfer.earlier_releases import RELEASES
-from twisted_kvs.cli.transfer.following import Follower
 from twisted_kvs.cli.transfer.libraries import library_changes
-from twisted_kvs.cli.transfer.migration import NAMED_MAX, LeftOut, Move
+from twisted_kvs.cli.transfer.live.cluster_store import ClusterStore
+from twisted_kvs.cli.transfer.live.comparison import Comparison
+from twisted_kvs.cli.transfer.live.following import Follower
+from twisted_kvs.cli.transfer.live.verification import Verification
+from twisted_kvs.cli.transfer.loads.earlier_releases import RELEASES
+from twisted_kvs.cli.transfer.loads.migration import NAMED_MAX, LeftOut, Move
+from twisted_kvs.cli.transfer.loads.target_status import TargetStatus
 from twisted_kvs.cli.transfer.progress import Progress
+from twisted_kvs.cli.transfer.redis.store import RedisStore
 from twisted_kvs.cli.transfer.redis_connection import RedisTls, RedisUrl
-from twisted_kvs.cli.transfer.redis_store import RedisStore
-from twisted_kvs.cli.transfer.target_status import TargetStatus
-from twisted_kvs.cli.transfer.verification import Verification
 from twisted_kvs.client import Client, KVSError
 from twisted_kvs.core.errors import BadRequest
 
@@ -90,7 +90,8 @@ class Moving(NamedTuple):
     def check(self) -> None:
         """Print whether the application fits; raise ``Incomplete`` if not."""
         # Imported late, since the table of commands loads Twisted, which is slow.
-        from twisted_kvs.cli.transfer import fit, fit_report
+        from twisted_kvs.cli.transfer.fit import check as fit
+        from twisted_kvs.cli.transfer.fit import report as fit_report
 
         found = fit.check(self.url, self.tls, is_live=bool(self.url.port))
         fields = fit_report.as_fields(found)

@@ -112,7 +112,7 @@ def token(
     "Authorization: Bearer TOKEN".  Nodes do not store tokens: every node with the same
     auth file accepts it.
     """
-    from twisted_kvs.service.text_files import read_text
+    from twisted_kvs.service.configuration.text_files import read_text
 
     expires_s = int(time.time()) + days * DAY_S
     with one_line_errors():
@@ -162,7 +162,7 @@ def revoke(which: str, auth_file: str) -> None:
     file has changed.
     """
     from twisted_kvs.cli.admin.cluster_plan import NODE_ENV, PLAN
-    from twisted_kvs.service.text_files import read_text
+    from twisted_kvs.service.configuration.text_files import read_text
 
     path, done, faults = Path(auth_file), [], []
     with one_line_errors():
@@ -218,7 +218,7 @@ def _identify(given: str, auth: AuthSecrets) -> tuple[str, str]:
 
 
 def _add_revocation(path: Path, entry: str, comment: str) -> None:
-    from twisted_kvs.service.text_files import read_bytes
+    from twisted_kvs.service.configuration.text_files import read_bytes
 
     # In place, so that the file keeps its owner, and a container sees the change.
     with path.open("r+b", buffering=0) as file:

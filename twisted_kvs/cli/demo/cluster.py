@@ -35,7 +35,7 @@ from twisted.python.failure import Failure
 from twisted_kvs.cli.terminal import own_command
 from twisted_kvs.client import TwistedClient
 from twisted_kvs.core.errors import BadRequest, KVSError
-from twisted_kvs.service.env_values import find_path
+from twisted_kvs.service.configuration.env_values import find_path
 
 from .children import Child, NodePlan, Spawn, spawn_with
 from .input_lines import follow_lines

@@ -23,8 +23,8 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import PeerError, PeerTimedOut, PeerUnreachable
+from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.messages.peer import PeerRequest
-from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.peers.api import PeerTransport, Reply
 
 from .children import DISTANT, ROUND_TRIP_S
@@ -139,7 +139,7 @@ def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     from twisted.internet import reactor
 
-    from twisted_kvs.service.log_queue import LogQueue
+    from twisted_kvs.service.log.queue import LogQueue
     from twisted_kvs.tap import Options, makeService
 
     running: Any = reactor

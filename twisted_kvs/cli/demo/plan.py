@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from itertools import chain, islice, takewhile
 from pathlib import Path
 
-from twisted_kvs.client.nodes import NODES_DEFAULT
+from twisted_kvs.client.connections.nodes import NODES_DEFAULT
 from twisted_kvs.core.errors import BadConfiguration
 
 from .children import DISTANT, NodePlan

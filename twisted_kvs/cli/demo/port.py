@@ -25,7 +25,7 @@ from twisted.web.server import NOT_DONE_YET, Request, Site
 from zope.interface import implementer
 
 from twisted_kvs.core.errors import BadRequest
-from twisted_kvs.web.bodies import to_json
+from twisted_kvs.web.messages.bodies import to_json
 from twisted_kvs.web.page import CONTENT_TYPE, make_page
 
 HOSTS = (b"127.0.0.1", b"localhost")
@@ -223,7 +223,7 @@ class _Endpoints:
         if self._ca is None:
             return endpoint
         # Imported here because only nodes with TLS need it.
-        from twisted_kvs.client.twisted_tls import trust
+        from twisted_kvs.client.connections.twisted_tls import trust
 
         return wrapClientTLS(trust(self._ca, host), endpoint)
 

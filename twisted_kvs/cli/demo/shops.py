@@ -11,11 +11,11 @@ from twisted.protocols.policies import WrappingFactory
 from twisted.protocols.portforward import ProxyFactory
 
 from twisted_kvs.core.auth.link_tokens import LinkToken
-from twisted_kvs.core.link_rules import LinkRules
+from twisted_kvs.core.keys.link_rules import LinkRules
 from twisted_kvs.links.link_file import LinkFile
 from twisted_kvs.service.auth_file import read_auth_file
-from twisted_kvs.service.env_values import find_path
-from twisted_kvs.service.text_files import read_text
+from twisted_kvs.service.configuration.env_values import find_path
+from twisted_kvs.service.configuration.text_files import read_text
 
 from .children import NodePlan
 from .plan import HOST

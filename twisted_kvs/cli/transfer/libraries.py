@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from twisted_kvs.core.functions import Library
+from twisted_kvs.core.formats.functions import Library
 
-from .migration import LeftOut
+from .loads.migration import LeftOut
 from .redis_connection import RedisLink, Refusal, as_dict
 from .stores import Store
 

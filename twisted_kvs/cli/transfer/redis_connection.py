@@ -17,7 +17,7 @@ from io import BufferedReader
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 from urllib.parse import unquote_to_bytes, urlsplit
 
-from twisted_kvs.client.pool import OTHER_NAME, UNTRUSTED, reason
+from twisted_kvs.client.connections.pool import OTHER_NAME, UNTRUSTED, reason
 from twisted_kvs.core.errors import BadRequest, TooLarge, Unanswered
 
 if TYPE_CHECKING:
@@ -127,7 +127,7 @@ class RedisTls(NamedTuple):
 
         :raises BadRequest: if a certificate or key file cannot be used.
         """
-        from twisted_kvs.client.tls import trust
+        from twisted_kvs.client.connections.tls import trust
 
         try:
             context = trust(self.ca, shared=False)

@@ -13,17 +13,17 @@ from twisted_kvs.commands.list_chunks import Excerpt, part_of
 from twisted_kvs.commands.sequences.copies import GroupCopy
 from twisted_kvs.commands.sequences.stream_ids import ID_BYTES, id_at, id_text
 from twisted_kvs.core.crdt.contents import ONLY, ValueKind, content_of
-from twisted_kvs.core.databases import database_and_name
 from twisted_kvs.core.errors import Unanswered
-from twisted_kvs.core.functions import Library
+from twisted_kvs.core.formats.functions import Library
+from twisted_kvs.core.keys.databases import database_and_name
 from twisted_kvs.core.messages.requests import Write
 from twisted_kvs.core.values import VALUE_BYTES_MAX, from_stored
 from twisted_kvs.web.bulk.lines import parse_line
 
-from .backup_files import in_pieces
-from .list_repairs import MEMORY_BYTES
+from .backups.files import in_pieces
+from .live.list_repairs import MEMORY_BYTES
+from .live.stream_repairs import PLACEHOLDER, creation
 from .redis_connection import Words, encode_command
-from .stream_repairs import PLACEHOLDER, creation
 
 
 def as_commands(pieces: Iterable[bytes]) -> Iterator[bytes]:

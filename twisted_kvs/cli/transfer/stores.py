@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple, Protocol, TypeAlias
 
 from twisted_kvs.core.errors import KVSError
-from twisted_kvs.core.functions import Library
+from twisted_kvs.core.formats.functions import Library
 
-from .migration import LeftOut
+from .loads.migration import LeftOut
 from .redis_connection import Words
 
 Key: TypeAlias = tuple[int, bytes]

@@ -11,9 +11,9 @@ from typing import TypeAlias, cast
 
 from twisted_kvs.commands.args import NO_INTEGER, SYNTAX, Args, integer
 from twisted_kvs.commands.floats import score
-from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.keyspace.keyspace import Keyspace
+from twisted_kvs.commands.keyspace.pages import PagedItems
 from twisted_kvs.commands.meter import ITEM_US
-from twisted_kvs.commands.pages import PagedItems
 from twisted_kvs.commands.replies import RedisError, Reply, Shape, Shaped
 from twisted_kvs.core.crdt.contents import Content, Items
 from twisted_kvs.core.crdt.numbers import doubles

@@ -13,7 +13,7 @@ from functools import reduce
 from typing import NamedTuple
 
 from twisted_kvs.commands.args import SYNTAX, Args, integer
-from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.replies import RedisError, Reply
 from twisted_kvs.core.values import check_size, to_stored
 

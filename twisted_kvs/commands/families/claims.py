@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from itertools import islice, takewhile
 
 from twisted_kvs.commands.args import SYNTAX, Args, integer, quoted
-from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.meter import WORD_US
 from twisted_kvs.commands.replies import RedisError, Reply
 from twisted_kvs.commands.sequences.consumer_group import ConsumerGroup, Pending
@@ -23,7 +23,7 @@ from twisted_kvs.commands.sequences.stream_ids import (
     parse_id,
 )
 from twisted_kvs.commands.sequences.tracks import Element
-from twisted_kvs.core.keys import stored_key
+from twisted_kvs.core.keys.validation import stored_key
 
 from .consumer_groups import COUNT_MAX, REPLY_BYTES_MAX, no_group, note_consumer
 from .pops import NO_ARRAY

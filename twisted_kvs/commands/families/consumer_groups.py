@@ -14,8 +14,9 @@ from collections.abc import Sequence
 from itertools import chain, islice
 
 from twisted_kvs.commands.args import Args, quoted, wrong_count
-from twisted_kvs.commands.keyspace import Keyspace
-from twisted_kvs.commands.receipts import Receipt
+from twisted_kvs.commands.keyspace.keyspace import Keyspace
+from twisted_kvs.commands.keyspace.receipts import Receipt
+from twisted_kvs.commands.node_state.waiting import WouldBlock
 from twisted_kvs.commands.replies import OK, RedisError, Reply, Shape, Shaped, Status
 from twisted_kvs.commands.sequences.consumer_group import (
     Consumer,
@@ -30,8 +31,7 @@ from twisted_kvs.commands.sequences.stream_ids import (
     last_id,
     parse_id,
 )
-from twisted_kvs.commands.waiting import WouldBlock
-from twisted_kvs.core.keys import stored_key
+from twisted_kvs.core.keys.validation import stored_key
 
 from .pops import NO_ARRAY
 from .streams import STREAM, entries_of, entry_with_id, read_options

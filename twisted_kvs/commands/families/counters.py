@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from twisted_kvs.commands.args import INTEGERS, NO_INTEGER, Args, integer
 from twisted_kvs.commands.floats import NO_FLOAT, fraction, rounded_sum
-from twisted_kvs.commands.keyspace import ItemsDraft, Keyspace
+from twisted_kvs.commands.keyspace.keyspace import ItemsDraft, Keyspace
 from twisted_kvs.commands.replies import RedisError, Reply
 from twisted_kvs.core.cluster.view import ID_STEP
 from twisted_kvs.core.crdt.contents import ONLY, ValueKind

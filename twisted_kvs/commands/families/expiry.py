@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from twisted_kvs.commands.args import INTEGERS, Args, integer
-from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.replies import RedisError, Reply
 from twisted_kvs.core.causality import COUNTER_MAX
 

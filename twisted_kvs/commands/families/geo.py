@@ -10,7 +10,7 @@ from typing import TypeAlias
 from twisted_kvs.commands.args import SYNTAX, Args
 from twisted_kvs.commands.floats import score
 from twisted_kvs.commands.geohash import LATITUDE_MAX, LONGITUDE_MAX, Area, Place
-from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.meter import ITEM_BYTES, ITEM_US
 from twisted_kvs.commands.replies import RedisError, Reply, Shape, Shaped
 from twisted_kvs.core.crdt.contents import Content

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from twisted_kvs.commands.args import SYNTAX, Args, wrong_count
-from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.meter import ITEM_US
 from twisted_kvs.commands.replies import OK, RedisError, Reply
 from twisted_kvs.core.crdt.contents import ValueKind

@@ -7,7 +7,7 @@ Rule: R32, join.
 from __future__ import annotations
 
 from twisted_kvs.commands.args import Args
-from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.replies import OK, RedisError, Reply
 from twisted_kvs.core.crdt import hyperloglog
 from twisted_kvs.core.crdt.contents import ONLY, ValueKind

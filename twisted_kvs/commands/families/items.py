@@ -7,10 +7,10 @@ from itertools import filterfalse
 from typing import cast
 
 from twisted_kvs.commands.args import SYNTAX, Args, cursor_of, scan_count
-from twisted_kvs.commands.globs import PATTERN_BYTES_MAX, matcher
-from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.keyspace.keyspace import Keyspace
+from twisted_kvs.commands.keyspace.pages import PagedItems
 from twisted_kvs.commands.meter import ITEM_US
-from twisted_kvs.commands.pages import PagedItems
+from twisted_kvs.commands.patterns.globs import PATTERN_BYTES_MAX, matcher
 from twisted_kvs.commands.replies import RedisError, Reply, Shape, Shaped, score_text
 from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.crdt.draft import ITEMS_MAX

@@ -7,10 +7,10 @@ Rules: R45, eviction; R51, client-side caching.
 from __future__ import annotations
 
 from twisted_kvs.commands.args import Args, database_of
-from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.replies import OK, RedisError, Reply, Status
-from twisted_kvs.core.databases import database_and_name
-from twisted_kvs.core.keys import stored_key
+from twisted_kvs.core.keys.databases import database_and_name
+from twisted_kvs.core.keys.validation import stored_key
 
 _SAME = "ERR source and destination objects are the same"
 

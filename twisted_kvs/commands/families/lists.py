@@ -9,7 +9,7 @@ from __future__ import annotations
 from itertools import islice
 
 from twisted_kvs.commands.args import SYNTAX, Args, integer
-from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.late_elements import element_as_read, late_for_trim, note_read
 from twisted_kvs.commands.replies import OK, RedisError, Reply
 from twisted_kvs.commands.sequences.sequence import (

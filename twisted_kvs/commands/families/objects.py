@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from twisted_kvs.commands.args import SYNTAX, Args, integer
-from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.keyspace.keyspace import Keyspace
+from twisted_kvs.commands.keyspace.pages import PagedItems
 from twisted_kvs.commands.meter import ITEM_US
-from twisted_kvs.commands.pages import PagedItems
 from twisted_kvs.commands.replies import RedisError, Reply, Status
 from twisted_kvs.core.crdt.contents import ValueKind
-from twisted_kvs.core.keys import stored_key
+from twisted_kvs.core.keys.validation import stored_key
 from twisted_kvs.core.values import from_stored
 
 from .items import PART_BYTES, PART_LEAVES

@@ -15,17 +15,17 @@ from itertools import islice
 
 from twisted_kvs.commands.args import SYNTAX, Args, wrong_count
 from twisted_kvs.commands.floats import double
-from twisted_kvs.commands.keyspace import WRONG_TYPE, Keyspace
-from twisted_kvs.commands.receipts import Receipt, unpack_receipt
+from twisted_kvs.commands.keyspace.keyspace import WRONG_TYPE, Keyspace
+from twisted_kvs.commands.keyspace.receipts import Receipt, unpack_receipt
+from twisted_kvs.commands.node_state.waiting import WouldBlock
 from twisted_kvs.commands.replies import OK, RedisError, Reply, Shape, Shaped
 from twisted_kvs.commands.sequences.consumer_group import ConsumerGroup
 from twisted_kvs.commands.sequences.stream_ids import parse_id
-from twisted_kvs.commands.waiting import WouldBlock
 from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.crdt.numbers import spell_score
-from twisted_kvs.core.databases import database_and_name
-from twisted_kvs.core.keys import stored_key
-from twisted_kvs.core.rows import head_of
+from twisted_kvs.core.keys.databases import database_and_name
+from twisted_kvs.core.keys.rows import head_of
+from twisted_kvs.core.keys.validation import stored_key
 
 from .lists import LIST
 from .ranges import pop_members

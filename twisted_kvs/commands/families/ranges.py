@@ -8,7 +8,7 @@ from typing import TypeAlias
 
 from twisted_kvs.commands.args import SYNTAX, Args, integer
 from twisted_kvs.commands.floats import double, texts_of
-from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.meter import ITEM_US
 from twisted_kvs.commands.replies import RedisError, Reply, Shape, Shaped
 from twisted_kvs.core.crdt.contents import Content
@@ -20,7 +20,7 @@ from twisted_kvs.core.crdt.ranking import (
     names_in,
     scores_in,
 )
-from twisted_kvs.core.databases import database_and_name
+from twisted_kvs.core.keys.databases import database_and_name
 
 from .items import PART_ITEMS, listed
 from .zsets import ZSET

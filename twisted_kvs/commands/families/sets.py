@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from twisted_kvs.commands.args import SYNTAX, Args
-from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.meter import ITEM_US
 from twisted_kvs.commands.replies import RedisError, Reply, Shape, Shaped
 from twisted_kvs.core.crdt.contents import ValueKind

@@ -8,14 +8,14 @@ from functools import partial
 
 from twisted_kvs.commands.args import SYNTAX, Args
 from twisted_kvs.commands.floats import scores
-from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.late_elements import note_read
 from twisted_kvs.commands.meter import ITEM_US, Meter
 from twisted_kvs.commands.replies import RedisError, Reply
 from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.crdt.ranking import by_score, names_in
-from twisted_kvs.core.databases import NAME_BYTES_MAX
-from twisted_kvs.core.keys import stored_key
+from twisted_kvs.core.keys.databases import NAME_BYTES_MAX
+from twisted_kvs.core.keys.validation import stored_key
 from twisted_kvs.core.values import from_stored
 
 from .lists import LIST, checked

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from itertools import islice
 
 from twisted_kvs.commands.args import Args, integer, quoted, wrong_count
-from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.replies import OK, RedisError, Reply, Status
 from twisted_kvs.commands.sequences.consumer_group import ConsumerGroup
 from twisted_kvs.commands.sequences.sequence import SequenceView
@@ -18,7 +18,7 @@ from twisted_kvs.commands.sequences.stream_ids import (
     last_id,
     parse_id,
 )
-from twisted_kvs.core.keys import stored_key
+from twisted_kvs.core.keys.validation import stored_key
 
 from .consumer_groups import no_group_in
 from .streams import STREAM, entries_of

@@ -15,7 +15,8 @@ from msgspec.msgpack import decode, encode
 from msgspec.structs import replace
 
 from twisted_kvs.commands.args import SYNTAX, Args, integer, wrong_count
-from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.keyspace.keyspace import Keyspace
+from twisted_kvs.commands.node_state.waiting import WouldBlock
 from twisted_kvs.commands.replies import RedisError, Reply, Shape, Shaped
 from twisted_kvs.commands.sequences.consumer_group import ConsumerGroup
 from twisted_kvs.commands.sequences.sequence import SequenceDraft, SequenceView
@@ -32,11 +33,10 @@ from twisted_kvs.commands.sequences.stream_ids import (
     parse_id,
 )
 from twisted_kvs.commands.sequences.tracks import Element
-from twisted_kvs.commands.waiting import WouldBlock
 from twisted_kvs.core.cluster.view import ID_STEP
-from twisted_kvs.core.crdt.consumer_groups import Cursor, cursors_of
 from twisted_kvs.core.crdt.contents import ValueKind
-from twisted_kvs.core.keys import stored_key
+from twisted_kvs.core.crdt.sequences.consumer_groups import Cursor, cursors_of
+from twisted_kvs.core.keys.validation import stored_key
 
 from .lists import checked, grown
 from .pops import NO_ARRAY, offers

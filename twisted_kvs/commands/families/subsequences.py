@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from twisted_kvs.commands.args import Args, integer
-from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.meter import BYTE_US, Meter
 from twisted_kvs.commands.replies import RedisError, Reply
 from twisted_kvs.core.errors import TooLarge

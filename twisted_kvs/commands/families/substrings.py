@@ -7,9 +7,9 @@ A change writes the whole value, so concurrent changes do not merge: one of them
 from __future__ import annotations
 
 from twisted_kvs.commands.args import Args
-from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.keyspace.keyspace import Keyspace
+from twisted_kvs.commands.node_state.store_view import Held
 from twisted_kvs.commands.replies import RedisError, Reply
-from twisted_kvs.commands.store_view import Held
 from twisted_kvs.core.values import check_size, content_view, is_binary, to_stored
 
 _COPIED_PER_US, _CONVERTED_PER_US = 16_384, 2048

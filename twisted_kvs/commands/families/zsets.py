@@ -9,9 +9,9 @@ from itertools import takewhile
 
 from twisted_kvs.commands.args import SYNTAX, Args, wrong_count
 from twisted_kvs.commands.floats import score, scores, texts_of
-from twisted_kvs.commands.keyspace import ItemsDraft, Keyspace
+from twisted_kvs.commands.keyspace.keyspace import ItemsDraft, Keyspace
+from twisted_kvs.commands.keyspace.pages import PagedItems
 from twisted_kvs.commands.meter import ITEM_US
-from twisted_kvs.commands.pages import PagedItems
 from twisted_kvs.commands.replies import RedisError, Reply, Shape, Shaped
 from twisted_kvs.core.crdt.contents import Items, ValueKind
 from twisted_kvs.core.crdt.numbers import spell_score

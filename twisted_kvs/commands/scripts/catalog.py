@@ -17,11 +17,11 @@ from typing import NamedTuple
 import msgspec
 
 from twisted_kvs.commands.args import Args
-from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.replies import RedisError, Reply
 from twisted_kvs.core.errors import TooLarge
-from twisted_kvs.core.functions import FUNCTIONS_MAX, Library
-from twisted_kvs.core.rows import CATALOG
+from twisted_kvs.core.formats.functions import FUNCTIONS_MAX, Library
+from twisted_kvs.core.keys.rows import CATALOG
 
 from .source import library_name
 

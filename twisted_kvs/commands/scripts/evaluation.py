@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 
 from twisted_kvs.commands.args import NO_INTEGER, Args, integer
 from twisted_kvs.commands.command import Command, Trait
-from twisted_kvs.commands.keyspace import Keyspace, run_command
+from twisted_kvs.commands.keyspace.keyspace import Keyspace, run_command
 from twisted_kvs.commands.refusals import REASONS, unknown
 from twisted_kvs.commands.replies import RedisError, Reply
 from twisted_kvs.core.errors import BadRequest

@@ -10,13 +10,13 @@ from collections.abc import Sequence
 from typing import Any
 
 from twisted_kvs.commands.args import Args, quoted
-from twisted_kvs.commands.globs import matcher
-from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.keyspace.keyspace import Keyspace
+from twisted_kvs.commands.patterns.globs import matcher
 from twisted_kvs.commands.replies import OK, RedisError, Reply, Shape, Shaped, Status
 from twisted_kvs.core.errors import ValueDamaged
-from twisted_kvs.core.functions import FUNCTIONS_MAX, Library
+from twisted_kvs.core.formats.functions import FUNCTIONS_MAX, Library
+from twisted_kvs.core.keys.rows import CATALOG
 from twisted_kvs.core.messages.requests import StepKind
-from twisted_kvs.core.rows import CATALOG
 
 from .catalog import Catalog, change, read_catalog
 from .source import library_code, library_name

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from twisted_kvs.commands.args import quoted
 from twisted_kvs.commands.replies import RedisError
-from twisted_kvs.core.functions import FLAGS
+from twisted_kvs.core.formats.functions import FLAGS
 
 SOURCE_BYTES_MAX = 2**20
 _FIRST_LINE_BYTES_MAX = 1024

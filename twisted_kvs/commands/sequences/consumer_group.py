@@ -21,7 +21,7 @@ from typing import Generic, TypeVar
 import msgspec
 
 from twisted_kvs.core.crdt.cells import STAMP_BYTES
-from twisted_kvs.core.crdt.consumer_groups import (
+from twisted_kvs.core.crdt.sequences.consumer_groups import (
     CURSOR,
     GROUP_ROW,
     HASH_BYTES,
@@ -34,7 +34,7 @@ from twisted_kvs.core.crdt.consumer_groups import (
     pack_cursor,
 )
 from twisted_kvs.core.errors import TooLarge
-from twisted_kvs.core.rows import rows_of
+from twisted_kvs.core.keys.rows import rows_of
 
 from .sequence import SequenceDraft, SequenceView
 from .stream_ids import ID_BYTES, ID_MAX, after, between, entries_added, id_at, last_id

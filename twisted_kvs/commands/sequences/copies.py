@@ -9,7 +9,7 @@ import msgspec
 
 from twisted_kvs.core.crdt.cells import TAG_BYTES
 from twisted_kvs.core.crdt.contents import Content, Items, ValueKind
-from twisted_kvs.core.crdt.positions import INLINE, LAST_ID
+from twisted_kvs.core.crdt.sequences.positions import INLINE, LAST_ID
 
 from .consumer_group import Consumer, ConsumerGroup, Pending
 from .sequence import SequenceDraft, SequenceView

@@ -13,7 +13,7 @@ from __future__ import annotations
 from itertools import islice, takewhile
 
 from twisted_kvs.commands.replies import RedisError, Reply
-from twisted_kvs.core.crdt.consumer_groups import hash_of
+from twisted_kvs.core.crdt.sequences.consumer_groups import hash_of
 
 from .consumer_group import ConsumerGroup
 from .copies import PART_MAX

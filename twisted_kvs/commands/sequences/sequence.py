@@ -15,11 +15,11 @@ from functools import partial
 from itertools import groupby, islice, zip_longest
 from typing import TypeVar
 
-from twisted_kvs.commands.list_reads import Ranges
+from twisted_kvs.commands.node_state.list_reads import Ranges
 from twisted_kvs.core.crdt.cells import STAMP_BYTES, TAG_BYTES
 from twisted_kvs.core.crdt.contents import Items
 from twisted_kvs.core.crdt.draft import Draft
-from twisted_kvs.core.crdt.lanes import (
+from twisted_kvs.core.crdt.sequences.lanes import (
     LANE_MARK,
     Lane,
     grows_left,
@@ -32,7 +32,7 @@ from twisted_kvs.core.crdt.lanes import (
     row_numbers,
     without,
 )
-from twisted_kvs.core.crdt.positions import (
+from twisted_kvs.core.crdt.sequences.positions import (
     INLINE,
     at_distance,
     between,
@@ -41,8 +41,8 @@ from twisted_kvs.core.crdt.positions import (
     tag_of,
 )
 from twisted_kvs.core.errors import TooLarge
+from twisted_kvs.core.keys.rows import rows_of
 from twisted_kvs.core.messages.requests import Horizons
-from twisted_kvs.core.rows import rows_of
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 
 from .row_buffer import Entry, RowBuffer, content_bytes

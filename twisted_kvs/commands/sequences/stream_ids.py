@@ -13,7 +13,7 @@ from itertools import takewhile
 from typing import NamedTuple
 
 from twisted_kvs.commands.replies import RedisError
-from twisted_kvs.core.crdt.positions import LAST_ID
+from twisted_kvs.core.crdt.sequences.positions import LAST_ID
 
 from .sequence import SequenceDraft, SequenceView
 from .tracks import Element

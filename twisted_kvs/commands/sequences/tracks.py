@@ -16,7 +16,12 @@ from typing import TypeAlias
 
 from msgspec import Struct
 
-from twisted_kvs.core.crdt.lanes import Runs, grows_left, row_name, row_numbers
+from twisted_kvs.core.crdt.sequences.lanes import (
+    Runs,
+    grows_left,
+    row_name,
+    row_numbers,
+)
 
 from .row_buffer import Row, RowBuffer
 

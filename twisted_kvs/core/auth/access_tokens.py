@@ -21,8 +21,8 @@ from typing import Annotated, Literal, NamedTuple, TypeVar
 
 import msgspec
 
-from twisted_kvs.core.databases import is_marked, marked_key
 from twisted_kvs.core.errors import BadConfiguration, Forbidden, Unauthorized
+from twisted_kvs.core.keys.databases import is_marked, marked_key
 
 from .secret_lines import secret_lines
 

@@ -13,7 +13,7 @@ from typing import Literal
 import msgspec
 
 from twisted_kvs.core.errors import Unauthorized
-from twisted_kvs.core.link_rules import LinkRules
+from twisted_kvs.core.keys.link_rules import LinkRules
 
 from .access_tokens import read_claims, sign_claims, token_id
 

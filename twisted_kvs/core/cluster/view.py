@@ -22,8 +22,8 @@ from typing import Annotated, TypeAlias
 import msgspec
 
 from twisted_kvs.core.causality import COUNTER_MAX, Name
+from twisted_kvs.core.formats.protocol import PROTOCOL_MIN, Protocol
 from twisted_kvs.core.names import is_name, name_order
-from twisted_kvs.core.protocol import PROTOCOL_MIN, Protocol
 
 _Natural: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=COUNTER_MAX)]
 ID_STEP = 1000

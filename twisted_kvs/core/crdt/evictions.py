@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from .join import Dated, join_states
-from .lanes import writer_of_lane
+from .sequences.lanes import writer_of_lane
 from .state import History, State
 
 WRITERS_MAX = 64

@@ -28,7 +28,7 @@ from .cells import (
 from .contents import ONLY, Items, ValueKind, kind_of
 from .heads import join_heads
 from .hyperloglog import is_hyperloglog
-from .lanes import LANE_MARK, join_lanes, lanes_of, pack_lane, writer_of_lane
+from .sequences.lanes import LANE_MARK, join_lanes, lanes_of, pack_lane, writer_of_lane
 from .state import History, Lifetime, State
 
 

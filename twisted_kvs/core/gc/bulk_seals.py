@@ -19,7 +19,7 @@ import msgspec
 
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
 from twisted_kvs.core.errors import ValueDamaged
-from twisted_kvs.core.rows import BULK_SEALS, INTERNAL_VALUE
+from twisted_kvs.core.keys.rows import BULK_SEALS, INTERNAL_VALUE
 from twisted_kvs.core.versions import SEAL_TS, Antichain, Version, is_intact
 
 BULK_KEYS_MIN = 16

@@ -14,10 +14,10 @@ from typing import TypeAlias
 
 from msgspec import Struct
 
-from twisted_kvs.core.databases import DATABASES, FIRST_PLAIN
-from twisted_kvs.core.rows import is_internal
+from twisted_kvs.core.formats.wire import Natural
+from twisted_kvs.core.keys.databases import DATABASES, FIRST_PLAIN
+from twisted_kvs.core.keys.rows import is_internal
 from twisted_kvs.core.versions import Antichain, visible
-from twisted_kvs.core.wire import Natural
 
 _MODULUS = 2**63
 Shown: TypeAlias = tuple[str, int]

@@ -49,8 +49,8 @@ from twisted_kvs.core.causality import (
     on_base,
 )
 from twisted_kvs.core.errors import BadPeerMessage
+from twisted_kvs.core.formats.wire import WireVector
 from twisted_kvs.core.names import is_actor
-from twisted_kvs.core.wire import WireVector
 
 GENERATION_BYTES = 8
 NOTHING = ""

@@ -11,7 +11,7 @@ from typing import TypeAlias
 
 from msgspec import Struct
 
-from twisted_kvs.core.rows import RECEIPTS
+from twisted_kvs.core.keys.rows import RECEIPTS
 from twisted_kvs.core.values import EMPTIED, merges
 from twisted_kvs.core.versions import Version
 

@@ -10,8 +10,8 @@ from typing import Annotated
 
 import msgspec
 
-from twisted_kvs.core.databases import STORED_KEY_MAX
-from twisted_kvs.core.wire import Natural, PeerMessage, SiteName, WireVector
+from twisted_kvs.core.formats.wire import Natural, PeerMessage, SiteName, WireVector
+from twisted_kvs.core.keys.databases import STORED_KEY_MAX
 
 from .requests import NO_OPTIONS, WRITES_MAX, Operation, RequestOptions, Step, Write
 from .results import Result

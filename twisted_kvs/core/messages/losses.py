@@ -15,7 +15,7 @@ from typing import Literal, TypeAlias
 
 import msgspec
 
-from twisted_kvs.core.wire import Natural, PeerMessage
+from twisted_kvs.core.formats.wire import Natural, PeerMessage
 
 LOSSES_PROTOCOL = 10
 """From this protocol version on, members answer ``AskLosses``."""

@@ -42,12 +42,8 @@ import msgspec
 
 from twisted_kvs.core.causality import Actor, Name, VersionVector, actor_name
 from twisted_kvs.core.cluster.view import Member, ReplicaCount
-from twisted_kvs.core.gc.fence import LiveDots
-from twisted_kvs.core.protocol import Protocol
-from twisted_kvs.core.settings import NO_EVICTION, Settings
-from twisted_kvs.core.values import STORED_BYTES_MAX, VALUE_BYTES_MAX, Value
-from twisted_kvs.core.versions import Version
-from twisted_kvs.core.wire import (
+from twisted_kvs.core.formats.protocol import Protocol
+from twisted_kvs.core.formats.wire import (
     Counter,
     Cuts,
     Natural,
@@ -55,6 +51,10 @@ from twisted_kvs.core.wire import (
     SiteName,
     WireVector,
 )
+from twisted_kvs.core.gc.fence import LiveDots
+from twisted_kvs.core.settings import NO_EVICTION, Settings
+from twisted_kvs.core.values import STORED_BYTES_MAX, VALUE_BYTES_MAX, Value
+from twisted_kvs.core.versions import Version
 
 from .forwards import DirectAnswer, DirectRead, Forward, Forwarded, ForwardGets
 from .losses import AskLosses, Losses

@@ -18,10 +18,10 @@ import msgspec
 
 from twisted_kvs.core.causality import Dot
 from twisted_kvs.core.errors import KVSError, error_of
+from twisted_kvs.core.formats.wire import Natural, WireVector
 from twisted_kvs.core.gc.key_counts import KeyCounts
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.versions import Version
-from twisted_kvs.core.wire import Natural, WireVector
 
 from .requests import Executed, ExpiryPlace, Hidden, ListRead
 

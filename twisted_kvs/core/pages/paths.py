@@ -15,7 +15,7 @@ from itertools import product
 
 from twisted_kvs.core.crdt.heads import DEPTH_MAX
 from twisted_kvs.core.crdt.state import History, State
-from twisted_kvs.core.rows import rows_of
+from twisted_kvs.core.keys.rows import rows_of
 from twisted_kvs.core.settings import PageSize
 
 DIGITS = "0123"

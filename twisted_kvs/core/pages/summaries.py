@@ -23,7 +23,7 @@ from sortedcontainers import SortedDict, SortedList, SortedSet
 from twisted_kvs.core.crdt.contents import Items
 from twisted_kvs.core.crdt.numbers import doubles
 from twisted_kvs.core.crdt.ranking import SCORE_BYTES, Ranking, entries_of
-from twisted_kvs.core.rows import ROWS, head_of, rows_of
+from twisted_kvs.core.keys.rows import ROWS, head_of, rows_of
 
 from .paths import PAGE, following, parse_page_name, path_of
 from .tree import PageTree

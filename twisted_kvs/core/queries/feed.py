@@ -23,20 +23,20 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from twisted_kvs.core.causality import Dot, VersionVector, join, leq, restrict
-from twisted_kvs.core.crdt.consumer_groups import GROUP_ROW, count_groups
 from twisted_kvs.core.crdt.contents import is_paged
-from twisted_kvs.core.databases import (
+from twisted_kvs.core.crdt.sequences.consumer_groups import GROUP_ROW, count_groups
+from twisted_kvs.core.keys.databases import (
     FIRST_PLAIN,
     in_all_databases,
     is_marked,
     ranges_of,
 )
-from twisted_kvs.core.keys import NO_KEY
+from twisted_kvs.core.keys.rows import ROWS, head_of, is_internal, outside, rows_of
+from twisted_kvs.core.keys.validation import NO_KEY
 from twisted_kvs.core.payload import Checkpoint
-from twisted_kvs.core.replica.lost_ranges import below
 from twisted_kvs.core.replica.outcomes import Frontier
 from twisted_kvs.core.replica.pending import PendingSiblings
-from twisted_kvs.core.rows import ROWS, head_of, is_internal, outside, rows_of
+from twisted_kvs.core.replica.records.lost_ranges import below
 from twisted_kvs.core.versions import Antichain, has_any_value, visible
 
 from .listing import PAGE_BYTES_MAX, answer_bytes, join_upto

@@ -15,9 +15,9 @@ from itertools import takewhile
 import msgspec
 
 from twisted_kvs.core.causality import Dot
-from twisted_kvs.core.databases import DATABASES, database_and_name, in_words
 from twisted_kvs.core.errors import OwnedByLink
-from twisted_kvs.core.link_rules import RECORDS, LinkRules
+from twisted_kvs.core.keys.databases import DATABASES, database_and_name, in_words
+from twisted_kvs.core.keys.link_rules import RECORDS, LinkRules
 from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.core.versions import visible
 

@@ -19,12 +19,12 @@ from twisted_kvs.core.causality import Actor, VersionVector, join
 from twisted_kvs.core.crdt.contents import is_paged
 from twisted_kvs.core.crdt.draft import BYTES_MAX, ITEMS_MAX
 from twisted_kvs.core.crdt.state import State
-from twisted_kvs.core.databases import FIRST_PLAIN
 from twisted_kvs.core.errors import TooLarge
-from twisted_kvs.core.keys import KEY_CODE_POINTS_MAX
+from twisted_kvs.core.keys.databases import FIRST_PLAIN
+from twisted_kvs.core.keys.rows import outside
+from twisted_kvs.core.keys.validation import KEY_CODE_POINTS_MAX
 from twisted_kvs.core.messages.requests import Selection
 from twisted_kvs.core.replica.pending import PendingSiblings
-from twisted_kvs.core.rows import outside
 from twisted_kvs.core.values import shown_bytes
 from twisted_kvs.core.versions import Antichain, visible
 

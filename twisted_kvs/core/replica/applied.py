@@ -32,26 +32,26 @@ from twisted_kvs.core.causality import (
     leq,
     own_writes,
 )
+from twisted_kvs.core.formats.wire import WireVector
 from twisted_kvs.core.gc.bulk_seals import RecentBulkSeals
 from twisted_kvs.core.gc.retired_actors import NOTHING, Retired
 from twisted_kvs.core.messages.peer import DroppedEvictions
 from twisted_kvs.core.versions import Version
-from twisted_kvs.core.wire import WireVector
 
 from .commits import CommitCollector
 from .crdt_editor import CrdtEditor
-from .executed import ExecutedRequests
-from .graveyard import Graveyard
-from .lost_ranges import Cuts
-from .majority_writes import MajorityWrites
-from .membership import Membership
 from .outcomes import Frontier
 from .pending import PendingSiblings
 from .reader import VersionReader
-from .recent_reads import RecentReads
+from .records.executed import ExecutedRequests
+from .records.graveyard import Graveyard
+from .records.lost_ranges import Cuts
+from .records.majority_writes import MajorityWrites
+from .records.membership import Membership
+from .records.recent_reads import RecentReads
+from .records.writers import Writers
 from .staging import Staging
 from .state import Commit, GraveyardChanges, ReplicaState, Watermark
-from .writers import Writers
 
 
 class AppliedState:

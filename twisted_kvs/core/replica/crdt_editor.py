@@ -32,7 +32,7 @@ from twisted_kvs.core.crdt.cells import (
 from twisted_kvs.core.crdt.contents import content_of
 from twisted_kvs.core.crdt.draft import Draft
 from twisted_kvs.core.crdt.evictions import defer_delete
-from twisted_kvs.core.crdt.lanes import writer_of_lane
+from twisted_kvs.core.crdt.sequences.lanes import writer_of_lane
 from twisted_kvs.core.crdt.state import (
     History,
     Lifetime,

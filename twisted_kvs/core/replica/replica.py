@@ -61,11 +61,11 @@ from twisted_kvs.core.gc.bulk_seals import (
     bulk_value,
     is_bulk,
 )
+from twisted_kvs.core.keys.rows import RECEIPTS, is_internal
 from twisted_kvs.core.messages.peer import Delta
 from twisted_kvs.core.messages.requests import Executed
 from twisted_kvs.core.messages.results import Read
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.rows import RECEIPTS, is_internal
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import EMPTIED, merges
 from twisted_kvs.core.versions import (
@@ -85,10 +85,10 @@ from .applied import AppliedState
 from .crdt_editor import CrdtEditor
 from .outcomes import Compacted, Minted, PushResult, Stage
 from .reader import Change
+from .records.writers import Writer
 from .stage_changes import ValidateStage
 from .staging import refuse_early, refuse_floor
 from .state import Pasts
-from .writers import Writer
 
 
 class Replica(AppliedState):

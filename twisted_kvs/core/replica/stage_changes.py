@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from twisted_kvs.core.formats.wire import WireVector
 from twisted_kvs.core.gc.fence import Fence, LiveDots
 from twisted_kvs.core.versions import Version
-from twisted_kvs.core.wire import WireVector
 
 
 @dataclass(frozen=True, slots=True)

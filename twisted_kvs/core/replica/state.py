@@ -15,10 +15,10 @@ import msgspec
 
 from twisted_kvs.core.causality import Actor, Dot, Name, VersionVector
 from twisted_kvs.core.cluster.view import NO_MEMBERSHIP, ViewRecord
+from twisted_kvs.core.formats.wire import Cuts, Natural, WireVector
 from twisted_kvs.core.gc.bulk_seals import BulkSeal
 from twisted_kvs.core.messages.peer import DroppedEvictions
 from twisted_kvs.core.versions import Antichain, Version
-from twisted_kvs.core.wire import Cuts, Natural, WireVector
 
 from .reader import Change
 from .stage_changes import StagePart, ValidateStage

@@ -25,12 +25,12 @@ from twisted_kvs.core.causality import (
     own_writes,
 )
 from twisted_kvs.core.errors import DiskFull, WritesLost
+from twisted_kvs.core.formats.wire import WireVector
 from twisted_kvs.core.messages.requests import RequestOptions
 from twisted_kvs.core.messages.results import Rejected
-from twisted_kvs.core.wire import WireVector
 from twisted_kvs.metrics import Fallback
 from twisted_kvs.replication.primary import PrimaryOrder
-from twisted_kvs.replication.pushes import Pushes
+from twisted_kvs.replication.pushes.sender import Pushes
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.requests.freshness.staleness import StalenessBound
 from twisted_kvs.requests.request import KeyRequest, Postponed

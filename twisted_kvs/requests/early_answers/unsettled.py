@@ -21,10 +21,10 @@ from twisted.logger import Logger
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, VersionVector, join, leq
 from twisted_kvs.core.errors import KVSError, WritesLost
+from twisted_kvs.core.formats.wire import WireVector
 from twisted_kvs.core.messages.requests import RequestOptions
 from twisted_kvs.core.messages.results import Rejected, Replied, Result, WriteOutcome
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.wire import WireVector
 from twisted_kvs.metrics import CommitMetrics
 
 

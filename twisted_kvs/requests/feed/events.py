@@ -22,12 +22,12 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Dot, VersionVector, covers, leq
 from twisted_kvs.core.crdt.contents import content_of
 from twisted_kvs.core.errors import ValueDamaged
+from twisted_kvs.core.keys.rows import is_internal
 from twisted_kvs.core.messages.requests import ExpiryPlace
 from twisted_kvs.core.messages.results import EventName, KeyEvent
 from twisted_kvs.core.queries.feed import EXAMINED_MAX, FeedPage
-from twisted_kvs.core.replica.eviction import is_eviction
+from twisted_kvs.core.replica.operations.eviction import is_eviction
 from twisted_kvs.core.replica.state import Commit
-from twisted_kvs.core.rows import is_internal
 from twisted_kvs.core.versions import Antichain, Version, has_crdt, visible, winner
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.api import START, Cursor, Expiry

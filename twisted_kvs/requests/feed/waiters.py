@@ -23,10 +23,10 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twisted_kvs.core.databases import ranges_of
+from twisted_kvs.core.keys.databases import ranges_of
+from twisted_kvs.core.keys.rows import head_of
 from twisted_kvs.core.queries.feed import Feed
 from twisted_kvs.core.replica.replica import Replica
-from twisted_kvs.core.rows import head_of
 from twisted_kvs.requests.local.listing_throttle import PageThrottle
 
 WAKE_S = 0.005

@@ -33,8 +33,8 @@ from twisted_kvs.core.causality import (
 )
 from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.gc.retired_actors import has_marker
-from twisted_kvs.replication.deltas import Pulls
-from twisted_kvs.replication.exchange import Exchanges
+from twisted_kvs.replication.catch_up.deltas import Pulls
+from twisted_kvs.replication.gossip.exchange import Exchanges
 from twisted_kvs.replication.replica_set import ReplicaSet
 
 LOST_ACTORS_MAX = 4096

@@ -53,11 +53,11 @@ from twisted_kvs.core.messages.peer import (
 from twisted_kvs.core.messages.retired_markers import UnknownMarker
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.eviction.outdated import OutdatedWrites
-from twisted_kvs.replication.compactor import Compactor
-from twisted_kvs.replication.deltas import DeltaSender
-from twisted_kvs.replication.exchange import Exchanges
-from twisted_kvs.replication.messenger import Messenger
-from twisted_kvs.replication.takeover import Takeover
+from twisted_kvs.replication.catch_up.deltas import DeltaSender
+from twisted_kvs.replication.compaction.compactor import Compactor
+from twisted_kvs.replication.failover.takeover import Takeover
+from twisted_kvs.replication.gossip.exchange import Exchanges
+from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.requests.early_answers.at_primary import EarlyAnswers
 from twisted_kvs.requests.feed.events import KeyEvents
 from twisted_kvs.requests.in_flight import InFlight

@@ -32,7 +32,7 @@ from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import UNREAD
 from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.primary import PrimaryOrder
-from twisted_kvs.replication.pushes import Pushes
+from twisted_kvs.replication.pushes.sender import Pushes
 from twisted_kvs.requests.door import Door
 from twisted_kvs.requests.reads import ReadRequests
 from twisted_kvs.requests.request import KeyRequest

@@ -16,9 +16,9 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from twisted_kvs.commands.families.streams import STREAM
-from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.sequences.consumer_group import ConsumerGroup
-from twisted_kvs.core.crdt.consumer_groups import count_groups
+from twisted_kvs.core.crdt.sequences.consumer_groups import count_groups
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.versions import Version
 from twisted_kvs.replication.primary import PrimaryOrder

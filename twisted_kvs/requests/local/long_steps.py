@@ -24,16 +24,16 @@ from twisted.logger import Logger
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.slices import WAIT_S, Slices
 from twisted_kvs.commands.meter import BYTE_US, NOTICE_US
+from twisted_kvs.commands.node_state.store_view import Edit, StateReader, StoreView
 from twisted_kvs.commands.steps import run_steps
-from twisted_kvs.commands.store_view import Edit, StateReader, StoreView
 from twisted_kvs.core.causality import EMPTY, LONG_STEPS_MAX, join
 from twisted_kvs.core.errors import KVSError, Overloaded, TooLarge
+from twisted_kvs.core.keys.rows import head_of
 from twisted_kvs.core.pages.summaries import Summaries, Summary
 from twisted_kvs.core.pages.tree import NotReady
 from twisted_kvs.core.queries.listing import join_upto
+from twisted_kvs.core.replica.operations.snapshot_view import SnapshotView
 from twisted_kvs.core.replica.replica import Replica
-from twisted_kvs.core.replica.snapshot_view import SnapshotView
-from twisted_kvs.core.rows import head_of
 from twisted_kvs.core.versions import Antichain
 from twisted_kvs.lua.process import LuaProcess
 from twisted_kvs.requests.in_flight import InFlight

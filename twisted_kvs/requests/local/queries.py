@@ -23,25 +23,27 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.turn_budget import TURN_BUDGET_S
 from twisted_kvs.commands.collection_chunks import read_portion
 from twisted_kvs.commands.command import RedisCall
-from twisted_kvs.commands.keyspace import Keyspace, run_command
+from twisted_kvs.commands.keyspace.keyspace import Keyspace, run_command
 from twisted_kvs.commands.list_chunks import Excerpt, is_sequence, read_first
-from twisted_kvs.commands.list_reads import made_by
 from twisted_kvs.commands.meter import BYTE_US, REQUEST_US, RunLater
-from twisted_kvs.commands.replies import Reply
-from twisted_kvs.commands.steps import run_steps
-from twisted_kvs.commands.store_view import (
+from twisted_kvs.commands.node_state.list_reads import made_by
+from twisted_kvs.commands.node_state.store_view import (
     NO_POPS,
     READ_ONLY,
     NodeParts,
     StateReader,
     StoreView,
 )
+from twisted_kvs.commands.replies import Reply
+from twisted_kvs.commands.steps import run_steps
 from twisted_kvs.core.causality import Dot, Name, covers, join, leq
-from twisted_kvs.core.crdt.consumer_groups import count_groups
 from twisted_kvs.core.crdt.contents import has_rows, is_paged, kind_of
-from twisted_kvs.core.databases import in_words
+from twisted_kvs.core.crdt.sequences.consumer_groups import count_groups
 from twisted_kvs.core.errors import DiskFull, Overloaded, TooLarge, ValueDamaged
+from twisted_kvs.core.formats.wire import WireVector
 from twisted_kvs.core.gc.key_counts import KeyCounts, recounted, shown_at
+from twisted_kvs.core.keys.databases import in_words
+from twisted_kvs.core.keys.rows import is_internal
 from twisted_kvs.core.messages.requests import Hidden
 from twisted_kvs.core.messages.results import (
     Entry,
@@ -55,9 +57,8 @@ from twisted_kvs.core.messages.results import (
 )
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.queries.listing import find_page, join_upto, read_keys
-from twisted_kvs.core.replica.hidden_siblings import hidden_versions
+from twisted_kvs.core.replica.operations.hidden_siblings import hidden_versions
 from twisted_kvs.core.replica.pending import KeyFilter
-from twisted_kvs.core.rows import is_internal
 from twisted_kvs.core.values import DAMAGED, VALUE_BYTES_MAX, merges, shown_bytes
 from twisted_kvs.core.versions import (
     Antichain,
@@ -71,7 +72,6 @@ from twisted_kvs.core.versions import (
     visible,
     winner,
 )
-from twisted_kvs.core.wire import WireVector
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.requests.request import TOO_BUSY, KeyRequest
 from twisted_kvs.storage.api import END, is_full

@@ -11,8 +11,8 @@ from __future__ import annotations
 from functools import partial
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.commands.key_patterns import KeyPatterns, compiled
-from twisted_kvs.commands.list_reads import ListReads, RequestReads
+from twisted_kvs.commands.node_state.list_reads import ListReads, RequestReads
+from twisted_kvs.commands.patterns.key_patterns import KeyPatterns, compiled
 from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.causality import Dot, VersionVector, covers, leq
 from twisted_kvs.core.messages.requests import RequestOptions

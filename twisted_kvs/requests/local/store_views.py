@@ -10,11 +10,11 @@ from msgspec.structs import replace
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.meter import RunLater
-from twisted_kvs.commands.open_values import OpenValues
-from twisted_kvs.commands.store_view import Lua, NodeParts, StateReader
+from twisted_kvs.commands.node_state.open_values import OpenValues
+from twisted_kvs.commands.node_state.store_view import Lua, NodeParts, StateReader
+from twisted_kvs.core.keys.rows import head_of
 from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.core.replica.replica import Replica
-from twisted_kvs.core.rows import head_of
 from twisted_kvs.core.versions import Antichain
 
 from .site_rules import SiteRules

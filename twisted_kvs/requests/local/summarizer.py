@@ -22,11 +22,11 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.crdt.contents import ValueKind, is_paged
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.errors import ValueDamaged
+from twisted_kvs.core.keys.rows import ROWS, head_of, rows_of
 from twisted_kvs.core.pages.summaries import BYTES_MAX, Summary
 from twisted_kvs.core.pages.tree import PageTree
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit
-from twisted_kvs.core.rows import ROWS, head_of, rows_of
 from twisted_kvs.core.values import CRDT
 from twisted_kvs.core.versions import visible
 from twisted_kvs.replication.primary import PrimaryOrder

@@ -16,14 +16,14 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.commands.waiting import WaitingRoom
+from twisted_kvs.commands.node_state.waiting import WaitingRoom
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.peer import Served, ServedAnswer
 from twisted_kvs.core.messages.requests import Ticket
 from twisted_kvs.core.messages.results import Result, WriteOutcome
 from twisted_kvs.core.replica.state import Commit
-from twisted_kvs.replication.messenger import Messenger
+from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.requests.early_answers.unsettled import UnsettledWrites
 from twisted_kvs.requests.majority.keys import MajorityKeys

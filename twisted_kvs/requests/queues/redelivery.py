@@ -15,18 +15,18 @@ from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.commands.receipts import unpack_receipt
+from twisted_kvs.commands.keyspace.receipts import unpack_receipt
 from twisted_kvs.commands.replies import Reply
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import KVSError, PeerRefused
+from twisted_kvs.core.keys.rows import RECEIPTS, head_of
 from twisted_kvs.core.messages.peer import AskReceipts, HeldReceipts
-from twisted_kvs.core.replica.executed import CLIENTS_S
+from twisted_kvs.core.replica.records.executed import CLIENTS_S
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit
-from twisted_kvs.core.rows import RECEIPTS, head_of
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import has_any_value
-from twisted_kvs.replication.messenger import Messenger
+from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.primary import PrimaryOrder
 
 from .blocked_pops import BlockedPopServer

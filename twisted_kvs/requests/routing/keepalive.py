@@ -34,8 +34,8 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import PeerTimedOut
 from twisted_kvs.core.messages.peer import AWAITED_MAX, Hello
-from twisted_kvs.replication.messenger import Messenger
-from twisted_kvs.replication.probes import Probes
+from twisted_kvs.replication.messaging.messenger import Messenger
+from twisted_kvs.replication.messaging.probes import Probes
 
 _T = TypeVar("_T")
 TICK_S = 0.05

@@ -43,10 +43,10 @@ from twisted_kvs.core.errors import (
     ValueDamaged,
 )
 from twisted_kvs.core.payload import Payload
+from twisted_kvs.replication.failover.takeover import Takeover
+from twisted_kvs.replication.messaging.probes import Probes
 from twisted_kvs.replication.primary import PrimaryOrder
-from twisted_kvs.replication.probes import Probes
 from twisted_kvs.replication.replica_set import ReplicaSet
-from twisted_kvs.replication.takeover import Takeover
 from twisted_kvs.requests.in_flight import InFlight
 from twisted_kvs.requests.request import KeyRequest, Postponed
 

@@ -19,15 +19,15 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.meter import RunLater, RunLong
 from twisted_kvs.core.causality import Name, VersionVector, join
 from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.formats.wire import WireVector
 from twisted_kvs.core.messages.forwards import GETS_BYTES_MAX, DirectAnswer, DirectRead
 from twisted_kvs.core.messages.requests import Operation, RequestOptions, Step, Write
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import DAMAGED
-from twisted_kvs.core.wire import WireVector
 from twisted_kvs.peers.api import Reply
 from twisted_kvs.replication.catch_up_state import OwnStanding
-from twisted_kvs.replication.messenger import Messenger
+from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.requests.door import Door

@@ -31,8 +31,9 @@ from twisted_kvs.core.causality import Name, VersionVector, actor_name, join
 from twisted_kvs.core.crdt.cells import STAMP_BYTES, TAG_BYTES
 from twisted_kvs.core.crdt.contents import content_of, is_paged, kind_of
 from twisted_kvs.core.crdt.state import State
-from twisted_kvs.core.databases import database_and_name, is_marked, ranges_of
 from twisted_kvs.core.errors import ValueDamaged
+from twisted_kvs.core.keys.databases import database_and_name, is_marked, ranges_of
+from twisted_kvs.core.keys.rows import head_of, is_internal
 from twisted_kvs.core.messages.losses import (
     BYTES_MAX,
     LOSSES_PROTOCOL,
@@ -46,10 +47,9 @@ from twisted_kvs.core.pages.tree import PageTree
 from twisted_kvs.core.queries.losers import ITEMS, lost_items, lost_versions
 from twisted_kvs.core.replica.crdt_editor import process_of, writer_of
 from twisted_kvs.core.replica.state import Commit
-from twisted_kvs.core.rows import head_of, is_internal
 from twisted_kvs.core.values import DAMAGED, merges
 from twisted_kvs.core.versions import Antichain, winner
-from twisted_kvs.replication.messenger import Messenger
+from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.replica_set import ReplicaSet
 
 STEPS_MAX, SCANNED_MAX = 100, 200

@@ -14,9 +14,9 @@ from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.logger import Logger
 
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.core.databases import BEFORE_MARKED
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.gc.key_counts import KeyCounts, recounted
+from twisted_kvs.core.keys.databases import BEFORE_MARKED
 from twisted_kvs.core.messages.requests import (
     COUNTS,
     LISTED_MAX,

@@ -19,7 +19,7 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, Name, leq, meet
 from twisted_kvs.eviction.evictor import Evictor
-from twisted_kvs.replication.compactor import Compactor
+from twisted_kvs.replication.compaction.compactor import Compactor
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 

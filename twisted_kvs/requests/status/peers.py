@@ -14,10 +14,10 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector, join, leq, own_writes
 from twisted_kvs.core.messages.peer import RedisAddress
-from twisted_kvs.replication.exchange import Exchanges
-from twisted_kvs.replication.messenger import Messenger
-from twisted_kvs.replication.probes import Probes
-from twisted_kvs.replication.pushes import Pushes
+from twisted_kvs.replication.gossip.exchange import Exchanges
+from twisted_kvs.replication.messaging.messenger import Messenger
+from twisted_kvs.replication.messaging.probes import Probes
+from twisted_kvs.replication.pushes.sender import Pushes
 from twisted_kvs.replication.replica_set import ReplicaSet
 
 LOOK_S, LOOK_MAX_S = 0.002, 0.05

@@ -22,14 +22,14 @@ from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.core.release import RELEASE
 from twisted_kvs.eviction.evictor import Evictor
 from twisted_kvs.metrics import CommitMetrics
+from twisted_kvs.replication.catch_up.deltas import DeltaReceiver, Pulls
+from twisted_kvs.replication.catch_up.lost_writes import LostWrites
+from twisted_kvs.replication.catch_up.seed_join import SeedJoin
 from twisted_kvs.replication.catch_up_state import OwnStanding
-from twisted_kvs.replication.compactor import Compactor
-from twisted_kvs.replication.deltas import DeltaReceiver, Pulls
-from twisted_kvs.replication.exchange import Exchanges
-from twisted_kvs.replication.lost_writes import LostWrites
+from twisted_kvs.replication.compaction.compactor import Compactor
+from twisted_kvs.replication.gossip.exchange import Exchanges
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
-from twisted_kvs.replication.seed_join import SeedJoin
 from twisted_kvs.requests.feed.watching import Watches
 from twisted_kvs.requests.freshness.causal_fetch import CausalFetch
 from twisted_kvs.requests.majority.keys import MajorityKeys
@@ -63,7 +63,7 @@ class StoreFigures:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Figures:
-    """The counters and gauges of a node; ``web/metrics_api.py`` describes each."""
+    """The counters and gauges of a node; ``metrics_api.py`` describes each."""
 
     store: StoreFigures
     watch_lines: int

@@ -15,11 +15,11 @@ from collections.abc import Sequence
 from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.commands.key_patterns import PatternSettings, compiled
-from twisted_kvs.commands.libraries import LIBRARIES, Library
+from twisted_kvs.commands.patterns.key_patterns import PatternSettings, compiled
+from twisted_kvs.commands.patterns.libraries import LIBRARIES, Library
 from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.databases import is_marked
+from twisted_kvs.core.keys.databases import is_marked
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.replication.replica_set import ReplicaSet
 

@@ -27,7 +27,7 @@ from twisted_kvs.core.errors import DiskFull, KVSError, SlowDisk, StorageFull
 from twisted_kvs.core.replica.outcomes import Minted
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.replication.primary import PrimaryOrder
-from twisted_kvs.replication.pushes import Pushes
+from twisted_kvs.replication.pushes.sender import Pushes
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.speculation import Speculation
 from twisted_kvs.requests.in_flight import InFlight

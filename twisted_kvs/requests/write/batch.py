@@ -23,9 +23,10 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from twisted_kvs.commands.list_reads import RequestReads
+from twisted_kvs.commands.node_state.list_reads import RequestReads
 from twisted_kvs.core.causality import EMPTY, VersionVector, covers, join, leq
 from twisted_kvs.core.errors import SlowDisk
+from twisted_kvs.core.formats.wire import WireVector
 from twisted_kvs.core.messages.requests import (
     CREATED,
     DONE,
@@ -36,13 +37,12 @@ from twisted_kvs.core.messages.requests import (
 )
 from twisted_kvs.core.messages.results import Result, WriteOutcome
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.replica.executed import LONG_BYTES_MAX, shortened
-from twisted_kvs.core.replica.hidden_siblings import put_hidden
-from twisted_kvs.core.replica.long_batch import LongBatch
+from twisted_kvs.core.replica.operations.hidden_siblings import put_hidden
+from twisted_kvs.core.replica.operations.long_batch import LongBatch
 from twisted_kvs.core.replica.outcomes import Minted
+from twisted_kvs.core.replica.records.executed import LONG_BYTES_MAX, shortened
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.versions import Antichain
-from twisted_kvs.core.wire import WireVector
 from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.requests.early_answers.at_primary import EarlyAnswers

@@ -21,10 +21,10 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import DiskFull, NotPrimary, StorageFull, TooLarge
 from twisted_kvs.core.messages.results import Rejected, Result, WriteOutcome
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.replica.long_batch import LongBatch
+from twisted_kvs.core.replica.operations.long_batch import LongBatch
 from twisted_kvs.core.settings import LARGE_BYTES, transfer_s
 from twisted_kvs.eviction.evictor import Evictor
-from twisted_kvs.replication.exchange import Exchanges
+from twisted_kvs.replication.gossip.exchange import Exchanges
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.requests.local.long_steps import (

@@ -39,7 +39,7 @@ from twisted_kvs.core.pages.tree import NotReady
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import MEDIA_TYPE_MAX, write_stored
-from twisted_kvs.replication.large_values import PIECE_BYTES, LargeValues
+from twisted_kvs.replication.pushes.large_values import PIECE_BYTES, LargeValues
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.requests.door import Door
 from twisted_kvs.requests.early_answers.at_primary import EarlyAnswers

@@ -18,7 +18,7 @@ from twisted_kvs.commands.args import Args
 from twisted_kvs.commands.replies import OK, RedisError, Reply, Verbatim
 from twisted_kvs.core.causality import Name
 from twisted_kvs.resp.client import RedisClient
-from twisted_kvs.resp.shards import Shard
+from twisted_kvs.resp.topology.shards import Shard
 from twisted_kvs.slots import SLOTS, WHOLE, SlotRange, slot_of
 
 _PROBING = re.compile(rb"SE\.Redis.*|rueidis|valkey").fullmatch

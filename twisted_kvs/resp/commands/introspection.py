@@ -11,11 +11,11 @@ from typing import Any
 
 from twisted_kvs.commands.args import SYNTAX, Args, quoted
 from twisted_kvs.commands.command import Command
-from twisted_kvs.commands.globs import matcher
+from twisted_kvs.commands.patterns.globs import matcher
 from twisted_kvs.commands.replies import RedisError, Reply, Shape, Shaped, Status
 from twisted_kvs.commands.table import UNNAMED
 from twisted_kvs.resp.client import RedisClient
-from twisted_kvs.resp.routing import declared_keys, key_places
+from twisted_kvs.resp.topology.routing import declared_keys, key_places
 
 SUBCOMMANDS = {
     "client": "caching getname getredir help id info kill list no-evict no-touch reply "

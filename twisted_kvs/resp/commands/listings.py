@@ -13,17 +13,17 @@ from functools import partial
 from twisted.internet.task import deferLater
 
 from twisted_kvs.commands.args import SYNTAX, Args, cursor_of, scan_count
-from twisted_kvs.commands.globs import Matcher, fixed_bytes, matcher
+from twisted_kvs.commands.patterns.globs import Matcher, fixed_bytes, matcher
 from twisted_kvs.commands.replies import OK, Encoded, RedisError, Reply
 from twisted_kvs.core.crdt.contents import kind_of
-from twisted_kvs.core.databases import (
+from twisted_kvs.core.errors import Forbidden
+from twisted_kvs.core.gc.key_counts import KeyCount
+from twisted_kvs.core.keys.databases import (
     DATABASES,
     beginnings,
     database_and_name,
     is_marked,
 )
-from twisted_kvs.core.errors import Forbidden
-from twisted_kvs.core.gc.key_counts import KeyCount
 from twisted_kvs.core.messages.requests import COUNTS, LISTED_MAX, Selection, StepKind
 from twisted_kvs.core.messages.results import Entry
 from twisted_kvs.core.queries.linked_keys import SHOPS, LinkedKeys

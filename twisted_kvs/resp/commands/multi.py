@@ -18,8 +18,8 @@ from twisted_kvs.commands.families.consumer_groups import check_xgroup
 from twisted_kvs.commands.families.stream_metadata import check_xinfo
 from twisted_kvs.commands.meter import check_bytes
 from twisted_kvs.commands.replies import OK, Encoded, NoArray, RedisError, Reply
-from twisted_kvs.core.databases import NAME_BYTES_MAX
 from twisted_kvs.core.errors import KVSError, TooLarge
+from twisted_kvs.core.keys.databases import NAME_BYTES_MAX
 from twisted_kvs.metrics import Kind
 from twisted_kvs.resp.client import Later, RedisClient
 from twisted_kvs.resp.scripts import shortened, source_of

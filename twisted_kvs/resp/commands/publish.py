@@ -9,14 +9,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from twisted_kvs.commands.args import Args
-from twisted_kvs.commands.channel_names import (
+from twisted_kvs.commands.patterns.channel_names import (
     SHARD,
     channel_of,
     check_listener,
     check_name,
     check_speaker,
 )
-from twisted_kvs.commands.globs import literal
+from twisted_kvs.commands.patterns.globs import literal
 from twisted_kvs.commands.replies import RedisError, Reply, Status
 from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.messages.peer import CountSubscribers

@@ -16,7 +16,7 @@ from twisted_kvs.commands.replies import (
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import NotServing
 from twisted_kvs.resp.client import RedisClient
-from twisted_kvs.resp.master import SERVICE, Address
+from twisted_kvs.resp.topology.master import SERVICE, Address
 
 
 def _describe(client: RedisClient, name: Name, address: Address) -> Reply:

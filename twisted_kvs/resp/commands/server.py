@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from twisted_kvs.commands.args import Args, integer
-from twisted_kvs.commands.globs import check_length, matcher
+from twisted_kvs.commands.patterns.globs import check_length, matcher
 from twisted_kvs.commands.replies import (
     OK,
     RedisError,
     Reply,
 )
-from twisted_kvs.core.databases import DATABASES
+from twisted_kvs.core.keys.databases import DATABASES
 from twisted_kvs.resp.client import RedisClient
-from twisted_kvs.resp.notifications import read_flags, write_flags
+from twisted_kvs.resp.subscriptions.notifications import read_flags, write_flags
 
 from .introspection import help_of
 from .tracing import MAX_LEN, SLOWER_THAN, configure_slowlog

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from twisted_kvs.commands.args import Args
-from twisted_kvs.commands.channel_names import (
+from twisted_kvs.commands.patterns.channel_names import (
     SHARD,
     channel_of,
     check_listener,
@@ -18,8 +18,8 @@ from twisted_kvs.commands.replies import (
     Several,
 )
 from twisted_kvs.core.auth.access_tokens import AccessToken
-from twisted_kvs.resp.channels import CHANNELS_MAX
 from twisted_kvs.resp.client import RedisClient
+from twisted_kvs.resp.subscriptions.channels import CHANNELS_MAX
 
 
 async def subscribe(client: RedisClient, args: Args, *, pattern: bool = False) -> Reply:

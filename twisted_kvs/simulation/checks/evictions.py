@@ -20,7 +20,7 @@ from functools import partial
 
 from attrs import define
 
-from twisted_kvs.commands.key_patterns import compiled
+from twisted_kvs.commands.patterns.key_patterns import compiled
 from twisted_kvs.core.causality import Name, VersionVector, actor_name
 from twisted_kvs.core.messages.peer import DroppedEvictions
 from twisted_kvs.core.versions import Antichain, Version, has_crdt, visible

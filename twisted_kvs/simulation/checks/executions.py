@@ -11,7 +11,7 @@ from attrs import define
 
 from twisted_kvs.commands.replies import unpack_reply
 from twisted_kvs.core.errors import KVSError
-from twisted_kvs.core.rows import is_internal
+from twisted_kvs.core.keys.rows import is_internal
 from twisted_kvs.core.versions import Version
 from twisted_kvs.requests.write.batch import Accepted
 from twisted_kvs.simulation.model.collection_replies import READS

@@ -11,7 +11,7 @@ Rules: G5, payloads with parts; G8, split.
 from __future__ import annotations
 
 from twisted_kvs.core.causality import Actor
-from twisted_kvs.core.keys import NO_KEY
+from twisted_kvs.core.keys.validation import NO_KEY
 from twisted_kvs.simulation.violation import checking
 from twisted_kvs.simulation.world.cluster import Process
 

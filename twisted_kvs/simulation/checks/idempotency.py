@@ -20,7 +20,7 @@ import msgspec
 
 from twisted_kvs.core.causality import EMPTY, Dot, VersionVector, covers, meet
 from twisted_kvs.core.messages.requests import Write
-from twisted_kvs.core.replica.executed import CLIENTS_S, FORWARDED_S
+from twisted_kvs.core.replica.records.executed import CLIENTS_S, FORWARDED_S
 from twisted_kvs.core.versions import Version
 from twisted_kvs.simulation.excuses.events import Cause, Event
 from twisted_kvs.simulation.excuses.promises import SETTLED_S, STALE

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 
 from twisted_kvs.commands.table import RESTORE
 from twisted_kvs.core.causality import Name, VersionVector
-from twisted_kvs.core.rows import RECEIPTS
+from twisted_kvs.core.keys.rows import RECEIPTS
 from twisted_kvs.core.versions import Antichain
 from twisted_kvs.requests.write.batch import OpenBatch
 from twisted_kvs.simulation.excuses.events import Cause

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 
-from twisted_kvs.core.databases import BEFORE_MARKED, database_and_name
+from twisted_kvs.core.keys.databases import BEFORE_MARKED, database_and_name
 from twisted_kvs.core.versions import visible
 from twisted_kvs.node import Node
 from twisted_kvs.storage.api import END

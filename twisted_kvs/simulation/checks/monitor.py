@@ -27,10 +27,10 @@ from twisted_kvs.core.causality import (
 )
 from twisted_kvs.core.gc.bulk_seals import BulkSeal, is_bulk
 from twisted_kvs.core.gc.retired_actors import NOBODY, Retired, has_marker
+from twisted_kvs.core.keys.rows import is_internal
 from twisted_kvs.core.messages.requests import Operation
 from twisted_kvs.core.payload import Payload, PayloadCodec, before
 from twisted_kvs.core.replica.state import Commit
-from twisted_kvs.core.rows import is_internal
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.versions import Antichain, Version
 from twisted_kvs.node import Node

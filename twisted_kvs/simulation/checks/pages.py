@@ -16,15 +16,15 @@ from copy import deepcopy
 from math import inf
 from typing import TypeAlias
 
-from twisted_kvs.commands.open_values import OpenValues
+from twisted_kvs.commands.node_state.open_values import OpenValues
 from twisted_kvs.core.causality import VersionVector
 from twisted_kvs.core.crdt.contents import Content, Items, is_paged, pack_content
 from twisted_kvs.core.crdt.heads import trees_of
 from twisted_kvs.core.crdt.ranking import Ranking
 from twisted_kvs.core.crdt.state import Paging, State
+from twisted_kvs.core.keys.rows import ROWS, head_of, rows_of
 from twisted_kvs.core.pages.paths import PAGE, parse_page_name, path_of
 from twisted_kvs.core.pages.tree import NotReady, PageTree, RowIndex
-from twisted_kvs.core.rows import ROWS, head_of, rows_of
 from twisted_kvs.core.versions import Antichain, Version, visible
 from twisted_kvs.simulation.model.jobs import SCORED
 from twisted_kvs.simulation.model.oracle import Write

@@ -16,10 +16,10 @@ from typing import TypeAlias
 import msgspec
 
 from twisted_kvs.core.causality import Dot, VersionVector, actor_name, leq, meet
+from twisted_kvs.core.keys.rows import is_internal
 from twisted_kvs.core.messages.requests import Operation, RequestOptions
 from twisted_kvs.core.messages.requests import Write as RequestedWrite
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload, before
-from twisted_kvs.core.rows import is_internal
 from twisted_kvs.core.values import content_view, is_binary
 from twisted_kvs.core.versions import visible
 from twisted_kvs.node import Node
@@ -28,7 +28,7 @@ from twisted_kvs.simulation.model.oracle import Write, after, covered, joined
 from twisted_kvs.simulation.violation import Violation, checking
 from twisted_kvs.simulation.world.cluster import Process
 from twisted_kvs.web.api import Answer
-from twisted_kvs.web.kinds import show
+from twisted_kvs.web.messages.kinds import show
 
 from .facts import Facts
 from .pages import PageChecks, versions_of

@@ -15,9 +15,9 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from twisted_kvs.core.causality import Dot, VersionVector, covers
+from twisted_kvs.core.formats.wire import WireVector
 from twisted_kvs.core.messages.results import Replied
 from twisted_kvs.core.versions import Antichain
-from twisted_kvs.core.wire import WireVector
 from twisted_kvs.requests.local.long_steps import LongStep
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.simulation.excuses.events import Event

@@ -6,7 +6,7 @@ Rule: R29, protocol version.
 
 from __future__ import annotations
 
-from twisted_kvs.core.protocol import PROTOCOL_MIN
+from twisted_kvs.core.formats.protocol import PROTOCOL_MIN
 from twisted_kvs.simulation.faults.injector import FaultInjector
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.workloads.clients import Clients

@@ -17,7 +17,7 @@ from functools import partial
 
 from twisted_kvs.core.values import DAMAGED, from_stored, merges
 from twisted_kvs.core.versions import visible
-from twisted_kvs.resp.tracking import CHECK_S
+from twisted_kvs.resp.subscriptions.tracking import CHECK_S
 from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.testbed import LOOK_S, Testbed, operation
 from twisted_kvs.simulation.violation import Violation

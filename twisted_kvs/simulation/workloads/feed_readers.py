@@ -25,10 +25,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
 from twisted_kvs.core.causality import EMPTY
+from twisted_kvs.core.keys.rows import is_internal
 from twisted_kvs.core.payload import Checkpoint
 from twisted_kvs.core.queries.feed import Feed, FeedPage, for_reader, from_reader
 from twisted_kvs.core.queries.listing import PAGE_BYTES_MAX
-from twisted_kvs.core.rows import is_internal
 from twisted_kvs.core.versions import visible
 from twisted_kvs.node import Node
 from twisted_kvs.simulation.model.oracle import covered

@@ -13,7 +13,7 @@ from __future__ import annotations
 import math
 from random import Random
 
-from twisted_kvs.core.rows import CATALOG
+from twisted_kvs.core.keys.rows import CATALOG
 from twisted_kvs.simulation.checks.refusals import ErrorKind, Requires
 from twisted_kvs.simulation.excuses.promises import CONVERGE_S, NO_ORDER
 from twisted_kvs.simulation.model.jobs import Act, QueueCall

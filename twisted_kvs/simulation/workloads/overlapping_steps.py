@@ -21,7 +21,7 @@ from twisted.internet.defer import maybeDeferred
 from twisted_kvs.core.causality import Name, covers
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.replica.snapshot_view import SnapshotView
+from twisted_kvs.core.replica.operations.snapshot_view import SnapshotView
 from twisted_kvs.simulation.checks.refusals import ErrorKind, Requires, kind_of
 from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.excuses.promises import NO_ORDER, SETTLED_S

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from functools import partial
 
-from twisted_kvs.core.crdt.consumer_groups import GROUP_ROW
-from twisted_kvs.core.rows import RECEIPTS, ROWS, head_of, rows_of
+from twisted_kvs.core.crdt.sequences.consumer_groups import GROUP_ROW
+from twisted_kvs.core.keys.rows import RECEIPTS, ROWS, head_of, rows_of
 from twisted_kvs.simulation.checks.consumer_groups import ConsumerGroupChecks
 from twisted_kvs.simulation.checks.promises import PUSHES
 from twisted_kvs.simulation.checks.queues import SERVED_S, SERVED_TRIPS, QueueChecks

@@ -20,14 +20,14 @@ from twisted_kvs.cluster.members import Seeds
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name
+from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.replica.state import Commit, ReplicaState
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.groups.layout import first_view
+from twisted_kvs.groups.processes.layout import first_view
 from twisted_kvs.node import Node
+from twisted_kvs.service.configuration.variables import DRAIN_DEFAULT_S
 from twisted_kvs.service.lifecycle import STOP_S, KVSService, Parts
-from twisted_kvs.service.variables import DRAIN_DEFAULT_S
 from twisted_kvs.slots import SlotRange
 from twisted_kvs.storage.api import START
 from twisted_kvs.web.answers import Answers

@@ -39,12 +39,12 @@ from twisted_kvs.storage.sqlite.directory import (
     IDENTITY_FILE,
     StoreDirectory,
 )
-from twisted_kvs.storage.sqlite.queries import FoundRow
-from twisted_kvs.storage.sqlite.schema import create_database
+from twisted_kvs.storage.sqlite.queries.lookups import FoundRow
 from twisted_kvs.storage.sqlite.split_copy import narrow_database
 from twisted_kvs.storage.sqlite.store import SqliteStorage
+from twisted_kvs.storage.sqlite.tables.schema import create_database
+from twisted_kvs.storage.sqlite.tables.write_buffer import select_stored
 from twisted_kvs.storage.sqlite.thread import CallersThread
-from twisted_kvs.storage.sqlite.write_buffer import select_stored
 
 T = TypeVar("T")
 

@@ -27,13 +27,13 @@ from twisted_kvs.core.errors import (
     PeerTimedOut,
     PeerUnreachable,
 )
+from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.messages.codec import Codec
 from twisted_kvs.core.messages.forwards import DirectRead, Forward, ForwardGets
 from twisted_kvs.core.messages.peer import PeerAnswer, PeerRequest, Refused
-from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.peers.api import Reply
-from twisted_kvs.replication.messenger import AGREED_ONLY
+from twisted_kvs.replication.messaging.messenger import AGREED_ONLY
 
 PROGRESS_S = Settings().gossip_progress_s
 """Seconds without progress after which the sender of a lost message gives up."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 from random import Random
 
 from twisted_kvs.core.auth.secrets import Secrets
-from twisted_kvs.core.keys import NO_KEY
+from twisted_kvs.core.keys.validation import NO_KEY
 from twisted_kvs.core.payload import TOKEN_BYTES_MAX, Payload, PayloadCodec
 from twisted_kvs.groups.parts import GroupParts
 from twisted_kvs.slots import SLOTS, SlotRange

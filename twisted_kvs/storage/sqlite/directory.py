@@ -39,7 +39,7 @@ from twisted_kvs.storage.journal import JOURNAL_FILE
 from twisted_kvs.storage.progress import PROGRESS_FILE
 
 from .reserve import BALLAST_FILE
-from .schema import FORMAT_KEPT, create_database, look_over
+from .tables.schema import FORMAT_KEPT, create_database, look_over
 
 LOCK_FILE = "kvs.lock"
 FORMAT_OF_PARTS = 5

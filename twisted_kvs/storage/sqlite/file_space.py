@@ -19,7 +19,7 @@ from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.storage.faults import is_damage, report_full_disk
 
 from .heap import trim_heap
-from .schema import BUSY_MS, connect
+from .tables.schema import BUSY_MS, connect
 
 CHECKPOINT_BYTES = 16_000_000
 """The write-ahead log is checkpointed at about this size, which takes 10 to 30 ms if

@@ -33,12 +33,12 @@ from twisted_kvs.storage.api import (
 )
 from twisted_kvs.storage.tally import Tally
 
-from .columns import ActorNumbers
 from .damage import DatabaseReader, reads
-from .liveness import KEY_HASH
-from .pieces import LENGTH
-from .schema import Record
-from .write_buffer import select_stored
+from .tables.columns import ActorNumbers
+from .tables.liveness import KEY_HASH
+from .tables.pieces import LENGTH
+from .tables.schema import Record
+from .tables.write_buffer import select_stored
 
 # A large value is read only when it is known to fit into the part.
 _SMALL = f"CASE WHEN {LENGTH} <= {LARGE_BYTES} THEN value END"

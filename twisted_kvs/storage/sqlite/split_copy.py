@@ -28,16 +28,16 @@ import msgspec
 from twisted_kvs.core.errors import StoreRefused, ValueDamaged
 from twisted_kvs.core.gc.bulk_seals import split_value
 from twisted_kvs.core.gc.fence import Fence
+from twisted_kvs.core.keys.rows import BULK_SEALS, CATALOG
 from twisted_kvs.core.replica.state import ReplicaState
-from twisted_kvs.core.rows import BULK_SEALS, CATALOG
 from twisted_kvs.core.versions import key_hash
 from twisted_kvs.storage.faults import explain
 from twisted_kvs.storage.tally import ActiveFence, Tally
 
-from .columns import HASH_MASK
-from .liveness import KEY_HASH
-from .pieces import copy_pieces
-from .schema import (
+from .tables.columns import HASH_MASK
+from .tables.liveness import KEY_HASH
+from .tables.pieces import copy_pieces
+from .tables.schema import (
     START_BUSY_MS,
     Record,
     bring_up_to_date,
@@ -46,8 +46,8 @@ from .schema import (
     make_record,
     read_meta,
 )
-from .vectors import encode
-from .write_buffer import select_stored
+from .tables.vectors import encode
+from .tables.write_buffer import select_stored
 
 SLICE_ROWS = 2000
 """Rows copied per SQL statement when a store is split; progress is reported after

@@ -47,15 +47,13 @@ from twisted_kvs.storage.journal import Journal
 from twisted_kvs.storage.progress import Progress
 from twisted_kvs.storage.tally import Tally
 
-from .columns import ActorNumbers
-from .compaction_queries import UncompactedRows
 from .damage import DamagedValues, reads
 from .directory import DATABASE_FILE, StoreDirectory
 from .file_space import WAL_BYTES_MAX, MaintenanceTask, checkpoint_beside, file_bytes
-from .hiding import has_unhidden
 from .maintenance import checkpoint_slice, maintain_slice
-from .pieces import read_beside
-from .queries import (
+from .queries.compaction import UncompactedRows
+from .queries.hiding import has_unhidden
+from .queries.lookups import (
     CHANGED,
     EXPIRING,
     KEYS,
@@ -66,10 +64,13 @@ from .queries import (
     from_key,
     json_list,
 )
+from .queries.scans import BY_DOT, BY_EXPIRY, BY_KEY, scan, with_usage
 from .reserve import Reserve, release_at_start
 from .resting import RestTimer
-from .scans import BY_DOT, BY_EXPIRY, BY_KEY, scan, with_usage
-from .schema import (
+from .snapshot import SqliteSnapshot
+from .tables.columns import ActorNumbers
+from .tables.pieces import read_beside
+from .tables.schema import (
     BUSY_MS,
     CACHE_KIB,
     SNAPSHOT_CACHE_KIB,
@@ -83,7 +84,6 @@ from .schema import (
     look_over,
     read_meta,
 )
-from .snapshot import SqliteSnapshot
 from .thread import CallRunner
 from .writing import CommitWriter
 

@@ -37,17 +37,23 @@ from twisted_kvs.storage.api import STORED_COUNTER_MAX, Expiry
 from twisted_kvs.storage.faults import report_full_disk
 from twisted_kvs.storage.tally import Tally
 
-from . import queries as sql
-from .columns import COUNTER_BITS, HASH_MASK, ActorNumbers, AllColumns, join_hashes
-from .compaction_queries import UncompactedRows
-from .fence_table import drop_listed, listed_stages, read_fence, store_listed
 from .file_space import FileSpace, MaintenanceTask
-from .hiding import hide_late, move_front, read_front
-from .key_counts import ReadableRows, changed_alone
-from .marks import KeyMarks
-from .pieces import PieceWriter, row_label
-from .scans import stored_stages
-from .schema import (
+from .queries import lookups as sql
+from .queries.compaction import UncompactedRows
+from .queries.hiding import hide_late, move_front, read_front
+from .queries.key_counts import ReadableRows, changed_alone
+from .queries.scans import stored_stages
+from .tables.columns import (
+    COUNTER_BITS,
+    HASH_MASK,
+    ActorNumbers,
+    AllColumns,
+    join_hashes,
+)
+from .tables.fence_table import drop_listed, listed_stages, read_fence, store_listed
+from .tables.marks import KeyMarks
+from .tables.pieces import PieceWriter, row_label
+from .tables.schema import (
     PAGE_BYTES,
     Record,
     encode_record,
@@ -55,7 +61,7 @@ from .schema import (
     store_meta,
     store_rest,
 )
-from .write_buffer import (
+from .tables.write_buffer import (
     SMALL_BYTES,
     SMALL_ROWS,
     count_waiting,

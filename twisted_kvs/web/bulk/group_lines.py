@@ -20,7 +20,7 @@ from twisted_kvs.commands.sequences.copies import PART_MAX, GroupCopy
 from twisted_kvs.commands.sequences.stream_ids import ID_BYTES, id_at, id_text, parse_id
 from twisted_kvs.core.errors import BadRequest, TooLarge
 from twisted_kvs.core.values import is_readable
-from twisted_kvs.web.kinds import Bytes
+from twisted_kvs.web.messages.kinds import Bytes
 
 GROUP_BYTES_MAX = 2 * PART_MAX * (6 * NAME_BYTES_MAX + 256)
 """Limit for the field, which is checked before it is decoded.  JSON may need six bytes

@@ -18,13 +18,13 @@ import msgspec
 
 from twisted_kvs.commands.list_chunks import Excerpt
 from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge, UnsupportedBody
-from twisted_kvs.core.functions import Library
+from twisted_kvs.core.formats.functions import Library
 from twisted_kvs.core.messages.requests import HIDDEN_MAX, Hidden, Write
 from twisted_kvs.core.values import VALUE_BYTES_MAX
-from twisted_kvs.web import parsing
-from twisted_kvs.web.batches import KeyWrite, expiring, parse_value
-from twisted_kvs.web.kinds import KindName
-from twisted_kvs.web.names import key_of
+from twisted_kvs.web.messages import parsing
+from twisted_kvs.web.messages.batches import KeyWrite, expiring, parse_value
+from twisted_kvs.web.messages.kinds import KindName
+from twisted_kvs.web.messages.names import key_of
 
 from .group_lines import GROUP_BYTES_MAX, GroupPart
 

@@ -29,7 +29,6 @@ from twisted.logger import Logger
 
 from twisted_kvs.commands.list_chunks import is_sequence, part_of
 from twisted_kvs.core.auth.access_tokens import AccessToken
-from twisted_kvs.core.databases import in_words
 from twisted_kvs.core.errors import (
     BadRequest,
     ConditionFailed,
@@ -39,7 +38,8 @@ from twisted_kvs.core.errors import (
     Overloaded,
     TooLarge,
 )
-from twisted_kvs.core.functions import Library
+from twisted_kvs.core.formats.functions import Library
+from twisted_kvs.core.keys.databases import in_words
 from twisted_kvs.core.messages.requests import (
     KEYS_MAX,
     WRITES_MAX,
@@ -49,7 +49,7 @@ from twisted_kvs.core.messages.requests import (
 )
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.web.api import Answer, error_answer
-from twisted_kvs.web.bodies import Loaded, to_json
+from twisted_kvs.web.messages.bodies import Loaded, to_json
 from twisted_kvs.web.port.incoming import IncomingBody
 
 from .lines import LINE_BYTES_MAX, LineSplitter, check_line_nesting, parse_line

@@ -16,7 +16,8 @@ from twisted_kvs.commands.steps import plan
 from twisted_kvs.commands.table import CATALOG, IMPORT
 from twisted_kvs.core.causality import actor_name
 from twisted_kvs.core.errors import BadRequest
-from twisted_kvs.core.functions import Library
+from twisted_kvs.core.formats.functions import Library
+from twisted_kvs.core.formats.protocol import LINKS_PROTOCOL
 from twisted_kvs.core.messages.requests import (
     NOTHING_TO_DELETE,
     Hidden,
@@ -26,7 +27,6 @@ from twisted_kvs.core.messages.requests import (
 )
 from twisted_kvs.core.messages.results import Listed, Rejected, Replied, WriteOutcome
 from twisted_kvs.core.payload import Payload, join_payloads
-from twisted_kvs.core.protocol import LINKS_PROTOCOL
 from twisted_kvs.requests.api import NodeApi
 
 

@@ -18,7 +18,7 @@ from msgspec import Struct
 
 from twisted_kvs.core.crdt.draft import ITEMS_MAX
 from twisted_kvs.core.messages.requests import WRITES_MAX, Hidden, Write
-from twisted_kvs.web.batches import count_items
+from twisted_kvs.web.messages.batches import count_items
 
 BATCH_BYTES = 2**20
 """A batch ends at this size; a larger value has one of its own."""

@@ -44,7 +44,7 @@ from twisted_kvs.limits.refused_writes import CAUSES
 from twisted_kvs.metrics import Kind
 from twisted_kvs.peers.envelope import Envelope
 from twisted_kvs.peers.frames import OFFER, Frames
-from twisted_kvs.peers.tls import HANDSHAKE
+from twisted_kvs.peers.sockets.tls import HANDSHAKE
 from twisted_kvs.web.api import UNAVAILABLE, Answer, Stream
 
 from .answering import error_text, head_of, refusal, respond

@@ -12,9 +12,9 @@ from twisted_kvs.core.errors import BadPeerMessage, TooLarge
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.limits.connection_limit import CountedConnection
 from twisted_kvs.limits.port import Port
-from twisted_kvs.peers.certificates import Certificates
 from twisted_kvs.peers.envelope import PEER_HEADER
 from twisted_kvs.peers.gate import PeerGate
+from twisted_kvs.peers.sockets.certificates import Certificates
 
 from .client_gate import ClientGate
 from .origins import Origins

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 
 from twisted_kvs.metrics import Kind
 from twisted_kvs.web.api import Answer
-from twisted_kvs.web.bodies import to_json
+from twisted_kvs.web.messages.bodies import to_json
 
 from .request import HttpRequest, Match, Right, Route
 

@@ -10,7 +10,7 @@ from twisted.internet.protocol import Factory
 
 from twisted_kvs.cluster.turn_budget import TurnBudget
 from twisted_kvs.limits.connection_limit import Activity
-from twisted_kvs.peers.tls import TlsServer
+from twisted_kvs.peers.sockets.tls import TlsServer
 
 from .connection import Connection
 from .connections import Connections

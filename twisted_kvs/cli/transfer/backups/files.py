@@ -1,0 +1,342 @@
+"""
+Reads the files of ``kvs export``, also after gzip, an editor or a shell has saved them.
+
+A backup ends with a checkpoint that says ``live``.  In a full backup, all keys follow a
+``reset`` line.  An incremental backup, made with ``--since``, has only the changes, and
+begins with the checkpoint of the backup before it.  So ``choose`` notices if a file is
+missing.
+"""
+
+from __future__ import annotations
+
+import gzip
+import json
+import re
+import zlib
+from codecs import BOM_UTF8
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from io import BufferedReader, TextIOWrapper
+from itertools import islice, pairwise
+from typing import NamedTuple
+
+from twisted_kvs.client.connections.http1 import BODY_BYTES_MAX
+from twisted_kvs.core.errors import BadRequest
+from twisted_kvs.groups.parts import prefix_of
+
+from .foreign_files import EXPECTED, HEAD_BYTES, describe
+
+PIECE_BYTES = 2**17
+CHECKPOINT_BYTES_MAX = 2**20
+"""How much of an unfinished input line is kept, to recognize a checkpoint."""
+_RESET = re.compile(rb'\s*\{\s*"type"\s*:\s*"reset"\s*\}\s*')
+_KEY_LINES = b'{"type":"key"', b'{"type": "key"'
+_OF_FEED = re.compile(rb'\s*\{.*?"type"\s*:\s*"(reset|key|checkpoint)"')
+_OF_LOAD = re.compile(rb'\s*\{.*?"key(_base64)?"\s*:')
+_LOOKS_LIVE = re.compile(rb'"live"\s*:\s*true[^{]*\}')
+_ENCODINGS = (
+    (rb"\xff\xfe\0\0|\0\0\xfe\xff", "utf-32"),
+    (rb"\xff\xfe|\xfe\xff", "utf-16"),
+    (rb"\{\0", "utf-16-le"),
+    (rb"\0\{", "utf-16-be"),
+)
+"""
+The text encoding of a backup file, by its first bytes.  Windows PowerShell saves the
+output of a command as UTF-16.
+"""
+
+
+class Backup(NamedTuple):
+    """What ``read_backup`` has found out about a complete file of ``kvs export``."""
+
+    path: str
+    lines_before: int
+    """The line number of the last ``reset``; 0 in an incremental backup."""
+    lines: int
+    follows: str
+    """For an incremental backup, the checkpoint at which it begins; else empty."""
+    checkpoint: str
+    """The checkpoint at which the backup ends."""
+
+    @property
+    def prefix(self) -> str:
+        """The key prefix that was exported."""
+        return prefix_of(self.checkpoint)
+
+
+def read_backup(path: str) -> Backup:
+    """
+    Check that a file is a complete backup, and return its checkpoints and length.
+
+    :raises BadRequest: if it is no complete backup; the message says what it is.
+    """
+    with _unpacking(path):
+        return _examine(path)
+
+
+def begins_backup(head: bytes) -> bool:
+    """Return whether a text begins as ``kvs export`` and ``kvs watch --json`` do."""
+    first = head.removeprefix(BOM_UTF8).lstrip().partition(b"\n")[0]
+    checkpoint, _ = _checkpoint(first)
+    return bool(_RESET.fullmatch(first) or checkpoint)
+
+
+def is_reset(line: bytes) -> bool:
+    """Return whether a line is the one that all keys follow."""
+    return bool(_RESET.fullmatch(line.removeprefix(BOM_UTF8)))
+
+
+def is_increment_head(line: bytes) -> bool:
+    """Return whether a line is one of ``increment_head``."""
+    return b'"incremental"' in line and bool(_checkpoint(line)[0])
+
+
+def increment_head(checkpoint: str) -> bytes:
+    """Return the first line of an incremental backup that begins at ``checkpoint``."""
+    # Not live: if no node answers, this line alone must be no complete backup.
+    line = {"type": "checkpoint", "checkpoint": checkpoint, "live": False}
+    return json.dumps({**line, "incremental": True}).encode() + b"\n"
+
+
+class BackupChain:
+    """Checks that backups which are joined in one file or pipe continue each other."""
+
+    def __init__(self) -> None:
+        self.gap = ""
+        """What is missing or cut off, as a text to follow the input's name; or
+        empty."""
+        self.is_complete = False
+        """Whether the last backup so far has a live checkpoint after its last key."""
+        self._lines = 0
+        self._reached: str | None = None
+        """The last checkpoint; empty after a reset, None before either."""
+
+    @property
+    def prefix(self) -> str:
+        """The key prefix that was exported; empty before the first checkpoint."""
+        return prefix_of(self._reached or "")
+
+    def take(self, line: bytes) -> None:
+        """Follow the next line of the input."""
+        self._lines += 1
+        line = line.removeprefix(BOM_UTF8)
+        if _RESET.fullmatch(line):
+            self.gap, self.is_complete, self._reached = "", False, ""
+        checkpoint, live = _checkpoint(line) if b'"live"' in line else ("", False)
+        if not checkpoint:
+            # A watch may end between the lines of one value.
+            self.is_complete &= not line.startswith(_KEY_LINES)
+            return
+        if b'"incremental"' in line:
+            self.is_complete = False
+            if self._reached not in (None, checkpoint):
+                self.gap = self.gap or (
+                    f"has a backup from line {self._lines} on that does not continue "
+                    "the one before it: that is cut off, or one is missing"
+                )
+        self._reached = checkpoint
+        self.is_complete |= live
+
+    def until_gap(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
+        """Yield the chunks of a pipe, up to the first line that shows a gap."""
+        begun = b""
+        for piece in pieces:
+            *lines, rest = piece.split(b"\n")
+            for count, line in enumerate(lines, 1):
+                self.take(begun + line)
+                begun = b""
+                if self.gap:
+                    yield b"\n".join(lines[:count])
+                    return
+            begun = (begun + rest)[:CHECKPOINT_BYTES_MAX]
+            yield piece
+        self.take(begun)
+
+
+def content_of(path: str) -> Iterator[bytes]:
+    """Yield a file's bytes, unpacked if gzipped; raise ``BadRequest`` if that fails."""
+    with _unpacking(path), _open(path) as file:
+        while piece := file.read(PIECE_BYTES):
+            yield piece
+
+
+@contextmanager
+def _unpacking(path: str) -> Iterator[None]:
+    try:
+        yield
+    except (EOFError, gzip.BadGzipFile, zlib.error) as error:
+        raise BadRequest(f"{path} is damaged, or its end is missing: {error}") from None
+
+
+def _examine(path: str) -> Backup:
+    before = count = 0
+    first = last = b""
+    joined = BackupChain()
+    try:
+        for count, line in enumerate(_lines(path), start=1):
+            # Editors leave empty lines at the end.
+            last = last if line.isspace() else line
+            first = first or last
+            if len(line) < 100 and _RESET.fullmatch(line):
+                before = count
+            joined.take(line)
+    except _Unreadable as error:
+        fault = "" if _OF_FEED.match(first) else describe(head_of(path))
+        raise BadRequest(f"{path} {fault or error}") from None
+    checkpoint, live = _checkpoint(last)
+    if not live:
+        raise BadRequest(f"{path} {_fault(path, first, last, has_reset=before > 0)}")
+    if joined.gap:
+        raise BadRequest(f"{path} {joined.gap}")
+    return Backup(path, before, count, _checkpoint(first)[0], checkpoint)
+
+
+def _fault(path: str, first: bytes, last: bytes, *, has_reset: bool) -> str:
+    """Return why a file with this first and this last line is no complete backup."""
+    if not first:
+        return f"is empty; {EXPECTED}"
+    if has_reset or _OF_FEED.match(first):
+        if _LOOKS_LIVE.search(last):
+            return "is damaged: its last line is no valid checkpoint"
+        if last.lstrip().startswith(b"{"):
+            return "is incomplete: its end is missing; export again, or use another"
+        text = last.decode().strip()[:60]
+        return f"ends with {text!r}, but a backup ends with a checkpoint"
+    if fault := describe(head_of(path)):
+        return fault
+    if _OF_LOAD.match(first):
+        return (
+            "is no file of kvs export, but may have the lines of a bulk load; to write "
+            "them, give the file as standard input to: kvs import -"
+        )
+    return f"is no backup; {EXPECTED}"
+
+
+class _Unreadable(Exception):
+    """
+    A backup file is no valid text, or has an overlong line.
+
+    The message is a predicate that is printed after the file's name.
+    """
+
+
+def _lines(path: str) -> Iterator[bytes]:
+    """Yield the lines of a file in UTF-8, each with a line feed."""
+    with _open(path) as file:
+        encoding = encoding_of(file.peek(4))
+        # Bytes that cannot be decoded become surrogates, which name their line below.
+        errors = "surrogateescape" if encoding == "utf-8" else "surrogatepass"
+        with TextIOWrapper(file, encoding, errors) as text:
+            number = 1
+            try:
+                while line := text.readline(BODY_BYTES_MAX):
+                    if len(line) == BODY_BYTES_MAX:
+                        raise _Unreadable(f"is no backup: line {number} is too long")
+                    yield (
+                        line.removeprefix("\ufeff").removesuffix("\n").encode() + b"\n"
+                    )
+                    number += 1
+            except UnicodeError:
+                raise _Unreadable(
+                    f"is no text in {encoding.upper()} from line {number} on: it is "
+                    "cut off, damaged, or was saved in another encoding"
+                ) from None
+
+
+def head_of(path: str) -> bytes:
+    """Return the first bytes of a file, unpacked and as UTF-8, to detect its format."""
+    with _unpacking(path), _open(path) as file:
+        return in_utf_8(file.read(HEAD_BYTES))
+
+
+def in_utf_8(head: bytes) -> bytes:
+    """Convert the first bytes of a text file from its detected encoding to UTF-8."""
+    encoding = encoding_of(head)
+    return head if encoding == "utf-8" else head.decode(encoding, "replace").encode()
+
+
+def encoding_of(head: bytes) -> str:
+    """Detect UTF-8, UTF-16 or UTF-32 from the first bytes of a JSON file."""
+    return next((name for mark, name in _ENCODINGS if re.match(mark, head)), "utf-8")
+
+
+def _open(path: str) -> BufferedReader | gzip.GzipFile:
+    """Open a file, which may be compressed by gzip."""
+    with open(path, "rb") as file:
+        if not file.seekable():
+            raise BadRequest(f"{path} is a pipe, but it is read twice; save it first")
+        packed = file.read(2) == b"\x1f\x8b"
+    return gzip.open(path) if packed else open(path, "rb")
+
+
+def _checkpoint(line: bytes) -> tuple[str, bool]:
+    try:
+        fields = json.loads(line)
+        if fields["type"] == "checkpoint":
+            return str(fields["checkpoint"]), fields["live"] is True
+    except (ValueError, KeyError, TypeError, RecursionError):
+        pass
+    return "", False
+
+
+def choose(backups: Sequence[Backup]) -> Sequence[Backup]:
+    """
+    Return the backups to restore: the last full one, and the incremental ones after it.
+
+    :raises BadRequest: if their prefixes differ, or they are out of order or have a
+        gap.
+    """
+    for one in backups:
+        if one.prefix != backups[0].prefix:
+            raise BadRequest(
+                f"{backups[0].path} and {one.path} have keys with different prefixes; "
+                "import them one after the other"
+            )
+    first = max([0, *(n for n, one in enumerate(backups) if one.lines_before)])
+    chosen = backups[first:]
+    ends = {one.checkpoint for one in chosen}
+    for one in backups[:first]:
+        if one.follows in ends and one.follows != one.checkpoint:
+            raise BadRequest(
+                f"{one.path} is newer than {chosen[0].path}; name the backups from the "
+                "oldest to the newest"
+            )
+    for earlier, later in pairwise(chosen):
+        if later.follows != earlier.checkpoint:
+            raise BadRequest(
+                f"{later.path} does not continue {earlier.path}; name the backups from "
+                "the oldest to the newest, without a gap"
+            )
+    return chosen
+
+
+def pieces_of(backups: Sequence[Backup]) -> Iterator[bytes]:
+    """
+    Yield the lines to restore in chunks: of each backup, those after its last reset.
+    """
+    for one in backups:
+        yield from in_pieces(islice(_lines(one.path), one.lines_before, None))
+
+
+def in_pieces(parts: Iterable[bytes]) -> Iterator[bytes]:
+    """Join lines or commands to chunks of about ``PIECE_BYTES``."""
+    piece = bytearray()
+    for part in parts:
+        piece += part
+        if len(piece) >= PIECE_BYTES:
+            yield bytes(piece)
+            piece.clear()
+    yield bytes(piece)
+
+
+def place_of(backups: Sequence[Backup], at: int) -> tuple[str, int]:
+    """Map line ``at`` of a restore's bulk load to its backup file and line number."""
+    if not backups:
+        return "standard input", at
+    for one in backups:
+        sent = one.lines - one.lines_before
+        # After the last line of all: the node has failed at the very end.
+        if at <= sent or one is backups[-1]:
+            break
+        at -= sent
+    return one.path, one.lines_before + at

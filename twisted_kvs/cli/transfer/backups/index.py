@@ -1,0 +1,181 @@
+"""
+Finds the last value of each key in the lines of backups, with bounded memory.
+
+A line is *obsolete* if a later one replaces or deletes its key.  The index ends before
+the first invalid line: a node refuses that line, so no later one counts.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from codecs import BOM_UTF8
+from collections.abc import Iterable, Iterator
+from contextlib import closing, contextmanager
+from enum import IntEnum
+from io import BytesIO
+from itertools import chain, repeat
+from os.path import commonprefix
+
+import apsw
+import msgspec
+
+from twisted_kvs.client import KVSError
+from twisted_kvs.core.formats.functions import Library
+from twisted_kvs.core.values import VALUE_BYTES_MAX
+from twisted_kvs.web.bulk.lines import check_line_nesting, parse_line
+
+CACHE_KIB = 32 * 1024
+"""A larger index goes to a temporary file."""
+SKIPPED = b'{"type":"checkpoint"}\n'
+"""A line that nodes skip.  It keeps the numbers of the other lines, for errors."""
+DISK_ERRORS = apsw.FullError, apsw.IOError, apsw.CantOpenError
+"""Any use of an index raises these if its temporary file cannot be written."""
+_KEY_BYTES, _ITEM_BYTES = 200, 80
+"""More than a key, and an item of a CRDT, store beside their content."""
+_STRING = re.compile(rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"')
+
+
+class Stage(IntEnum):
+    """What the last lines of a key do to the target, in the order of a restore."""
+
+    DELETES = 0
+    FITS = 1
+    MAY_GROW = 2
+
+
+class _IndexedLine(msgspec.Struct, gc=False):
+    db: int = 0
+    key: str | None = None
+    key_base64: bytes = b""
+    value: msgspec.Raw = msgspec.Raw()
+    kind: str = ""
+    offset: int = 0
+    expires: str = ""
+    deleted: bool = False
+
+
+_decode = msgspec.json.Decoder(_IndexedLine).decode
+
+
+@contextmanager
+def indexed(pieces: Iterable[bytes]) -> Iterator[BackupIndex]:
+    """Yield the index of chunks of whole lines."""
+    # Without a name, SQLite uses a private file that no crash leaves behind.
+    with closing(apsw.Connection("")) as connection:
+        yield BackupIndex(connection, pieces)
+
+
+class BackupIndex:
+    """The keys of some backups.  Times are seconds of the wall clock."""
+
+    def __init__(self, connection: apsw.Connection, pieces: Iterable[bytes]) -> None:
+        self._execute, self._insert = connection.execute, connection.executemany
+        self._execute(
+            f"PRAGMA cache_size = -{CACHE_KIB}; BEGIN; CREATE TABLE found (db, name)"
+        )
+        self._add("last", pieces)
+        self._execute("CREATE INDEX firsts ON last (first)")
+        self.stored_bytes: float = self._execute("SELECT total(size) FROM last").get
+        """A generous estimate of what the last values count for a cap."""
+        self.end: int = self._execute("SELECT max(final) FROM last").get or 0
+        """The number of the last indexed line."""
+
+    def _add(self, table: str, pieces: Iterable[bytes]) -> None:
+        """Create a table with the lines, expiry and size of each key's last value."""
+        self._execute(
+            f"CREATE TABLE {table} (db, name, first, final, ends, size, "
+            f"stage DEFAULT {Stage.MAY_GROW}, PRIMARY KEY (db, name)) WITHOUT ROWID"
+        )
+        self._insert(
+            f"REPLACE INTO {table} (db, name, first, final, ends, size) "  # noqa: S608 - a constant
+            "VALUES (?, ?, ?, ?, ?, ?)",
+            _rows(pieces),
+        )
+
+    def covering(self, prefix: str) -> str:
+        """Shorten a prefix until all keys have it: a backup may have been edited."""
+        names = self._execute("SELECT min(name), max(name) FROM last").get
+        texts = [one.decode(errors="replace") for one in names if one is not None]
+        return commonprefix([prefix, *texts])  # noqa: RUF071 - keys are no paths
+
+    def compare(self, export: Iterable[bytes]) -> None:
+        """Find the values that are no larger than in this export of the target."""
+        self._add("held", export)
+        self._execute(
+            "UPDATE last SET stage = ? WHERE size <= "
+            "(SELECT size FROM held WHERE db = last.db AND name = last.name)",
+            (Stage.FITS,),
+        )
+
+    def stages(self, now: float) -> list[Stage]:
+        """Return the stages to load.  The last one also has the unindexed lines."""
+        self._execute("UPDATE last SET stage = ? WHERE ends <= ?", (Stage.DELETES, now))
+        used = self._execute("SELECT DISTINCT stage FROM last WHERE first")
+        return sorted({Stage.MAY_GROW, *(Stage(one) for (one,) in used)})
+
+    def only(self, stage: Stage, pieces: Iterable[bytes]) -> Iterator[bytes]:
+        """Yield the chunks with ``SKIPPED`` for obsolete lines and other stages."""
+        flags = self._flags(stage)
+        for piece in pieces:
+            lines = zip(BytesIO(piece), flags, strict=False)
+            yield b"".join(line if is_due else SKIPPED for line, is_due in lines)
+
+    def _flags(self, stage: Stage) -> Iterator[bool]:
+        """Yield whether each line is of this stage, up to the last that is."""
+        query = "SELECT first, final FROM last WHERE first AND stage = ? ORDER BY first"
+        done = 0
+        for first, final in self._execute(query, (stage,)):
+            yield from (number >= first for number in range(done + 1, final + 1))
+            done = final
+        if stage is Stage.MAY_GROW:
+            yield from chain(repeat(False, self.end - done), repeat(True))
+
+    def expect(self, keys: Iterable[tuple[int, bytes, float]]) -> None:
+        """Let ``missing`` count these keys too, each until its expiry."""
+        self._insert(
+            "INSERT OR IGNORE INTO last (db, name, ends) VALUES (?, ?, ?)", keys
+        )
+
+    def find(self, keys: Iterable[tuple[int, bytes, float]]) -> None:
+        """Note that these keys have a value after the restore."""
+        self._insert("INSERT INTO found VALUES (?, ?)", (key[:2] for key in keys))
+
+    def missing(self, now: float, *, restored: bool) -> int:
+        """Return how many restored keys, or else expected ones, were not found."""
+        missing: int = self._execute(
+            "SELECT count(*) FROM (SELECT db, name FROM last WHERE ends > ? "
+            "AND (first IS NOT NULL) = ? EXCEPT SELECT db, name FROM found)",
+            (now, restored),
+        ).get
+        return missing
+
+
+def _rows(
+    pieces: Iterable[bytes],
+) -> Iterator[tuple[int, bytes, int, int, float | None, int]]:
+    first, size, key = 0, 0, None
+    for number, text in enumerate(chain.from_iterable(map(BytesIO, pieces)), 1):
+        try:
+            list(check_line_nesting(text))
+            one = parse_line(text, first=number == 1, value_bytes_max=VALUE_BYTES_MAX)
+            if one is None:
+                continue
+            if isinstance(one, Library):
+                # In no database, and without an end: it is never deleted or missed.
+                yield -1, one.name.encode(), number, number, None, len(text)
+                continue
+            line = _decode(text.removeprefix(BOM_UTF8))
+            ends = 0 if line.deleted else float(line.expires or math.inf)
+        except (KVSError, msgspec.MsgspecError, ValueError):
+            return
+        name = line.key_base64 if line.key is None else line.key.encode()
+        if not line.offset:
+            first, size, key = number, _KEY_BYTES + len(name), (line.db, name)
+        elif key != (line.db, name):
+            return
+        size += len(one.write.value or b"")
+        size += sum(len(sibling.value or b"") for sibling in one.hidden)
+        if line.kind:
+            size += _ITEM_BYTES * (_STRING.sub(b"", bytes(line.value)).count(b",") + 1)
+        yield line.db, name, first, number, ends, size

@@ -1,0 +1,1 @@
+"""``kvs import --check``: whether the application of a Redis fits this store."""

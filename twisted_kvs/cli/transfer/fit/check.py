@@ -1,0 +1,286 @@
+"""
+Says whether the application of a Redis fits this store, and with which settings.
+
+Invariants: nothing is written.  No value is read, only types and sizes, of a limited
+number of keys, and the server is left alone for at least half of the time.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+import time
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from twisted_kvs import clock
+from twisted_kvs.cli.transfer.libraries import read_libraries
+from twisted_kvs.cli.transfer.loads.migration import LeftOut
+from twisted_kvs.cli.transfer.redis.source import (
+    TYPES,
+    answering,
+    databases_in,
+    fields_of,
+    masters,
+)
+from twisted_kvs.cli.transfer.redis_connection import (
+    RedisLink,
+    RedisTls,
+    RedisUrl,
+    Refusal,
+)
+from twisted_kvs.commands.patterns.key_patterns import PatternSettings
+from twisted_kvs.commands.patterns.libraries import LIBRARIES
+from twisted_kvs.commands.sequences.consumer_group import CONSUMERS_MAX, GROUPS_MAX
+from twisted_kvs.core.crdt.contents import ValueKind
+from twisted_kvs.core.keys.databases import NAME_BYTES_MAX
+from twisted_kvs.core.settings import EVICTION_POLICIES, MIB, NO_EVICTION
+from twisted_kvs.core.values import VALUE_BYTES_MAX
+from twisted_kvs.resp.commands.table import COMMANDS
+
+from . import node_rates
+
+KEYS_MAX, SCAN_S = 200_000, 30.0
+"""The keys and the time for the databases of one server together."""
+RATE_S = 2.0
+"""The least time over which the present rates are measured."""
+LARGE_ITEMS = 100_000
+"""A command that goes through so many items keeps other writers waiting for seconds."""
+NAMED_MAX, ADVISED_MAX = 3, 40
+_PAGE = b"200"
+_CALLS = re.compile(r"^cmdstat_([^:]+):calls=([1-9][0-9]*)", re.MULTILINE)
+_OF_OPERATORS = re.compile(
+    r"acl|bg.*|save|lastsave|debug|failover|lolwut|module|pfselftest|p?sync|replconf"
+    r"|replicaof|slaveof|shutdown|config|memory|latency|commandlog|cluster|post|host"
+    r"|pfdebug|restore-asking"
+)
+"""Commands of operators, replicas and monitoring, on which no application depends."""
+_REFUSED_PARTS = {"function|restore"}
+_OTHER_LIBRARIES = {
+    "Celery": r"_kombu\.binding\..+|celery-task-meta-.+",
+    "Django sessions": r".*django\.contrib\.sessions\..+",
+    "Django cache": r"[^:]*:1:(?!django\.contrib\.sessions).+",
+    "Channels": r"asgi:?(?:group|specific)[:.].+",
+    "Dramatiq": r"dramatiq:.+",
+    "PHP sessions": r"PHPREDIS_SESSION:.+",
+    "Flask-Caching": r"flask_cache_.+",
+    "Rack::Attack": r".*rack::attack:.+",
+}
+"""Those that need no setting, each with a regular expression for its keys."""
+_MARKERS = tuple(re.compile(f"{one.marker}|{one.idle_marker}") for one in LIBRARIES)
+_OTHERS = tuple((name, re.compile(one)) for name, one in _OTHER_LIBRARIES.items())
+
+
+@dataclass
+class Fit:
+    """What a check has found in all servers of a source."""
+
+    version: str = ""
+    keys: int = 0
+    looked_at: int = 0
+    memory_bytes: int = 0
+    maxmemory: int = 0
+    policy: str = ""
+    is_cluster: bool = False
+    writes_per_s: float = 0.0
+    commands_per_s: float = 0.0
+    mean_commands_per_s: float = 0.0
+    """Since the start of the server."""
+    has_statistics: bool = False
+    """Whether the commands in use are known."""
+    syncs_each_write: set[bool | None] = field(default_factory=set)
+    """The answers of the running servers; None if one does not tell."""
+    kinds: Counter[str] = field(default_factory=Counter)
+    missing: Counter[str] = field(default_factory=Counter)
+    """The calls of each command that this store lacks."""
+    beyond: dict[str, list[str]] = field(default_factory=dict)
+    """For each reason why data cannot be imported, the first keys."""
+    beyond_counts: Counter[str] = field(default_factory=Counter)
+    large: list[str] = field(default_factory=list)
+    """The first keys above ``LARGE_ITEMS``."""
+    functions: set[str] = field(default_factory=set)
+    """The names of the libraries of functions.  Only running their code would show
+    whether they keep state in variables."""
+    libraries: dict[str, None] = field(default_factory=dict)
+    patterns: PatternSettings = field(default_factory=PatternSettings)
+    """The key patterns that the libraries need."""
+
+    @property
+    def obstacles(self) -> list[str]:
+        """Why the application does not fit; empty if it does."""
+        is_fast = self.writes_per_s > node_rates.WRITES_PER_S or (
+            max(self.commands_per_s, self.mean_commands_per_s) > node_rates.READS_PER_S
+        )
+        found = {
+            "it uses commands that are missing here": self.missing,
+            "some data cannot be imported": self.beyond,
+            "its load is above what one group of nodes takes": is_fast,
+        }
+        return [why for why, holds in found.items() if holds]
+
+    @property
+    def settings(self) -> list[str]:
+        """The lines for the cap and the policy; none if Redis has no ``maxmemory``."""
+        if not self.maxmemory:
+            return []
+        policy = self.policy.replace("lfu", "lru").replace("lrm", "lru")
+        cap = math.ceil(max(self.maxmemory, VALUE_BYTES_MAX) / MIB)
+        policy = policy if policy in EVICTION_POLICIES else NO_EVICTION
+        return [f"KVS_DATA_BYTES_MAX={cap}MiB", f"KVS_EVICTION_POLICY={policy}"]
+
+    @property
+    def speed_settings(self) -> list[str]:
+        """The line for early answers, if it is known that no server waits for syncs."""
+        return ["KVS_REDIS_COMMIT_MS=50"] if self.syncs_each_write == {False} else []
+
+    def leave_out(self, one: LeftOut) -> None:
+        self.beyond_counts[one.why] += one.keys
+        if len(named := self.beyond.setdefault(one.why, [])) < NAMED_MAX:
+            named.append(one.what)
+
+
+def check(url: RedisUrl, tls: RedisTls, *, is_live: bool = True) -> Fit:
+    """
+    Look at a server, or at all masters of a cluster.
+
+    :param is_live: False if the server only holds a file, so that it has no clients.
+    """
+    fit = Fit()
+    for redis, info in masters(url, tls):
+        with answering(redis.url):
+            _check_server(fit, redis, info, is_live=is_live)
+    return fit
+
+
+def _check_server(fit: Fit, redis: RedisLink, info: str, *, is_live: bool) -> None:
+    fields = fields_of(info)
+    name = "Valkey" if "valkey_version" in fields else "Redis"
+    fit.version = f"{name} {fields.get(f'{name.lower()}_version', '')}"
+    fit.is_cluster = fields.get("cluster_enabled") == "1"
+    fit.memory_bytes += int(fields.get("used_memory", 0))
+    fit.maxmemory += int(fields.get("maxmemory", 0))
+    fit.policy = fields.get("maxmemory_policy", "")
+    if is_live:
+        # Before the scan, whose commands would count.
+        _measure(fit, redis, fields)
+        fit.syncs_each_write.add(_syncs_each_write(redis, fields))
+    for library in read_libraries(redis, info):
+        if isinstance(library, LeftOut):
+            fit.leave_out(library)
+        else:
+            fit.functions.add(library.name)
+    found = list(databases_in(redis.url, info))
+    databases = [one for one in found if isinstance(one, int)]
+    for one in found:
+        if isinstance(one, LeftOut):
+            fit.leave_out(one)
+    for db in databases:
+        fit.keys += sum(
+            map(int, re.findall("^keys=([0-9]+)", fields.get(f"db{db}", "")))
+        )
+        if db:
+            redis.ask(b"SELECT", b"%d" % db)
+        for names in _pages(redis, share=1 / len(databases)):
+            _look_at(fit, redis, db, names)
+
+
+def _measure(fit: Fit, redis: RedisLink, fields: dict[str, str]) -> None:
+    began, before = clock.seconds(), _calls(redis)
+    time.sleep(RATE_S)
+    calls = _calls(redis)
+    taken_s = clock.seconds() - began
+    fit.has_statistics = bool(calls)
+    uptime_s = max(int(fields.get("uptime_in_seconds", 0)), 1)
+    fit.mean_commands_per_s += int(fields.get("total_commands_processed", 0)) / uptime_s
+    for name, count in calls.items():
+        first = name.partition("|")[0]
+        command = COMMANDS.get(first.upper().encode())
+        rate = max(count - before.get(name, 0), 0) / taken_s
+        fit.commands_per_s += rate * (name != "info")
+        if command is None or name in _REFUSED_PARTS:
+            if not any(map(_OF_OPERATORS.fullmatch, (first, name))):
+                fit.missing[name.upper().replace("|", " ")] += count
+        # The commands of a script are counted themselves.
+        elif command.writes and not first.startswith(("eval", "fcall")):
+            fit.writes_per_s += rate
+
+
+def _syncs_each_write(redis: RedisLink, fields: dict[str, str]) -> bool | None:
+    # The settings of a replica say nothing about the server that answers the writes.
+    if fields.get("role") != "master":
+        return None
+    if fields.get("aof_enabled") == "0":
+        return False
+    match list(redis.pipeline([[b"CONFIG", b"GET", b"appendfsync"]])):
+        case [[_, b"always" | b"everysec" | b"no" as policy]]:
+            return policy == b"always"
+    return None
+
+
+def _calls(redis: RedisLink) -> dict[str, int]:
+    [reply] = redis.pipeline([[b"INFO", b"commandstats"]])
+    text = reply.decode(errors="replace") if isinstance(reply, bytes) else ""
+    return {name: int(count) for name, count in _CALLS.findall(text)}
+
+
+def _pages(redis: RedisLink, *, share: float) -> Iterator[list[bytes]]:
+    """Yield keys of the selected database; pause as long as each page has taken."""
+    cursor, left, until = b"0", KEYS_MAX * share, clock.seconds() + SCAN_S * share
+    while left > 0 and (began := clock.seconds()) < until:
+        page: Any = redis.ask(b"SCAN", cursor, b"COUNT", _PAGE)
+        cursor, names = page
+        yield names
+        if cursor == b"0":
+            return
+        left -= len(names)
+        time.sleep(clock.seconds() - began)
+
+
+def _look_at(fit: Fit, redis: RedisLink, db: int, names: Sequence[bytes]) -> None:
+    fit.looked_at += len(names)
+    typed = []
+    kinds: list[Any] = list(redis.pipeline([[b"TYPE", name] for name in names]))
+    for name, kind in zip(names, kinds, strict=True):
+        if isinstance(kind, Refusal):
+            fit.leave_out(LeftOut.key(db, name, "this user may not read it"))
+        elif len(name) > NAME_BYTES_MAX:
+            why = f"the name has more than {NAME_BYTES_MAX} bytes"
+            fit.leave_out(LeftOut.key(db, name, why))
+        elif kind in TYPES:
+            fit.kinds[kind.decode()] += 1
+            typed.append((name, TYPES[kind]))
+            _recognize(fit, name.decode(errors="replace"))
+        elif kind != b"none":
+            fit.leave_out(LeftOut.key(db, name, f"it is a {str(kind, 'latin-1')}"))
+    lengths = list(redis.pipeline([[of.measure, name] for name, of in typed]))
+    for (name, of), length in zip(typed, lengths, strict=True):
+        if not isinstance(length, int):
+            continue
+        if of.kind is ValueKind.STRING and length > VALUE_BYTES_MAX:
+            why = f"the value has more than {VALUE_BYTES_MAX // MIB} MiB"
+            fit.leave_out(LeftOut.key(db, name, why))
+        elif of.kind is not ValueKind.STRING and length > LARGE_ITEMS:
+            fit.large += [LeftOut.key(db, name, "").what][: NAMED_MAX - len(fit.large)]
+        if of.kind is ValueKind.STREAM and not _has_few_groups(redis, name):
+            fit.leave_out(LeftOut.key(db, name, "it has too many groups or consumers"))
+
+
+def _has_few_groups(redis: RedisLink, name: bytes) -> bool:
+    [reply] = redis.pipeline([[b"XINFO", b"GROUPS", name]])
+    groups: Any = reply if isinstance(reply, list) else []
+    counts = [one[one.index(b"consumers", 2) + 1] for one in groups]
+    return len(groups) <= GROUPS_MAX and max(counts, default=0) <= CONSUMERS_MAX
+
+
+def _recognize(fit: Fit, name: str) -> None:
+    for library, marker in _OTHERS:
+        if marker.fullmatch(name):
+            fit.libraries[library] = None
+    for queue, marker in zip(LIBRARIES, _MARKERS, strict=True):
+        if found := marker.fullmatch(name):
+            is_new = queue.title not in fit.libraries
+            fit.libraries[queue.title] = None
+            if is_new or sum(map(len, fit.patterns)) < ADVISED_MAX:
+                fit.patterns |= queue.patterns(found[found.lastindex or 0])

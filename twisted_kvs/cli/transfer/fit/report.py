@@ -1,0 +1,118 @@
+"""Prints the result of ``kvs import --check`` in one screen, or as JSON."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from textwrap import fill
+
+from twisted_kvs.commands.patterns.key_patterns import PatternSettings
+from twisted_kvs.core.settings import MIB
+
+from . import node_rates
+from .check import LARGE_ITEMS, Fit
+
+SHOWN_MAX = 12
+"""How many missing commands, reasons and libraries of functions the screen has."""
+_WIDTH, _LABEL = 88, 11
+
+
+def as_fields(fit: Fit) -> dict[str, object]:
+    """Return the result for ``--json``."""
+    return {
+        "fits": not fit.obstacles,
+        "server": fit.version,
+        "keys": fit.keys,
+        "keys_looked_at": fit.looked_at,
+        "missing_commands": dict(fit.missing) if fit.has_statistics else None,
+        "left_out": fit.beyond,
+        "writes_per_s": round(fit.writes_per_s),
+        "commands_per_s": round(fit.commands_per_s),
+        "unchecked_functions": sorted(fit.functions),
+        "libraries": sorted(fit.libraries),
+        "settings": fit.settings,
+        "queue_settings": fit.patterns.at_one_site().lines(),
+        "site_settings": fit.patterns.lines(),
+        "speed_settings": fit.speed_settings,
+    }
+
+
+def as_text(fit: Fit) -> str:
+    """Return the screen."""
+    rows = [
+        fill(
+            text,
+            _WIDTH,
+            initial_indent=label.ljust(_LABEL),
+            subsequent_indent=" " * _LABEL,
+            break_on_hyphens=False,
+        )
+        for label, text in _rows(fit)
+    ]
+    if fit.obstacles:
+        verdict = f"It does not fit as it is: {'; '.join(fit.obstacles)}."
+    else:
+        verdict = "It fits" if fit.has_statistics else "Its data fits"
+        verdict += ", unless its functions keep state." if fit.functions else "."
+    return "\n".join([*rows, "", fill(verdict, _WIDTH), "", *_settings(fit)])
+
+
+def _rows(fit: Fit) -> Iterator[tuple[str, str]]:
+    size = f"{fit.memory_bytes / MIB:,.0f} MiB of memory"
+    cluster = ", in cluster mode" if fit.is_cluster else ""
+    yield "server", f"{fit.version}{cluster}; {fit.keys:,} keys, {size}"
+    yield "commands", _commands(fit)
+    kinds = ", ".join(f"{count:,} {kind}" for kind, count in fit.kinds.most_common())
+    part = (
+        "" if fit.looked_at >= fit.keys * 0.99 else f"a sample of {fit.looked_at:,}: "
+    )
+    yield (
+        "keys",
+        f"{part}{kinds or 'none'}{'' if fit.beyond else '; none is beyond a limit'}",
+    )
+    for why, named in list(fit.beyond.items())[:SHOWN_MAX]:
+        more = fit.beyond_counts[why] - len(named)
+        rest = f" and {more:,} more keys" if more > 0 else ""
+        yield "left out", f"{', '.join(named)}{rest}: {why}"
+    if fit.large:
+        cost = f"over {LARGE_ITEMS:,} items; a command that uses all takes seconds"
+        yield "large", f"{', '.join(fit.large)}: {cost}"
+    if names := sorted(fit.functions):
+        shown = ", ".join(names[:SHOWN_MAX]) + (", ..." if names[SHOWN_MAX:] else "")
+        differs = "unlike in Redis, a library's variables keep nothing between calls"
+        yield "functions", f"{shown}: their code was not checked; {differs}"
+    if fit.has_statistics:
+        yield (
+            "load",
+            f"{fit.writes_per_s:,.0f} writes and {fit.commands_per_s:,.0f} commands a "
+            f"second now, {fit.mean_commands_per_s:,.0f} commands on average; a node "
+            f"takes about {node_rates.WRITES_PER_S:,} writes or "
+            f"{node_rates.READS_PER_S:,} reads",
+        )
+    yield "libraries", ", ".join(sorted(fit.libraries)) or "none recognized"
+
+
+def _commands(fit: Fit) -> str:
+    if not fit.has_statistics:
+        return "unknown: only a running server with INFO commandstats shows them"
+    if not fit.missing:
+        return "all that were used since its start exist here"
+    shown = [f"{name} ({n:,})" for name, n in fit.missing.most_common(SHOWN_MAX)]
+    more = len(fit.missing) - len(shown)
+    return f"missing here, with their calls: {', '.join(shown)}" + (
+        f" and {more} more" if more else ""
+    )
+
+
+def _settings(fit: Fit) -> Iterator[str]:
+    none = "no recognized library needs one"
+    ordered = PatternSettings(ordered_keys=fit.patterns.ordered_keys)
+    for title, lines, why in (
+        ("Cap and policy", fit.settings, "there is no maxmemory"),
+        ("To keep jobs through a failover", fit.patterns.at_one_site().lines(), none),
+        ("With several sites", ordered.lines(), none),
+    ):
+        yield f"{title}:" if lines else f"{title}: no setting, since {why}."
+        yield from (f"  {line}" for line in lines)
+    if fit.speed_settings:
+        yield "For faster writes, since the source also answers before it syncs:"
+        yield from (f"  {line}" for line in fit.speed_settings)

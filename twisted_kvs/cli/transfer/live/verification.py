@@ -1,0 +1,144 @@
+"""
+Compares all keys of a source and its copy, also while the copy follows the source.
+
+A key that differs is compared again for some seconds, since the copy may only lag.  If
+it still differs, it counts as different unless the source has changed it meanwhile.
+The source's news only hint at that: Redis names no database, and no stream whose groups
+have changed.  So the key must also have been seen in two states.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from attrs import define
+
+from twisted_kvs import clock
+from twisted_kvs.cli.transfer.progress import Progress
+from twisted_kvs.cli.transfer.stores import Key
+from twisted_kvs.core.errors import Unanswered
+
+from .comparison import BATCH_KEYS, REST, Comparison, Fingerprint, Large, Verdict, Walk
+from .following import READY_S
+
+PATIENCE_S, PATIENCE_MAX_S = 3.0, 60.0
+"""For how long keys that differ are compared again; longer if they are large."""
+DIFFERENT_MAX = 10_000
+"""With this many keys that differ, the verification ends."""
+
+
+class Verified(NamedTuple):
+    """The result of a verification."""
+
+    compared: int
+    different: dict[Key, str]
+    """Each with how it differs."""
+    changing: list[Key]
+    """The keys that were never seen equal, but kept changing at the source."""
+    is_complete: bool
+    """False if it has ended early, because so many keys differ."""
+
+
+@define(eq=False, repr=False, slots=False)
+class Verification:
+    """One comparison of all keys; it writes nothing."""
+
+    _comparison: Comparison
+    _progress: Progress
+    _now: Callable[[], float] = clock.seconds
+    _sleep: Callable[[float], object] = time.sleep
+
+    def __attrs_post_init__(self) -> None:
+        self._different: dict[Key, str] = {}
+        self._streams: set[Key] = set()
+        self._changing: set[Key] = set()
+        self._hinted: set[Key] = set()
+        self._states: dict[Key, Fingerprint | int] = {}
+        """Of each key that differs; for a small value, the hash of its repairs."""
+        self._heard_at = self._now()
+        self._patience_s = PATIENCE_S
+
+    def run(self, database: int | None) -> Verified:
+        """:param database: the only one to compare; None: all."""
+        self._comparison.source.watch()
+        walk = Walk(self._comparison, database)
+        while not walk.has_ended:
+            self._compare(walk.next())
+            self._progress.show(f"{walk.count:,} keys, {len(self._different):,} differ")
+            if len(self._different) >= DIFFERENT_MAX:
+                self._compare_again()
+                if len(self._different) >= DIFFERENT_MAX // 2:
+                    break
+        else:
+            self._compare_again()
+        changing = sorted(self._changing & self._different.keys())
+        different = {
+            k: x for k, x in self._different.items() if k not in self._changing
+        }
+        return Verified(walk.count, different, changing, walk.has_ended)
+
+    def _compare_again(self) -> None:
+        # A change during the walk is no excuse: the copy has had time for it.
+        self._hear()
+        for key in self._hinted | self._changing:
+            self._states.pop(key, None)
+        self._changing.clear()
+        self._compare([key for key in self._different if key not in self._states])
+        until = self._now() + self._patience_s
+        while self._different and self._now() < until:
+            self._sleep(self._patience_s / 10)
+            self._compare(list(self._different))
+        self._hear()
+
+    def _compare(self, keys: Sequence[Key]) -> None:
+        for start in range(0, len(keys), BATCH_KEYS):
+            self._hear()
+            batch = keys[start : start + BATCH_KEYS]
+            for key, verdict in self._comparison.small(batch).items():
+                began = self._now()
+                if how := self._comparison.difference(key, verdict, self._keep_hearing):
+                    self._different[key] = how
+                    self._note_state(key, verdict)
+                    # A follower lets a large value rest.
+                    rest_s = PATIENCE_S + 2 * REST * (self._now() - began)
+                    self._patience_s = min(
+                        max(self._patience_s, rest_s), PATIENCE_MAX_S
+                    )
+                else:
+                    self._different.pop(key, None)
+                    self._states.pop(key, None)
+
+    def _note_state(self, key: Key, verdict: Verdict) -> None:
+        """Count a key that differs as changing if the source has another state now."""
+        comparison = self._comparison
+        if key in self._changing or (key in self._states and key not in self._hinted):
+            return
+        self._hinted.discard(key)
+        if verdict == Large(is_stream=True):
+            self._streams.add(key)
+        new: Fingerprint | int
+        if isinstance(verdict, list) and comparison.source.has_exact_expiry:
+            new = hash(repr(verdict))
+        else:
+            new = comparison.fingerprint(key, self._keep_hearing)
+        old = self._states.setdefault(key, new)
+        if isinstance(new, int) or isinstance(old, int):
+            has_changed = new != old
+        else:
+            has_changed = comparison.has_changed(new, old)
+        if has_changed:
+            self._changing.add(key)
+
+    def _keep_hearing(self) -> None:
+        if self._now() - self._heard_at > READY_S:
+            self._hear()
+
+    def _hear(self) -> None:
+        news, self._heard_at = self._comparison.source.news(), self._now()
+        if news.upset:
+            raise Unanswered(f"{news.upset}; verify again")
+        self._hinted.update(filter(self._different.__contains__, news.keys))
+        if news.groups:
+            self._hinted |= self._streams

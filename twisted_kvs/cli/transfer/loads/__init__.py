@@ -1,0 +1,1 @@
+"""Sends backups and the keys of other stores to a cluster, as bulk loads."""

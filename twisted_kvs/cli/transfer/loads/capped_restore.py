@@ -1,0 +1,221 @@
+"""
+Restores backups into a cluster that may have a cap.
+
+A backup is a log in the order of the change feed, where a value may precede the deletes
+that made room for it.  To replay it would exceed the cap, and evict other keys.
+
+Invariant: only lines of the backups are sent, and of each key only the last value or
+delete.  Their order lets the data first shrink, and then grow to its final size.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing, suppress
+from dataclasses import KW_ONLY, dataclass
+from functools import partial
+from io import BytesIO
+from itertools import chain
+from tempfile import TemporaryFile
+from typing import IO
+
+from twisted_kvs.cli.transfer.backups.files import (
+    PIECE_BYTES,
+    BackupChain,
+    is_increment_head,
+    is_reset,
+)
+from twisted_kvs.cli.transfer.backups.index import (
+    DISK_ERRORS,
+    SKIPPED,
+    BackupIndex,
+    indexed,
+)
+from twisted_kvs.client import Client, KVSError, backup
+from twisted_kvs.client.copying import expiries
+from twisted_kvs.client.results import Loaded
+from twisted_kvs.web.bulk.lines import LINE_BYTES_MAX, LineSplitter
+
+from .resumed_loads import SECTION_BYTES, Load, continued
+from .target_status import TargetStatus
+
+GONE = "keys are gone: clients have deleted them meanwhile, or a cap has evicted them"
+SKEW_S = 5.0
+"""A value that expires this soon is not missed: a node's clock may be ahead."""
+
+
+@dataclass
+class CappedRestore:
+    """The restores of one import; errors have the line numbers of their input."""
+
+    client: Client
+    status: TargetStatus
+    load: Load
+    _: KW_ONLY
+    keeps: bool
+    """Whether ``load`` skips keys that have a value."""
+    warn: Callable[[str], object]
+    missing: int = 0
+    """How many keys of the backups the cluster has lacked after their restore."""
+
+    def backups(
+        self, read: Callable[[], Iterable[bytes]], prefix: str, *, is_full: bool
+    ) -> Loaded:
+        """
+        Restore backups that continue each other.
+
+        :param read: returns their lines from the first, in chunks of whole lines.
+        :param is_full: False if they continue what the cluster has under ``prefix``.
+        """
+        try:
+            with indexed(read()) as index:
+                room = self.status.room_for(index.stored_bytes)
+                prefix = index.covering(prefix)
+                # No failed read stops the restore: a token may only write.
+                if room.is_taken and not self.keeps:
+                    with suppress(KVSError):
+                        index.compare(
+                            backup.export(self.client, prefix, warn=lambda _: None)
+                        )
+                if room.may_evict and not is_full:
+                    with suppress(KVSError):
+                        index.expect(expiries(self.client, prefix))
+                loaded = self._load_stages(index, read)
+                if room.may_evict:
+                    self._count_missing(index, prefix)
+                return loaded
+        except DISK_ERRORS as error:
+            self._warn_of_disk(error)
+            return self.load(read())
+
+    def pipe(self, pieces: Iterable[bytes]) -> Loaded:
+        """Restore the backups at the start of a pipe, and then lines as they arrive."""
+        pipe, total = _Pipe(pieces), Loaded(0, 0, 0)
+        while line := pipe.peek(waits=True):
+            is_full = is_reset(line) and not total.lines
+            if not (is_full or is_increment_head(line)):
+                return self._stream(total, pipe.rest())
+            with closing(_Spool()) as spool:
+                prefix = pipe.save_backups(spool)
+                if spool.error:
+                    self._warn_of_disk(spool.error)
+                    return self._stream(total, chain(spool.read(), pipe.rest()))
+                restore = partial(self.backups, spool.read, prefix, is_full=is_full)
+                total = continued(total, restore)
+        return total
+
+    def _stream(self, total: Loaded, rest: Iterable[bytes]) -> Loaded:
+        if total.lines:
+            # A load would accept a reset as its first line.
+            total = Loaded(total.lines - 1, total.written, total.skipped - 1)
+            rest = chain([SKIPPED], rest)
+        return continued(total, partial(self.load, rest))
+
+    def _load_stages(
+        self, index: BackupIndex, read: Callable[[], Iterable[bytes]]
+    ) -> Loaded:
+        stages = index.stages(time.time())
+        try:
+            *first, last = [self.load(index.only(one, read())) for one in stages]
+        except KVSError as error:
+            if error.at is not None and error.at <= index.end:
+                self.warn(
+                    "lines are not written in their order, so earlier ones may be "
+                    "missing, too; import all of them again"
+                )
+            raise
+        early = sum(one.written for one in first)
+        return Loaded(last.lines, last.written + early, max(last.skipped - early, 0))
+
+    def _count_missing(self, index: BackupIndex, prefix: str) -> None:
+        # The counts of evictions may be hidden, out of reach, or lost in a restart.
+        try:
+            index.find(expiries(self.client, prefix))
+            now = time.time() + SKEW_S
+            self.missing += index.missing(now, restored=True)
+            if others := index.missing(now, restored=False):
+                self.warn(f"{others} {GONE}")
+        except (KVSError, *DISK_ERRORS) as error:
+            self.warn(f"cannot check whether all keys are there: {error}")
+
+    def _warn_of_disk(self, error: Exception) -> None:
+        self.warn(
+            f"cannot write to TMPDIR ({error}); all lines are written in their order, "
+            "which needs more room if the cluster has a cap"
+        )
+
+
+class _Pipe:
+    """Chunks, of which an empty one is a pause, with a look at their next line."""
+
+    def __init__(self, pieces: Iterable[bytes]) -> None:
+        self._pieces, self._splitter = iter(pieces), LineSplitter()
+        self._lines = deque[bytes]()
+
+    def peek(self, *, waits: bool) -> bytes:
+        """Return the next line; empty at the end, and at a pause unless it waits."""
+        while not self._lines:
+            piece = next(self._pieces, None)
+            # The node refuses such a long line, and so ends the import.
+            if piece is None or self._splitter.begun_bytes > 2 * LINE_BYTES_MAX:
+                self._lines.extend(self._splitter.end())
+                self._pieces, self._splitter = iter(()), LineSplitter()
+                break
+            if piece:
+                self._lines.extend(self._splitter.feed(piece))
+            elif not waits:
+                break
+        return self._lines[0] + b"\n" if self._lines else b""
+
+    def save_backups(self, spool: _Spool) -> str:
+        """Spool backups while they follow at once; return their key prefix."""
+        backups = BackupChain()
+        while line := self.peek(waits=not backups.is_complete):
+            if backups.is_complete and line.strip() and not is_increment_head(line):
+                break
+            spool.write(line)
+            backups.take(self._lines.popleft())
+            if spool.error:
+                break
+        return backups.prefix
+
+    def rest(self) -> Iterator[bytes]:
+        yield b"\n".join([*self._lines, b"".join(self._splitter.end())])
+        yield from self._pieces
+
+
+class _Spool:
+    """Lines in memory, and if they are many in a file.  A full disk loses none."""
+
+    def __init__(self) -> None:
+        self._file: IO[bytes] = BytesIO()
+        self._sizes: list[int] = []
+        """The length of each chunk in the file."""
+        self._chunks = deque([bytearray()])
+        self.error: OSError | None = None
+
+    def write(self, line: bytes) -> None:
+        self._chunks[-1] += line
+        if len(self._chunks[-1]) < PIECE_BYTES:
+            return
+        try:
+            while sum(map(len, self._chunks)) > SECTION_BYTES:
+                if not self._sizes:
+                    self._file = TemporaryFile(buffering=0)  # noqa: SIM115 - see close
+                rest = bytes(self._chunks[0])
+                while rest:
+                    rest = rest[self._file.write(rest) :]
+                self._sizes.append(len(self._chunks.popleft()))
+        except OSError as error:
+            self.error = error
+        self._chunks.append(bytearray())
+
+    def read(self) -> Iterator[bytes]:
+        self._file.seek(0)
+        yield from map(self._file.read, self._sizes)
+        yield from map(bytes, self._chunks)
+
+    def close(self) -> None:
+        self._file.close()

@@ -1,0 +1,1 @@
+"""Reads the keys of a running Redis, or of an RDB file."""

@@ -1,0 +1,97 @@
+"""
+Reads a large hash, set or sorted set of a running Redis by HSCAN, SSCAN or ZSCAN.
+
+A scan returns each item that stays meanwhile.  It may repeat one, which does no harm.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from twisted_kvs.cli.transfer.redis_connection import REPLY_BYTES_MAX, Ask, Refusal
+from twisted_kvs.commands.collection_chunks import PORTION_BYTES, Portion
+from twisted_kvs.commands.list_chunks import ELEMENTS_MAX
+from twisted_kvs.core.crdt.contents import Items, ValueKind
+from twisted_kvs.core.crdt.draft import BYTES_MAX
+from twisted_kvs.core.crdt.numbers import spell_score
+from twisted_kvs.core.errors import TooLarge
+from twisted_kvs.core.pages.paths import path_of
+
+from .sequences import FIRST_COUNT
+
+SORTED_ITEMS, SORTED_BYTES = 200_000, 16 * 2**20
+"""So much is sorted by page at a time.  In the order of Redis, each item would make the
+node write another page."""
+_SCANS = {ValueKind.HASH: b"HSCAN", ValueKind.SET: b"SSCAN", ValueKind.ZSET: b"ZSCAN"}
+
+
+def items_of(kind: ValueKind, words: list[bytes]) -> Items:
+    """Convert the members in a reply of Redis, or its names and contents in turns."""
+    if kind is ValueKind.SET:
+        return dict.fromkeys(words, b"")
+    contents = words[1::2]
+    if kind is ValueKind.ZSET:
+        # The sum turns -0 into 0, as a node does.
+        contents = [spell_score(float(score) + 0.0) for score in contents]
+    return dict(zip(words[::2], contents, strict=True))
+
+
+class SourceCollection:
+    """One hash, set or sorted set of the Redis from which keys are imported."""
+
+    def __init__(self, ask: Ask, name: bytes, kind: ValueKind) -> None:
+        """:param ask: pipelines commands, and yields their replies."""
+        self._ask, self._name, self._kind = ask, name, kind
+        self.flaws: dict[str, None] = {}
+        """Why the copy is not exact; final when ``parts`` is exhausted."""
+
+    def parts(self) -> Iterator[Portion]:
+        """Yield the items; ``after`` is 0 only in the last portion."""
+        part, size = Portion(self._kind, {}), 0
+        for items in self._runs():
+            for name in sorted(items, key=path_of):
+                if len(part.items) == ELEMENTS_MAX or size >= PORTION_BYTES:
+                    yield part._replace(after=1)
+                    part, size = Portion(self._kind, {}, part.end), 0
+                part.items[name] = content = items[name]
+                size += len(name) + len(content)
+        if part.items:
+            yield part
+
+    def _runs(self) -> Iterator[Items]:
+        """Yield the items, as many at a time as are sorted together."""
+        run: Items = {}
+        size = 0
+        for items in self._pages():
+            for name, content in items.items():
+                if len(name) + len(content) > BYTES_MAX:
+                    self.flaws[f"a field or member is above {BYTES_MAX} bytes"] = None
+                    continue
+                run[name] = content
+                size += len(name) + len(content)
+            if len(run) >= SORTED_ITEMS or size >= SORTED_BYTES:
+                yield run
+                run, size = {}, 0
+        yield run
+
+    def _pages(self) -> Iterator[Items]:
+        cursor, count = b"0", FIRST_COUNT
+        while True:
+            scan = [_SCANS[self._kind], self._name, cursor, b"COUNT", b"%d" % count]
+            [reply] = self._ask([scan])
+            if isinstance(reply, Refusal):
+                self.flaws[reply.message] = None
+                return
+            if isinstance(reply, TooLarge):
+                if count == 1:
+                    why = f"the copy ends before items above {REPLY_BYTES_MAX} bytes"
+                    self.flaws[why] = None
+                    return
+                count = max(count // 10, 1)
+                continue
+            cursor, words = reply
+            yield (items := items_of(self._kind, words))
+            if cursor == b"0":
+                return
+            size = 1 + sum(map(len, words))
+            count = min(1 + max(len(items), 1) * PORTION_BYTES // size, ELEMENTS_MAX)

@@ -1,0 +1,162 @@
+"""
+Lets an installed Redis or Valkey read an RDB file, and serve it on a private socket.
+
+Invariants: the file is not changed, and no other user reaches the server.  A server
+that has not read the whole file, with its checksum, serves nothing.  A snapshot that
+is known to lack the later writes of an append-only file is refused.
+"""
+
+from __future__ import annotations
+
+import glob
+import gzip
+import mmap
+import re
+import shutil
+import subprocess
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from itertools import product
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from twisted_kvs import clock
+from twisted_kvs.cli.transfer.backups.files import content_of
+from twisted_kvs.cli.transfer.backups.foreign_files import HEAD_BYTES
+from twisted_kvs.cli.transfer.backups.output import exiting_on_signals
+from twisted_kvs.cli.transfer.redis_connection import RedisTls, RedisUrl
+from twisted_kvs.core.errors import BadRequest, Unanswered
+
+from .source import logged_in
+
+PROGRAMS = "valkey-server", "redis-server"
+START_S, BYTES_PER_S = 60.0, 2**20
+"""A server gets this time to read the file, and a second more for so many bytes."""
+_POLL_S = 0.05
+_OPTIONS = (
+    *("--port", "0", "--unixsocket", "socket", "--unixsocketperm", "700"),
+    *("--save", "", "--appendonly", "no", "--dbfilename", "dump.rdb"),
+    # A server refuses a file with a database that it lacks.
+    *("--databases", "1024", "--logfile", "log"),
+)
+_RELAXED = "--rdb-version-check", "relaxed"
+"""Valkey then reads an unknown format, and fails only at a type that it lacks."""
+_BASE = b"\xfa\x08aof-base\xc0\x01"
+"""The field by which a snapshot says that append-only files continue it."""
+_END_AND_COMMAND = re.compile(rb"\xff.{8}(#TS:\d+\r\n)?\*\d+\r\n\$", re.DOTALL)
+"""A snapshot ends with this byte and a checksum."""
+_FAULT = re.compile(
+    r"^\d+:\w .*? # (.*(?:RDB|[Ss]hort read|checksum|signature|module|FATAL).*)", re.M
+)
+
+
+@contextmanager
+def serving(path: str, warn: Callable[[str], object]) -> Iterator[RedisUrl]:
+    """
+    Yield the address of a server with the keys of a file, which may be gzipped.
+
+    :raises BadRequest: if no server is installed, none reads the file, or later writes
+        belong to it.
+    """
+    programs = list(filter(None, map(shutil.which, PROGRAMS)))
+    if not programs:
+        raise BadRequest(
+            f"{path} is an RDB file; to read it, install redis-server or "
+            "valkey-server, or start a Redis with it and run: kvs import redis://HOST"
+        )
+    faults: dict[str, str] = {}
+    with exiting_on_signals(), TemporaryDirectory(prefix="kvs-") as directory:
+        place = Path(directory)
+        _put(path, place / "dump.rdb")
+        url = RedisUrl(str(place / "socket"), 0, False, (), None)
+        _check_later_writes(Path(path), place / "dump.rdb", warn)
+        for options, program in product([(), _RELAXED], programs):
+            name = Path(program).name
+            if options and "format version" not in faults[name]:
+                continue
+            with _started(program, place, options) as server:
+                if _has_loaded(server, url, (place / "dump.rdb").stat().st_size):
+                    yield url
+                    return
+            # A server that lacks an option logs nothing.
+            ended = faults.get(name, f"exit status {server.returncode}")
+            faults[name] = _fault(place / "log") or ended
+    raise BadRequest(
+        f"{path} is damaged, or needs a newer server or a module; nothing was imported "
+        f"({'; '.join(map(': '.join, faults.items()))})"
+    )
+
+
+def _check_later_writes(path: Path, dump: Path, warn: Callable[[str], object]) -> None:
+    """Refuse a snapshot with the commands of an append-only file after or beside it."""
+    with (
+        dump.open("rb") as file,
+        mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content,
+    ):
+        is_base = _BASE in content[:HEAD_BYTES]
+        # A value may have such bytes too, so the end of the file decides first.
+        is_snapshot = content[-9:-8] == b"\xff" and content[-2:] != b"\r\n"
+        goes_on = not is_snapshot and bool(_END_AND_COMMAND.search(content))
+    named = re.match(r"(.+)\.[0-9]+\.base\.rdb", path.name)
+    logs = [*path.parent.glob(f"{glob.escape(named[1])}.*.incr.aof*")] if named else []
+    # To replay them here would let a file run any command, such as CONFIG SET.
+    if goes_on or any(one.stat().st_size for one in logs):
+        where = "its commands" if goes_on else "the *.incr.aof beside it"
+        raise BadRequest(
+            f"{path} is an append-only file of Redis, whose snapshot lacks the later "
+            f"writes in {where}; start a Redis with it and --appendonly yes, and run: "
+            "kvs import redis://HOST"
+        )
+    if not logs and (named or is_base):
+        warn(
+            f"{path} is only the base of an append-only file, and lacks the later "
+            "writes in its *.incr.aof"
+        )
+
+
+def _put(path: str, place: Path) -> None:
+    with open(path, "rb") as file:
+        is_packed = file.read(2) == gzip.compress(b"")[:2]
+    if is_packed:
+        with place.open("wb") as unpacked:
+            unpacked.writelines(content_of(path))
+    else:
+        place.symlink_to(Path(path).resolve())
+
+
+@contextmanager
+def _started(
+    program: str, place: Path, options: Sequence[str]
+) -> Iterator[subprocess.Popen[bytes]]:
+    (place / "log").write_bytes(b"")
+    quiet = subprocess.DEVNULL
+    with subprocess.Popen(  # noqa: S603  # one of PROGRAMS, with fixed options
+        [Path(program).absolute(), *_OPTIONS, *options],
+        cwd=place,
+        stdin=quiet,
+        stdout=quiet,
+        stderr=quiet,
+    ) as server:
+        try:
+            yield server
+        finally:
+            server.kill()
+
+
+def _has_loaded(server: subprocess.Popen[bytes], url: RedisUrl, size: int) -> bool:
+    """Wait until a server has read its file, or has ended."""
+    limit_s = START_S + size / BYTES_PER_S
+    until = clock.seconds() + limit_s
+    while server.poll() is None:
+        with suppress(Unanswered), logged_in(url, RedisTls()):
+            return True
+        if clock.seconds() > until:
+            raise Unanswered(f"the server has not read the RDB file in {limit_s:.0f} s")
+        time.sleep(_POLL_S)
+    return False
+
+
+def _fault(log: Path) -> str:
+    found = _FAULT.search(log.read_text("utf-8", "replace"))
+    return found[1][:200] if found else ""

@@ -1,0 +1,114 @@
+"""
+Reads a list or stream of a running Redis page by page.
+
+Redis reads a list only by index.  So each page checks that the element before it is
+still in its place, and the import reports a list that has shifted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from msgspec.msgpack import encode
+
+from twisted_kvs.cli.transfer.redis_connection import Ask, Refusal
+from twisted_kvs.commands.families.streams import STREAM
+from twisted_kvs.commands.list_chunks import ELEMENTS_MAX, EXCERPT_BYTES, Excerpt
+from twisted_kvs.commands.sequences.sequence import ELEMENT_BYTES_MAX
+from twisted_kvs.commands.sequences.stream_ids import id_text, parse_id
+from twisted_kvs.core.crdt.contents import ValueKind
+from twisted_kvs.core.errors import TooLarge
+
+from .consumer_groups import SourceGroups
+
+FIRST_COUNT = 50
+"""The elements of the first page; their size decides that of the next one."""
+
+
+class SourceSequence:
+    """One list or stream of the Redis from which keys are imported."""
+
+    def __init__(self, ask: Ask, name: bytes, kind: ValueKind, length: int) -> None:
+        """
+        :param ask: pipelines commands, and yields their replies.
+        :param length: at most so many elements are read, however many are pushed.
+        """
+        self._ask, self._name, self._kind, self._length = ask, name, kind, length
+        self._groups: SourceGroups | None = None
+        self.flaws: dict[str, None] = {}
+        """Why the copy is not exact; final when ``parts`` is exhausted."""
+
+    def inspect(self, ask: Ask) -> None:
+        """
+        Read a stream's last id, and let ``parts`` read its consumer groups.
+
+        :param ask: yields every error of Redis as a ``Refusal``.
+        """
+        self._groups = SourceGroups(ask, self._name, self.flaws)
+
+    def parts(self) -> Iterator[Excerpt]:
+        """Yield the elements in order; ``after`` is 0 only in the last excerpt."""
+        part, size = Excerpt(self._kind, [], []), 0
+        for entry_id, content in self._elements():
+            if len(part.contents) == ELEMENTS_MAX or size >= EXCERPT_BYTES:
+                yield part._replace(after=1)
+                part, size = Excerpt(self._kind, [], [], before=part.end), 0
+            part.contents.append(content)
+            size += len(content)
+            if entry_id:
+                part.ids.append(entry_id)
+        if self._groups is not None:
+            end = max([self._groups.last_id, *part.ids[-1:]])
+            part = part._replace(last_id=end)
+            for group in self._groups.parts(end):
+                if part.end:
+                    yield part._replace(after=1)
+                part = Excerpt(STREAM, [], [], end, part.end, groups=(group,))
+        if part.contents or self._kind is STREAM:
+            yield part
+
+    def _elements(self) -> Iterator[tuple[int, bytes]]:
+        """Yield each element's id, which is 0 in a list, and its content."""
+        done, count, last = 0, FIRST_COUNT, (0, b"")
+        while done < self._length:
+            count = min(count, self._length - done)
+            page = self._page(done, count, last)
+            if page is None and count > 1:
+                count = max(count // 10, 1)
+                continue
+            sizes = [len(content) for _, content in page or ()]
+            if page is None or max(sizes, default=0) > ELEMENT_BYTES_MAX:
+                why = f"the copy ends before an element above {ELEMENT_BYTES_MAX} bytes"
+                self.flaws[why] = None
+                return
+            yield from page
+            if len(page) < count:
+                return
+            done, last = done + count, page[-1]
+            count = min(1 + count * EXCERPT_BYTES // (1 + sum(sizes)), ELEMENTS_MAX)
+
+    def _page(
+        self, done: int, count: int, last: tuple[int, bytes]
+    ) -> list[tuple[int, bytes]] | None:
+        """Return the elements that follow ``last``; None if they are too large."""
+        name = self._name
+        if self._kind is STREAM:
+            start = id_text(last[0] + 1)
+            [reply] = self._ask(
+                [[b"XRANGE", name, start, b"+", b"COUNT", b"%d" % count]]
+            )
+        else:
+            span = [b"LRANGE", name, b"%d" % done, b"%d" % (done + count - 1)]
+            check = [[b"LINDEX", name, b"%d" % (done - 1)]] if done else []
+            reply, *before = self._ask([span, *check])
+            if before and before != [last[1]]:
+                why = "it has changed while it was read; stop its clients, import again"
+                self.flaws[why] = None
+        if isinstance(reply, Refusal):
+            self.flaws[reply.message] = None
+            return []
+        if isinstance(reply, TooLarge):
+            return None
+        if self._kind is STREAM:
+            return [(parse_id(text), encode(fields)) for text, fields in reply]
+        return [(0, content) for content in reply]

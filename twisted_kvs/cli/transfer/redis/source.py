@@ -1,0 +1,357 @@
+"""
+Reads all keys of a running Redis, Valkey or KeyDB, or of all masters of a cluster.
+
+Invariants: nothing is written to the source.  The size of a value is asked first, so
+that a huge one does not block the server.  Of a large value, only a part is in memory.
+
+There is no ``MULTI``: a Redis at ``maxmemory`` refuses even reads in it, and a cluster
+refuses keys of several slots.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
+from functools import partial
+from typing import Any, NamedTuple
+
+from twisted_kvs.cli.transfer.libraries import read_libraries
+from twisted_kvs.cli.transfer.loads.migration import LeftOut, Moved, Outcome
+from twisted_kvs.cli.transfer.redis_connection import (
+    RedisLink,
+    RedisTls,
+    RedisUrl,
+    Refusal,
+    Words,
+)
+from twisted_kvs.commands.families.expiry import EXPIRES_MAX_US
+from twisted_kvs.commands.list_chunks import Excerpt
+from twisted_kvs.core.crdt.contents import Content, ValueKind, pack_content
+from twisted_kvs.core.crdt.draft import BYTES_MAX, ITEMS_MAX
+from twisted_kvs.core.errors import BadRequest, TooLarge, Unanswered
+from twisted_kvs.core.keys.databases import DATABASES
+from twisted_kvs.core.values import VALUE_BYTES_MAX, to_stored
+from twisted_kvs.slots import SLOTS
+from twisted_kvs.web.bulk.group_lines import GroupPart
+
+from .collections import SourceCollection, items_of
+from .sequences import SourceSequence
+
+SCAN_COUNT = b"500"
+GROUP_BYTES = 2**20
+"""About how many bytes one pipeline reads; the source Redis buffers its replies."""
+_GONE = -2
+"""The reply of ``PTTL`` for a key without a value."""
+_ITEM_BYTES = 100
+"""The assumed size of a field or member, to estimate a value's size from its count."""
+_DATABASE = re.compile(r"^db([0-9]+):keys=([0-9]+)(.*)", re.MULTILINE)
+_LOADING = re.compile("^(loading|master(_[0-9]+)?_sync_in_progress):1", re.MULTILINE)
+"""
+Matches an ``INFO`` of a server that is loading its data or syncing from a master.
+KeyDB numbers its masters, if it has several.
+"""
+_LINK_DOWN = re.compile("^master(?:_[0-9]+)?_link_down_since_seconds:(-?[0-9]+)", re.M)
+_NEVER_S = 10**9
+"""
+A replication link that is reported down for this long was never up: old versions of
+Redis count from 1970, and newer ones report -1.
+"""
+_OTHER_TYPE = "its type has changed meanwhile"
+_REREADS = 2
+_OF_ONE_KEY = {
+    "WRONGTYPE": _OTHER_TYPE,
+    "MOVED |ASK ": "it is moving to another node of the cluster",
+    "NOPERM .*(?i:to access)": "this user may not read it",
+}
+"""The Redis errors that concern only one key, with reasons; the import skips it."""
+FIELDS_EXPIRE = re.compile("(?:subexpiry|keys_with_volatile_items)=([1-9][0-9]*)")
+
+
+class RedisType(NamedTuple):
+    """The Redis commands that measure and read one type of value, such as a hash."""
+
+    kind: ValueKind
+    measure: bytes
+    read: bytes
+    arguments: Words = ()
+
+
+_STRING = RedisType(ValueKind.STRING, b"STRLEN", b"GET")
+TYPES = {
+    b"string": _STRING,
+    b"hash": RedisType(ValueKind.HASH, b"HLEN", b"HGETALL"),
+    b"set": RedisType(ValueKind.SET, b"SCARD", b"SMEMBERS"),
+    b"zset": RedisType(
+        ValueKind.ZSET, b"ZCARD", b"ZRANGE", (b"0", b"-1", b"WITHSCORES")
+    ),
+    b"list": RedisType(ValueKind.LIST, b"LLEN", b"LRANGE"),
+    b"stream": RedisType(ValueKind.STREAM, b"XLEN", b"XRANGE"),
+}
+
+
+def read_redis(url: RedisUrl, tls: RedisTls) -> Iterator[Outcome]:
+    """
+    Yield the keys of a Redis server or cluster: of all databases, or the URL's one.
+    Its libraries of functions come last.
+
+    :raises KVSError: if a server fails or refuses, or may lack the data.
+    """
+    libraries: list[Outcome] = []
+    for redis, info in masters(url, tls):
+        with answering(redis.url):
+            for one in databases_in(redis.url, info):
+                if isinstance(one, LeftOut):
+                    yield one
+                    continue
+                if one:
+                    redis.ask(b"SELECT", b"%d" % one)
+                yield from _scan(redis, one)
+            # Each master of a cluster has them.
+            found = [x for x in read_libraries(redis, info) if x not in libraries]
+            libraries += found
+    yield from libraries
+
+
+def masters(url: RedisUrl, tls: RedisTls) -> Iterator[tuple[RedisLink, str]]:
+    """Yield a connection to a server, or to each master of a cluster, with its INFO."""
+    with logged_in(url, tls) as (redis, info):
+        if "cluster_enabled:1" not in info:
+            yield redis, info
+            return
+        slots = _slots(redis)
+    for master in dict.fromkeys(master for _, _, master in slots):
+        with logged_in(master, tls) as (redis, info):
+            yield redis, info
+            # Keys may have gone to a master that was read before.
+            if _slots(redis) != slots:
+                raise Unanswered(
+                    f"the slots of the cluster of {url} have moved; import again"
+                )
+
+
+@contextmanager
+def logged_in(url: RedisUrl, tls: RedisTls) -> Iterator[tuple[RedisLink, str]]:
+    """Yield a connection and its ``INFO``; refuse a Sentinel or a loading server."""
+    with closing(RedisLink(url, tls)) as redis:
+        if url.credentials:
+            redis.ask(b"AUTH", *url.credentials)
+        reply = redis.ask(b"INFO")
+        info = reply.decode(errors="replace") if isinstance(reply, bytes) else ""
+        if "_mode:sentinel" in info:
+            raise BadRequest(f"{url} is a Sentinel; name the Redis that it monitors")
+        if _LOADING.search(info):
+            raise Unanswered(f"Redis at {url} is loading its data; try again later")
+        if "# Keyspace" not in info:
+            raise Unanswered(f"{url} is no Redis: its INFO names no databases")
+        with answering(url):
+            yield redis, info
+
+
+@contextmanager
+def answering(url: RedisUrl) -> Iterator[None]:
+    """Turn the errors that a reply of the wrong shape causes into ``Unanswered``."""
+    try:
+        yield
+    except (TypeError, ValueError):
+        raise Unanswered(f"{url} does not answer as Redis does") from None
+
+
+def fields_of(info: str) -> dict[str, str]:
+    """Return the fields of an ``INFO`` by name."""
+    return dict(re.findall(r"^([^#:\s]+):(.*?)\r?$", info, re.MULTILINE))
+
+
+def _slots(redis: RedisLink) -> list[tuple[int, int, RedisUrl]]:
+    """
+    Return the slot ranges of a Redis Cluster: first slot, last slot, master's URL.
+    """
+    reply: Any = redis.ask(b"CLUSTER", b"SLOTS")
+    slots = []
+    for first, last, (host, port, *_), *_ in reply:
+        # A node that does not know its own address names none.
+        name = str(host or b"", "ascii") or redis.url.host
+        slots.append((first, last, redis.url._replace(host=name, port=int(port))))
+    if unserved := SLOTS - sum(last - first + 1 for first, last, _ in slots):
+        raise BadRequest(
+            f"{unserved} slots of the cluster of {redis.url} have no master, so keys "
+            "would be missing; see: redis-cli --cluster check"
+        )
+    return sorted(slots, key=lambda one: one[0])
+
+
+def _check_master(url: RedisUrl, info: str) -> Iterator[LeftOut]:
+    """Refuse a Redis replica that never synced; warn if one has lost its master."""
+    for down_s in map(int, _LINK_DOWN.findall(info)):
+        if not (0 <= down_s < _NEVER_S and _DATABASE.search(info)):
+            raise BadRequest(
+                f"Redis at {url} is a replica that has not reached its master; name "
+                "the master, or, to copy what it has, send it: REPLICAOF NO ONE"
+            )
+        why = f"the replica {url} has not reached it for {down_s} s"
+        yield LeftOut("the last writes of the master", why, 0)
+
+
+def databases_in(url: RedisUrl, info: str) -> Iterator[int | LeftOut]:
+    """Yield the databases to read, and what an ``INFO`` shows that a copy will lack."""
+    yield from _check_master(url, info)
+    listed = _DATABASE.findall(info)
+    if "server_name:twisted-kvs" in info:
+        # This store counts its keys in the background, so INFO may lack some.
+        listed = [(number, 0, "") for number in range(DATABASES)]
+    for number, keys, more in listed:
+        database = int(number)
+        if url.database not in {None, database}:
+            continue
+        if database >= DATABASES:
+            why = f"there are only databases 0 to {DATABASES - 1}"
+            yield LeftOut(f"database {database}", why, int(keys))
+            continue
+        if found := FIELDS_EXPIRE.search(more):
+            what = f"the times to live of single fields in database {database}"
+            yield LeftOut(what, f"they do not expire here (hashes: {found[1]})", 0)
+        yield database
+
+
+def _scan(redis: RedisLink, database: int) -> Iterator[Outcome]:
+    cursor = b"0"
+    while True:
+        page: Any = redis.ask(b"SCAN", cursor, b"COUNT", SCAN_COUNT)
+        cursor, names = page
+        yield from _read_keys(redis, database, names)
+        if cursor == b"0":
+            return
+
+
+def ask_about_keys(redis: RedisLink, commands: Sequence[Words]) -> Iterator[Any]:
+    """
+    Pipeline commands and yield the replies; an error about one key is a ``Refusal``.
+
+    :raises BadRequest: for any other error reply.
+    """
+    for words, reply in zip(commands, redis.pipeline(commands), strict=True):
+        if isinstance(reply, Refusal):
+            whys = [y for x, y in _OF_ONE_KEY.items() if re.match(x, reply.message)]
+            if not whys:
+                raise redis.refused(words[0], reply)
+            yield Refusal(whys[0])
+        else:
+            yield reply
+
+
+def _read_keys(
+    redis: RedisLink, database: int, names: list[bytes]
+) -> Iterator[Outcome]:
+    """Yield some keys; start again with those whose type changes before the read."""
+    for _ in range(_REREADS):
+        changed = set()
+        for one in _page(redis, database, names):
+            if isinstance(one, LeftOut) and one.keys and one.why == _OTHER_TYPE:
+                changed.add(one)
+            else:
+                yield one
+        if not changed:
+            return
+        names = [n for n in names if LeftOut.key(database, n, _OTHER_TYPE) in changed]
+    yield from _page(redis, database, names)
+
+
+def _page(redis: RedisLink, database: int, names: list[bytes]) -> Iterator[Outcome]:
+    typed = []
+    types = list(ask_about_keys(redis, [[b"TYPE", name] for name in names]))
+    for name, type_name in zip(names, types, strict=True):
+        if isinstance(type_name, Refusal):
+            yield LeftOut.key(database, name, type_name.message)
+        elif type_name in TYPES:
+            typed.append((name, TYPES[type_name]))
+        elif type_name != b"none":
+            yield LeftOut.key(database, name, f"it is a {str(type_name, 'latin-1')}")
+    counts = list(ask_about_keys(redis, [[t.measure, n] for n, t in typed]))
+    group: list[tuple[bytes, RedisType]] = []
+    size = 0
+    for (name, of), count in zip(typed, counts, strict=True):
+        # After a refusal, reading the value reports the error.
+        length = 0 if isinstance(count, Refusal) else count
+        if of.kind.is_sequence or (of.kind.is_collection and length > ITEMS_MAX):
+            yield from _in_parts(redis, database, name, of)
+            continue
+        if length > VALUE_BYTES_MAX:
+            why = f"the value has {length} bytes; the limit is {VALUE_BYTES_MAX}"
+            yield LeftOut.key(database, name, why)
+            continue
+        size += length if of is _STRING else length * _ITEM_BYTES
+        group.append((name, of))
+        if size >= GROUP_BYTES:
+            yield from _values(redis, database, group)
+            group, size = [], 0
+    yield from _values(redis, database, group)
+
+
+def _in_parts(
+    redis: RedisLink, database: int, name: bytes, of: RedisType
+) -> Iterator[Outcome]:
+    """Yield the parts of a value, and then what the copy lacks."""
+    ask, now_us = partial(ask_about_keys, redis), time.time_ns() // 1000
+    length, ttl_ms = ask([[of.measure, name], [b"PTTL", name]])
+    if refusals := [one for one in (length, ttl_ms) if isinstance(one, Refusal)]:
+        yield LeftOut.key(database, name, refusals[0].message)
+    elif ttl_ms != _GONE:
+        source: SourceSequence | SourceCollection
+        if of.kind.is_collection:
+            source = SourceCollection(ask, name, of.kind)
+        else:
+            source = SourceSequence(ask, name, of.kind, length)
+            if of.kind is ValueKind.STREAM:
+                source.inspect(redis.pipeline)
+        for part in source.parts():
+            goes_on, group = part.after > 0, None
+            if isinstance(part, Excerpt) and part.groups:
+                group, part = GroupPart.of(*part.groups[0]), part._replace(groups=())
+            value, expires = part._replace(after=0).pack(), _expiry(now_us, ttl_ms)
+            yield Moved(database, name, value, expires, part.before, goes_on, group)
+        for why in source.flaws:
+            yield LeftOut(f"a part of {LeftOut.key(database, name, why).what}", why, 0)
+
+
+def _expiry(now_us: int, ttl_ms: int) -> int:
+    return min(now_us + ttl_ms * 1000, EXPIRES_MAX_US) if ttl_ms >= 0 else 0
+
+
+def _values(
+    redis: RedisLink, database: int, group: list[tuple[bytes, RedisType]]
+) -> Iterator[Outcome]:
+    commands: list[Words] = []
+    for name, of in group:
+        # In this order, a key that expires in between is not kept for ever.
+        commands += [of.read, name, *of.arguments], [b"PTTL", name]
+    # Take the time before the server answers, so that no TTL becomes longer here.
+    now_us = time.time_ns() // 1000
+    replies, large = ask_about_keys(redis, commands), []
+    for (name, of), reply, ttl_ms in zip(group, replies, replies, strict=True):
+        if refusals := [one for one in (reply, ttl_ms) if isinstance(one, Refusal)]:
+            yield LeftOut.key(database, name, refusals[0].message)
+        elif reply not in (None, []) and ttl_ms != _GONE:
+            try:
+                yield Moved(database, name, _stored(of, reply), _expiry(now_us, ttl_ms))
+            except TooLarge as error:
+                if of is _STRING:
+                    yield LeftOut.key(database, name, str(error))
+                else:
+                    large.append((name, of))
+    # Only now is the connection free for other commands.
+    for name, of in large:
+        yield from _in_parts(redis, database, name, of)
+
+
+def _stored(of: RedisType, reply: Any) -> bytes:
+    """Convert a Redis reply to this store's encoding; raise ``TooLarge`` if too big."""
+    if isinstance(reply, TooLarge):
+        raise reply
+    if of is _STRING:
+        return to_stored(reply, VALUE_BYTES_MAX)
+    items = items_of(of.kind, reply)
+    size = sum(map(len, items)) + sum(map(len, items.values()))
+    if size > BYTES_MAX or len(items) > ITEMS_MAX:
+        raise TooLarge("the value does not fit into one line")
+    return pack_content(Content(of.kind, items))

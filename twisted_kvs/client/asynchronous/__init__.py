@@ -1,0 +1,1 @@
+"""What the clients for asyncio and for Twisted share."""

@@ -1,0 +1,241 @@
+"""Run calls and change feeds with ``await``, for the asyncio and Twisted clients."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from typing import Any, NoReturn, Protocol, TypeVar
+
+from twisted_kvs.client.connections.http1 import BadResponse, Response
+from twisted_kvs.client.connections.nodes import NodeAddress
+from twisted_kvs.client.connections.pool import CLOSED, LATE, reason
+from twisted_kvs.client.mirror import Mirror
+from twisted_kvs.client.protocol.listing import Pages
+from twisted_kvs.client.protocol.session import NoResponse, Outcome, Send, Step, Steps
+from twisted_kvs.client.protocol.watching import (
+    ChangeFeed,
+    Listen,
+    Receive,
+    StreamOutcome,
+    StreamStep,
+    StreamSteps,
+)
+from twisted_kvs.client.results import Changes
+
+_T = TypeVar("_T")
+
+
+class Calls(Protocol):
+    """A semaphore that limits how many calls of a client are in progress."""
+
+    def acquire(self) -> Awaitable[object]:
+        """Wait until another call may begin."""
+
+    def release(self) -> object:
+        """Let the next waiting call begin."""
+
+
+class Timer(Protocol):
+    """A delayed call of asyncio or Twisted."""
+
+    def cancel(self) -> object:
+        """Cancel the delayed call."""
+
+
+async def run(
+    steps: Steps[_T], carry_out: Callable[[Step], Awaitable[Outcome]], calls: Calls
+) -> _T:
+    """Perform the I/O steps that a call yields, and return the call's result."""
+    await calls.acquire()
+    try:
+        outcome: Outcome = None
+        while True:
+            outcome = await carry_out(steps.send(outcome))
+    except StopIteration as end:
+        result: _T = end.value
+        return result
+    finally:
+        calls.release()
+
+
+def raise_late(*_: object) -> NoReturn:
+    """Raise ``TimeoutError``, as sockets do; a callback for ``Deferred.addTimeout``."""
+    raise TimeoutError
+
+
+async def all_pages(
+    read: Callable[[str], Pages[_T]],
+    run_call: Callable[[Pages[_T]], Awaitable[tuple[list[_T], str | None]]],
+) -> AsyncIterator[_T]:
+    """Yield all items of a paginated listing, fetching one page after another."""
+    after: str | None = ""
+    while after is not None:
+        page, after = await run_call(read(after))
+        for one in page:
+            yield one
+
+
+class StreamConnection(Protocol):
+    """A connection on which a client receives the change feed."""
+
+    def send(self, request: bytes) -> None:
+        """Send the request that starts the feed."""
+
+    async def receive(self, limit_s: float) -> bytes:
+        """Wait for bytes of the feed; empty at its end.  ``OSError`` on a timeout."""
+
+    def close(self) -> None:
+        """Abort the connection."""
+
+
+class Background(Protocol):
+    """The task that keeps a mirror up to date: an asyncio ``Task``, or a Deferred."""
+
+    def cancel(self) -> object:
+        """Cancel the task."""
+
+
+class AsyncWatchStream:
+    """Performs the I/O of a change feed with ``await``, on a dedicated connection."""
+
+    def __init__(
+        self,
+        carry_out: Callable[[Step], Awaitable[Outcome]],
+        connect: Callable[[NodeAddress, float], Awaitable[StreamConnection]],
+    ) -> None:
+        """
+        Begin without a connection; the feed's first ``Listen`` step opens one.
+
+        :param carry_out: performs all steps other than ``Listen`` and ``Receive``.
+        :param connect: raises OSError if there is no connection in time.
+        """
+        self._carry_out_other = carry_out
+        self._connect = connect
+        self._connection: StreamConnection | None = None
+        self._background: Background | None = None
+
+    async def watch(self, feed: ChangeFeed) -> AsyncIterator[Changes]:
+        """Yield changes for ever."""
+        try:
+            while True:
+                yield await self._run(feed.next())
+        finally:
+            self._close()
+
+    async def fill(
+        self,
+        mirror: Mirror,
+        begin: Callable[[Coroutine[Any, Any, None]], Background],
+    ) -> Mirror:
+        """
+        Wait until a mirror is complete, then keep it up to date in the background.
+
+        :param begin: starts a coroutine as a background task.
+        """
+        try:
+            await self._run(mirror.update())
+        except BaseException:
+            self._close()
+            raise
+        self._background = begin(self._keep(mirror))
+        return mirror
+
+    def stop(self) -> None:
+        """Cancel the background task that keeps a mirror up to date."""
+        if self._background is not None:
+            self._background.cancel()
+
+    async def _keep(self, mirror: Mirror) -> None:
+        try:
+            while True:
+                await self._run(mirror.update())
+        finally:
+            self._close()
+
+    async def _run(self, steps: StreamSteps[_T]) -> _T:
+        try:
+            step = next(steps)
+            while True:
+                step = steps.send(await self._carry_out(step))
+        except StopIteration as end:
+            result: _T = end.value
+            return result
+
+    async def _carry_out(self, step: StreamStep) -> StreamOutcome:
+        if not isinstance(step, Listen | Receive):
+            return await self._carry_out_other(step)
+        try:
+            if isinstance(step, Receive):
+                assert self._connection is not None
+                return await self._connection.receive(step.limit_s)
+            self._close()
+            self._connection = await self._connect(step.node, step.limit_s)
+            self._connection.send(step.request)
+        except OSError as error:
+            return NoResponse(reason(error))
+        return None
+
+    def _close(self) -> None:
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None
+
+
+class PendingResponse:
+    """Collects the response to one request from callbacks, and applies its timeouts."""
+
+    def __init__(
+        self,
+        step: Send,
+        *,
+        now: Callable[[], float],
+        later: Callable[[float, Callable[[], None]], Timer],
+        done: Callable[[Response | NoResponse], object],
+    ) -> None:
+        """
+        Start the timeout; create this object when the request is sent.
+
+        :param done: called once, with the outcome.
+        """
+        self._response = Response()
+        self._now = now
+        self._later = later
+        self._done = done
+        self._until = now() + step.total_s
+        self._begun = self._ended = False
+        self._timer: Timer = later(step.answer_s, self._late)
+
+    def received(self, piece: bytes) -> None:
+        """Parse more bytes; call ``done`` when the response is complete or invalid."""
+        if self._ended:
+            return
+        try:
+            if self._response.feed(piece):
+                self._end(self._response)
+                return
+        except BadResponse as error:
+            self._end(NoResponse(str(error)))
+            return
+        if not self._begun:
+            self._begun = True
+            self._timer.cancel()
+            self._timer = self._later(max(0, self._until - self._now()), self._late)
+
+    def closed(self) -> None:
+        """End the request: it fails, unless the close marks the end of the response."""
+        if not self._ended:
+            self._end(self._response if self._response.end() else NoResponse(CLOSED))
+
+    def cancel(self) -> None:
+        """Stop waiting for the response, without calling ``done``."""
+        if not self._ended:
+            self._ended = True
+            self._timer.cancel()
+
+    def _end(self, outcome: Response | NoResponse) -> None:
+        self.cancel()
+        self._done(outcome)
+
+    def _late(self) -> None:
+        # Twisted does not allow to cancel the call that is being made.
+        self._ended = True
+        self._done(NoResponse(LATE))

@@ -1,0 +1,148 @@
+"""Parse node addresses, and keep the order in which a client tries the nodes."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from twisted_kvs.client.arguments import variable
+from twisted_kvs.core.errors import BadName
+
+from .own_ports import OwnPorts
+
+_LABEL = "[A-Za-z0-9_-]{1,63}"
+_NODE = re.compile(
+    rf"(?:(https?)://)?(?:\[([0-9A-Fa-f:.]+)\]|({_LABEL}(?:\.{_LABEL})*\.?))"
+    r"(?::(\d{1,5}))?/?"
+)
+_IPV4 = re.compile(r"[0-9.]+")
+_PORTS = {"http": 80, "https": 443}
+_FORMS = "host:port, as in 10.0.0.21:8080, or a URL with http or https"
+DEMO_NODES = 4
+DEMO_PORT = 8081
+NODES_DEFAULT = ",".join(
+    f"127.0.0.1:{port}" for port in (8080, *range(DEMO_PORT, DEMO_PORT + DEMO_NODES))
+)
+"""The default addresses: a local node without configuration, then the demo's nodes."""
+
+
+class NodeAddress(NamedTuple):
+    """One address of a node."""
+
+    url: str
+    """The URL of the node: scheme, host as the program gave it, and port."""
+    host: str
+    port: int
+    address: str
+    """IP address; empty if the name has not been looked up."""
+
+    @property
+    def tls(self) -> bool:
+        """Whether the node is asked over TLS."""
+        return self.url.startswith("https:")
+
+    def at_port(self, port: int) -> NodeAddress:
+        """Return this address with another port."""
+        url = f"{self.url.rpartition(':')[0]}:{port}"
+        return NodeAddress(url, self.host, port, self.address)
+
+
+def parse_nodes(
+    given: str | Sequence[str] | None, *, tls: bool
+) -> tuple[NodeAddress, ...]:
+    """
+    Parse the ``nodes`` argument of a client into addresses.
+
+    :param given: ``host:port`` or URLs, as a list or separated by commas; None: those
+        in the variable ``KVS_NODE``, else ``NODES_DEFAULT``.
+    :param tls: whether those without a scheme are asked over TLS.
+    :raises BadName: if there is none, or one of them is invalid.
+    """
+    if given is None:
+        given = variable("KVS_NODE") or NODES_DEFAULT
+    texts: object = given.split(",") if isinstance(given, str) else given
+    if isinstance(texts, bytes) or not isinstance(texts, Iterable):
+        texts = [texts]
+    nodes = tuple(_parse_node(text, tls=tls) for text in texts)
+    if not nodes:
+        raise BadName("got no node to ask, expected one at least")
+    return nodes
+
+
+def _parse_node(given: object, *, tls: bool) -> NodeAddress:
+    if not isinstance(given, str):
+        raise BadName(f"got {type(given).__name__} as a node, expected a str: {_FORMS}")
+    text = given.strip()
+    if text.startswith(("redis:/", "rediss:/", "valkey:/", "valkeys:/")):
+        # Without the URL, which may contain a password.
+        raise BadName(f"got a Redis URL as a node, expected its HTTP port: {_FORMS}")
+    found = _NODE.fullmatch(text)
+    if found and (found[1] or found[4]):
+        scheme = found[1] or ("https" if tls else "http")
+        host = found[2] or found[3]
+        port = int(found[4] or _PORTS[scheme])
+        if 0 < port < 65536:
+            name = f"[{host}]" if found[2] else host
+            is_address = found[2] or _IPV4.fullmatch(host)
+            url = f"{scheme}://{name}:{port}"
+            return NodeAddress(url, host, port, host if is_address else "")
+    raise BadName(f"got {text[:100]!r} as a node, expected {_FORMS}")
+
+
+class Nodes:
+    """
+    The nodes of one cluster in the order in which they are tried.
+
+    Threads share it without a lock: each change replaces the whole order, and one that
+    is lost costs a useless try.
+    """
+
+    def __init__(self, given: tuple[NodeAddress, ...]) -> None:
+        self._given = self._order = given
+        self.answered = False
+        """Whether any node has ever answered this client."""
+        self._lost: dict[NodeAddress, float] = {}
+        self.own_ports = {node.url: OwnPorts(node.url) for node in given}
+
+    @property
+    def first(self) -> NodeAddress:
+        """The node to try next."""
+        return self._order[0]
+
+    def __len__(self) -> int:
+        return len(self._order)
+
+    def found(self, node: NodeAddress, addresses: Iterable[str]) -> NodeAddress:
+        """Replace a host name by its IP addresses, at the front; return the first."""
+        each = [node._replace(address=address) for address in addresses]
+        # Calls that begin together look up the same name, each for itself.
+        replaced = {node, *each}
+        others = [other for other in self._order if other not in replaced]
+        self._order = (*each, *others)
+        return each[0]
+
+    def failed(self, node: NodeAddress) -> None:
+        """Move a failed node to the end of the order, if it is still the first."""
+        if self.first == node:
+            self._order = (*self._order[1:], node)
+
+    def prefer(self, node: NodeAddress) -> None:
+        """Move a node to the front of the order in which nodes are tried."""
+        self._order = (node, *(other for other in self._order if other != node))
+
+    def lost(self, node: NodeAddress, now: float) -> None:
+        """Remember that a node has not answered in time."""
+        self._lost[node] = now
+
+    def is_lost(self, node: NodeAddress, since: float) -> bool:
+        """Whether a request to a node has timed out after the time ``since``."""
+        return self._lost.get(node, since) > since
+
+    def look_up_again(self) -> None:
+        """
+        Forget the IP addresses of host names, which may have changed if none answers.
+        """
+        if any(not node.address for node in self._given):
+            self._order = self._given
+            self._lost = {}

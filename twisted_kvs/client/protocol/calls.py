@@ -1,0 +1,196 @@
+"""The client's calls for single keys and batches, as generators of I/O steps."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+
+from twisted_kvs.client.arguments import Text, text, whole_number, whole_seconds
+from twisted_kvs.client.results import (
+    Fate,
+    Found,
+    Results,
+    Value,
+    Version,
+    Versions,
+    Write,
+    Written,
+    decode_found,
+    decode_value,
+    encode_fields,
+    encode_key,
+    kind_of,
+    with_length,
+)
+from twisted_kvs.core.errors import BadRequest, KVSError, NotFound
+
+from .sequences import ElementPages
+from .session import Call, Session, Steps, quote
+
+
+def read(session: Session, key: Text) -> Steps[Found | None]:
+    """Read a key; a large value takes several requests."""
+    key = session.name("key", key)
+    found = yield from _read_state(session, key)
+    if found is None or not found.length or found.value is not None:
+        return found
+    pages = ElementPages(session, key, found.kind, db=session.db or 0, prefix=key)
+    value = yield from pages.all()
+    stale = found.stale or pages.stale
+    return with_length(found._replace(value=value, stale=stale), len(value))
+
+
+def _read_state(session: Session, key: Text) -> Steps[Found | None]:
+    if session.db is not None:
+        path = f"/v1/keys?key={quote(key)}{session.in_db}"
+        answer = yield from session.request(Call("GET", path, prefix=key, key=key))
+        return decode_found(answer.fields["keys"][0], stale=answer.stale)
+    if not key:
+        raise BadRequest("got an empty key, expected at least one character")
+    try:
+        answer = yield from session.request(
+            Call("GET", f"/kv-store/{quote(key)}", prefix=key, key=key)
+        )
+    except NotFound:
+        return None
+    fields, headers = answer.fields, answer.headers
+    if "value" not in fields:
+        raise BadRequest(f"{key!r} is a reserved name, not a key")
+    value = decode_value(fields)
+    if headers.get("kvs-encoding") == "base64":
+        value = decode_value({"base64": value})
+    return with_length(
+        Found(
+            value=value,
+            etag=headers.get("etag", "").strip('"'),
+            timestamp=fields["timestamp"],
+            node_id=fields["node_id"],
+            expires=headers.get("kvs-expires"),
+            siblings=int(headers.get("kvs-siblings", 1)),
+            stale="kvs-stale" in headers,
+            kind=kind_of(fields),
+        ),
+        fields.get("length"),
+    )
+
+
+def get(session: Session, key: Text, default: Value) -> Steps[Value]:
+    """Read only the value of a key."""
+    found = yield from read(session, key)
+    return default if found is None else found.value
+
+
+def put(session: Session, write: Write, acks: int) -> Steps[Written]:
+    """Write one key."""
+    written = yield from write_one(session, write, acks)
+    assert written is not None
+    return written
+
+
+def delete(session: Session, write: Write, acks: int) -> Steps[bool]:
+    """Delete one key."""
+    return (yield from write_one(session, write, acks)) is not None
+
+
+def write_one(session: Session, write: Write, acks: int) -> Steps[Written | None]:
+    """Write or delete one key; return None if there was nothing to delete."""
+    try:
+        [written] = yield from write_batch(session, [write], acks)
+    except KVSError as error:
+        if error.at is None:
+            raise
+        # Not "writes[0]: ...": the caller has not made a list.
+        raise type(error)(str(error).partition(": ")[2]) from None
+    return written
+
+
+def write_batch(session: Session, writes: Sequence[Write], acks: int) -> Steps[Results]:
+    """
+    Write several keys, all or nothing.
+
+    :returns: the result of each; None if there was nothing to write.
+    """
+    if not writes:
+        return ()
+    first = session.name("key", writes[0]["key"])
+    writes = [_converted(session, write) for write in writes]
+    acks = whole_number("acks", acks)
+    # Random, not counted: a process may be forked at any time.
+    headers = (f"Idempotency-Key: {os.urandom(12).hex()}", f"KVS-Acks: {acks:d}")
+    texts = b",".join([encode_fields(write) for write in writes])
+    call = Call(
+        "POST",
+        "/v1/batch",
+        members=b'"writes":[%b]' % texts,
+        headers=headers,
+        prefix=first,
+        key=first,
+    )
+    answer = yield from session.request(call)
+    fields = answer.fields
+    copies = int(answer.headers.get("kvs-acks", "1").partition("/")[0])
+    return tuple(
+        Written(
+            created=one["status"] == 201,
+            etag=one.get("etag", ""),
+            dot=one["dot"],
+            timestamp=fields["timestamp"],
+            node_id=fields["node_id"],
+            acks=copies,
+        )
+        if "dot" in one
+        else None
+        for one in fields["writes"]
+    )
+
+
+def versions(session: Session, key: Text, dot: str | None) -> Steps[Versions]:
+    """Read the siblings of a key."""
+    key = session.name("key", key)
+    call = Call("GET", versions_path(key, dot, session.db), prefix=key, key=key)
+    fields = (yield from session.request(call)).fields
+    write = fields.get("write")
+    return Versions(
+        versions=tuple(
+            Version(
+                dot=one["dot"],
+                timestamp=one["timestamp"],
+                node_id=one["node_id"],
+                shown=one["shown"],
+                deleted=one.get("deleted", False),
+                value=decode_value(one),
+                kind=kind_of(one),
+            )
+            for one in fields["versions"]
+        ),
+        decided_by=fields["decided_by"],
+        etag=fields.get("etag") or "",
+        write=write and Fate(write["fate"], tuple(write.get("held_by", ()))),
+        merged=decode_value(fields.get("merged", {})),
+    )
+
+
+def versions_path(key: Text, dot: str | None, db: int | None) -> str:
+    """Return the path and query for the versions of a key."""
+    query = [] if dot is None else [f"dot={quote(text('dot', dot))}"]
+    query += [] if db is None else [f"db={db}"]
+    return f"/v1/versions/{quote(key)}?{'&'.join(query)}".removesuffix("?")
+
+
+def ask(
+    session: Session, method: str, path: str, fields: Mapping[str, Value] | None
+) -> Steps[dict[str, Value]]:
+    """Send a request that is not about keys, and that may be repeated."""
+    body = None if fields is None else encode_fields(fields)
+    return (yield from session.request(Call(method, path, body, plain=True))).fields
+
+
+def _converted(session: Session, write: Write) -> Write:
+    """Return a write with the types that nodes expect."""
+    others = {name: one for name, one in write.items() if name != "key"}
+    fields = encode_key(session.name("key", write["key"]), session.db) | others
+    if "if_match" in write:
+        fields["if_match"] = text("if_etag", write["if_match"])
+    if "ttl" in write:
+        fields["ttl"] = whole_seconds("ttl_s", write["ttl"])
+    return fields

@@ -1,0 +1,104 @@
+"""Read many keys, without I/O: a prefix page by page, or keys by name."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import AnyStr, TypeAlias, TypeVar
+
+from twisted_kvs.client.arguments import Text, optional_text, wrong_type
+from twisted_kvs.client.results import Value, decode_key, decode_names, decode_value
+from twisted_kvs.core.errors import TooLarge
+
+from .session import Call, Session, Steps, quote
+
+PAGE_KEYS = 1000
+NAMED_KEYS_MAX = 100
+"""How many keys a request may name."""
+QUERY_BYTES_MAX = 4096
+"""Limit for the keys in one query string.  HTTP proxies accept request lines of 8 KiB,
+nodes longer ones."""
+
+_T = TypeVar("_T")
+
+
+Pages: TypeAlias = Steps[tuple[list[_T], str | None]]
+"""A call that returns one page of a listing and the cursor of the next page (None after
+the last page)."""
+
+
+def names(session: Session, prefix: Text, delimiter: str, after: str) -> Pages[str]:
+    """
+    List keys and folders, in the order of their UTF-8 bytes.
+
+    :param after: where the previous page ended.
+    """
+    query = {"delimiter": optional_text("delimiter", delimiter), "values": "false"}
+    fields = yield from _page(session, prefix, after, query)
+    return decode_names(fields), fields["next"]
+
+
+def items(session: Session, prefix: Text, after: str) -> Pages[tuple[str, Value]]:
+    """Return one page of the keys with a prefix and their values, sorted by key."""
+    fields = yield from _page(session, prefix, after, {})
+    return list(_values(fields)), fields["next"]
+
+
+def get_many(session: Session, keys: Iterable[AnyStr]) -> Steps[dict[AnyStr, Value]]:
+    """Return the values of these keys; those without one are left out."""
+    if isinstance(keys, str | bytes) or not isinstance(keys, Iterable):
+        raise wrong_type("keys", keys, "a list of keys")
+    wanted = [(key, session.name("key", key)) for key in keys]
+    waiting = list(_groups(dict.fromkeys(name for _, name in wanted)))
+    found: dict[Text, Value] = {}
+    while waiting:
+        group = waiting.pop()
+        query = "".join(f"&key={quote(key)}" for key in group)
+        path = f"/v1/keys?{query[1:]}{session.in_db}"
+        call = Call("GET", path, prefix=group[0], key=group[0])
+        try:
+            fields = (yield from session.request(call)).fields
+            found |= {session.name("key", key): one for key, one in _values(fields)}
+        except TooLarge:
+            if len(group) == 1:
+                raise
+            # Their values are too large together.
+            half = len(group) // 2
+            waiting += [group[:half], group[half:]]
+    # Under the keys as the caller wrote them: texts or bytes.
+    return {
+        key if isinstance(key, str) else bytes(key): found[name]
+        for key, name in wanted
+        if name in found
+    }
+
+
+def _page(
+    session: Session, prefix: Text, after: str, query: Mapping[str, str]
+) -> Steps[Mapping[str, Value]]:
+    prefix = session.prefix(prefix)
+    named: dict[str, Text] = {"prefix": prefix, "after": after, **query}
+    given = "".join(f"&{name}={quote(one)}" for name, one in named.items() if one)
+    call = Call(
+        "GET", f"/v1/keys?limit={PAGE_KEYS}{given}{session.in_db}", prefix=prefix
+    )
+    return (yield from session.request(call)).fields
+
+
+def _values(fields: Mapping[str, Value]) -> Iterator[tuple[str, Value]]:
+    for state in fields["keys"]:
+        if "deleted" not in state:
+            yield decode_key(state), decode_value(state)
+
+
+def _groups(keys: Iterable[Text]) -> Iterator[list[Text]]:
+    """Split keys into lists that each fit into the query of one request."""
+    group: list[Text] = []
+    length = 0
+    for key in keys:
+        length += len(quote(key)) + 5
+        if group and (len(group) == NAMED_KEYS_MAX or length > QUERY_BYTES_MAX):
+            yield group
+            group, length = [], len(quote(key)) + 5
+        group.append(key)
+    if group:
+        yield group

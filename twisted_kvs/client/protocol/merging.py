@@ -1,0 +1,206 @@
+"""
+The client's calls for CRDTs, without I/O.
+
+Invariant: a change is sent to one node only, unless that has certainly done nothing. On
+the other side of a partition its ``Idempotency-Key`` is unknown, so it would count
+twice.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import TypeAlias, cast
+
+from twisted_kvs.client.arguments import (
+    Duration,
+    Text,
+    text,
+    whole_number,
+    whole_seconds,
+    wrong_type,
+)
+from twisted_kvs.client.results import (
+    Value,
+    decode_json,
+    decode_value,
+    encode_fields,
+    to_base64,
+)
+from twisted_kvs.core.errors import KVSError, TooLarge, Unanswered
+
+from .sequences import by_score
+from .session import Call, Session, Steps
+
+Word: TypeAlias = str | bytes | int | float
+"""An argument of a Redis command, such as a member; a number is sent as text."""
+Words: TypeAlias = Sequence[Word]
+"""A command of Redis with its arguments."""
+
+_POPS = {"LPOP", "RPOP", "LMPOP", "BLPOP", "BRPOP", "BLMPOP"}
+"""These are safe to retry: if a reply is lost, the elements return to the list."""
+_ATOMIC_MAX = 10_000
+"""A set or sorted set with up to this many members is read at one moment."""
+
+
+def run(
+    session: Session, commands: Sequence[Words], acks: int | None
+) -> Steps[list[Value]]:
+    """
+    Run Redis commands atomically by ``POST /v1/commands``; return their results.
+
+    :param acks: None if they only read.
+    """
+    if not commands:
+        return []
+    for command in commands:
+        if isinstance(command, str | bytes) or not isinstance(command, Sequence):
+            raise wrong_type("command", command, "a list of words")
+    sent = [[_word(word) for word in command] for command in commands]
+    headers: tuple[str, ...] = ()
+    if acks is not None:
+        # The id is for retries of pops, and for gateways that repeat requests.
+        copies = whole_number("acks", acks)
+        headers = (f"Idempotency-Key: {os.urandom(12).hex()}", f"KVS-Acks: {copies:d}")
+    key = commands[0][1] if len(commands[0]) > 1 else ""
+    in_db = {} if session.db is None else {"db": session.db}
+    is_name = isinstance(key, Text if in_db else str)
+    only_pops = all(words and str(words[0]).upper() in _POPS for words in sent)
+    call = Call(
+        "POST",
+        "/v1/commands",
+        members=encode_fields({"commands": sent, **in_db})[1:-1],
+        headers=headers,
+        prefix=cast(Text, key) if is_name else "",
+        key=key if isinstance(key, Text) else "",
+        reads=acks is None,
+        once=acks is not None and not only_pops,
+    )
+    results = (yield from session.request(call)).fields["results"]
+    if results is None:
+        raise Unanswered("the commands were executed, but their results were lost")
+    return [_result(one) for one in results]
+
+
+def first(
+    session: Session,
+    name: str,
+    key: Text,
+    words: Words,
+    *,
+    acks: int | None = None,
+    ttl_s: Duration | None = None,
+) -> Steps[Value]:
+    """
+    Run one Redis command on a key, with an optional TTL; return its result.
+
+    :param ttl_s: the value expires after this time, unless it expires already.
+    """
+    key = session.name("key", key)
+    commands: list[Words] = [(name, key, *words)]
+    if ttl_s is not None:
+        commands.append(("EXPIRE", key, whole_seconds("ttl_s", ttl_s), "NX"))
+    try:
+        results = yield from run(session, commands, acks)
+    except KVSError as error:
+        if error.at is None:
+            raise
+        # Not "commands[0]: ...": the caller has not made a list.
+        raise type(error)(str(error).partition(": ")[2]) from None
+    return results[0]
+
+
+def incr(
+    session: Session,
+    key: Text,
+    field: Words,
+    by: float,
+    *,
+    ttl_s: Duration | None,
+    acks: int,
+) -> Steps[Value]:
+    """Add to a counter, or to the hash field that ``field`` holds; return the sum."""
+    name = f"{'H' * len(field)}INCRBY{'' if isinstance(by, int) else 'FLOAT'}"
+    total = yield from first(session, name, key, (*field, by), acks=acks, ttl_s=ttl_s)
+    if isinstance(total, str):
+        return decode_json(total.encode(), parse_number=session.parse_number)
+    return total
+
+
+def change(
+    session: Session,
+    name: str,
+    key: Text,
+    words: Words | Mapping[Value, Value],
+    *,
+    ttl_s: Duration | None = None,
+    acks: int,
+) -> Steps[int]:
+    """Add or remove items of a set, hash or sorted set; return how many."""
+    if name in {"HSET", "ZADD"}:
+        if not isinstance(words, Mapping):
+            raise wrong_type("fields" if name == "HSET" else "scores", words, "a dict")
+        order = 1 if name == "HSET" else -1
+        words = [word for pair in words.items() for word in pair[::order]]
+    if not words:
+        return 0
+    return int((yield from first(session, name, key, [*words], acks=acks, ttl_s=ttl_s)))
+
+
+def members(session: Session, key: Text) -> Steps[set[Value]]:
+    """Read a set."""
+    return set((yield from _read_all(session, key, "SSCAN", "SMEMBERS")))
+
+
+def get_field(session: Session, key: Text, field: Word, default: Value) -> Steps[Value]:
+    """Read a field of a hash."""
+    found = yield from first(session, "HGET", key, (field,))
+    return default if found is None else found
+
+
+def incr_score(
+    session: Session, key: Text, member: Word, by: float, acks: int
+) -> Steps[float]:
+    """Add to a member's score in a sorted set, and return the new score."""
+    return float((yield from first(session, "ZINCRBY", key, (by, member), acks=acks)))
+
+
+def scores(session: Session, key: Text) -> Steps[dict[Value, float]]:
+    """Read a sorted set."""
+    found = yield from _read_all(session, key, "ZSCAN", "ZRANGE", 0, -1, "WITHSCORES")
+    return by_score(dict(zip(found[::2], map(float, found[1::2]), strict=True)))
+
+
+def _read_all(
+    session: Session, key: Text, scan: str, name: str, *words: Word
+) -> Steps[list[Value]]:
+    """
+    Return the reply of a command that reads a whole set or sorted set, in any order.
+    A large one is scanned: the command would block the node, or be refused.
+    """
+    found: list[Value] = []
+    cursor, pages = "0", 0
+    while cursor != "0" or not pages:
+        cursor, page = yield from first(session, scan, key, (cursor, "COUNT", 5000))
+        found += page
+        pages += 1
+    if pages > 1 and len(found) <= _ATOMIC_MAX * (2 if scan == "ZSCAN" else 1):
+        with suppress(TooLarge):
+            found = yield from first(session, name, key, words)
+    return found
+
+
+def _word(word: object) -> str | dict[str, str]:
+    if isinstance(word, bytes | bytearray | memoryview):
+        return {"base64": to_base64(word)}
+    if isinstance(word, bool) or not isinstance(word, str | int | float):
+        raise wrong_type("an argument", word, "str, bytes or a number")
+    # As text: JSON has no infinite score.
+    return text("an argument", word) if isinstance(word, str) else f"{word + 0}"
+
+
+def _result(result: Value) -> Value:
+    if isinstance(result, list):
+        return [_result(one) for one in result]
+    return decode_value(result) if isinstance(result, dict) else result

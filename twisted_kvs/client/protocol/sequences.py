@@ -1,0 +1,106 @@
+"""Reads hashes, sets, sorted sets, lists and streams page by page, without I/O."""
+
+from __future__ import annotations
+
+from math import isinf
+
+from twisted_kvs.client.arguments import Text
+from twisted_kvs.client.results import (
+    Value,
+    decode_value,
+    encode_fields,
+    map_items,
+    to_base64,
+    words_of,
+)
+
+from .session import PAUSE_MAX_S, Call, Pause, Session, Steps
+
+
+class ElementPages:
+    """Reads one value of any size page by page, with the command ``KVS.ELEMENTS``."""
+
+    def __init__(
+        self,
+        session: Session,
+        key: Text,
+        kind: str,
+        *,
+        db: int,
+        prefix: Text,
+        cursor: str = "0",
+    ) -> None:
+        """:param prefix: one that the session may list; see ``Call.prefix``."""
+        self._session, self._kind, self._db, self._prefix = session, kind, db, prefix
+        self._key = (
+            key.encode(errors="surrogateescape") if isinstance(key, str) else key
+        )
+        self._cursor = cursor
+        self.has_ended = self.stale = False
+
+    def next(self, patience_s: float = 0.0) -> Steps[list[Value]]:
+        """
+        Return the next elements, members, or pairs of a name and its content or score.
+        A page may be empty.  ``shaped`` makes a value of them.
+
+        :param patience_s: how long to wait for a slow node, and for one that is behind.
+        """
+        name = {"base64": to_base64(self._key)}
+        command = "KVS.ELEMENTS", name, self._kind, self._cursor
+        members = encode_fields({"commands": [command], "db": self._db})[1:-1]
+        call = Call(
+            "POST",
+            "/v1/commands",
+            members=members,
+            prefix=self._prefix,
+            key=self._key,
+            reads=True,
+            extra_s=patience_s,
+        )
+        answer = yield from self._session.request(call)
+        for _ in range(int(patience_s / PAUSE_MAX_S)):
+            if answer.stale:
+                yield Pause(PAUSE_MAX_S)
+                answer = yield from self._session.request(call)
+        self._cursor, page = answer.fields["results"][0]
+        self.has_ended, self.stale = self._cursor == "0", self.stale or answer.stale
+        return list(page)
+
+    def all(self) -> Steps[Value]:
+        """Return the whole value, as a read shows a small one."""
+        elements: list[Value] = []
+        while not self.has_ended:
+            elements += yield from self.next()
+        value, parse = shaped(elements, self._kind), self._session.parse_number
+        if self._kind == "zset" and parse:
+            return {n: x if isinf(x) else parse(repr(x)) for n, x in value.items()}
+        return value
+
+
+def shaped(elements: list[Value], kind: str) -> Value:
+    """
+    Return what ``KVS.ELEMENTS`` has returned as reads show it: members in their order,
+    and all words as ``bytes`` if one is no text.
+    """
+    value: Value = elements
+    if kind in {"hash", "zset"}:
+        value = {_decoded(name): content for name, content in elements}
+    value = map_items(value, kind, _decoded)
+    if bytes in map(type, words_of(value, kind)):
+        value = map_items(value, kind, _encoded)
+    if kind == "zset":
+        return by_score({name: float(score) for name, score in value.items()})
+    return sorted(set(value)) if kind == "set" else value
+
+
+def by_score(scores: dict[Value, float]) -> dict[Value, float]:
+    """Return a sorted set in its order: by score, then by the bytes of the members."""
+    return dict(sorted(scores.items(), key=lambda one: (one[1], _encoded(one[0]))))
+
+
+def _decoded(word: Value) -> Value:
+    return decode_value(word) if isinstance(word, dict) else word
+
+
+def _encoded(word: str | bytes) -> bytes:
+    return word.encode() if isinstance(word, str) else word

@@ -1,0 +1,549 @@
+"""
+What all clients do, without I/O: causal payloads, choice of node, retries.
+
+A call is a generator.  It yields what is to be done (``Step``), gets the outcome, and
+returns the result; a client only carries the steps out.
+
+Invariants:
+
+* A call comes after every call that was answered before it began.  Each request carries
+  the payloads that the session holds; the payload of its answer covers and replaces
+  them.  So a session holds at most as many as it has calls in progress, and
+  ``CALLS_MAX`` of these keep it below the 16 that a request may have.  If they are too
+  long together, or there are more (each watch adds one), reads join them before the
+  request.
+* A read returns a stale answer only if no node that can be reached has a better one.
+* A write is sent again only with its first ``Idempotency-Key``.  Once a try may have
+  been executed, the call succeeds or raises ``Unanswered``.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Generator, Mapping
+from contextlib import suppress
+from threading import Lock
+from typing import NamedTuple, TypeAlias, TypeVar
+
+from twisted_kvs.client.arguments import Text, optional_text, text
+from twisted_kvs.client.connections.http1 import Response
+from twisted_kvs.client.connections.nodes import NodeAddress, Nodes
+from twisted_kvs.client.connections.own_ports import PROBE_S
+from twisted_kvs.client.connections.pool import LATE
+from twisted_kvs.client.errors import (
+    GatewayFailed,
+    NoNode,
+    NoNodeReached,
+    NoReplicaReached,
+)
+from twisted_kvs.client.results import Value, decode_json, encode_fields
+from twisted_kvs.core import errors
+from twisted_kvs.core.errors import (
+    BadPayload,
+    BadRequest,
+    KVSError,
+    Overloaded,
+    Removed,
+    RequestTimedOut,
+    Unanswered,
+    ValueDamaged,
+)
+
+TIMEOUT_S = 3.0
+CALLS_MAX = 16
+"""How many calls of a session may be in progress at once; others wait."""
+ANSWER_S = 1.25
+"""Timeout for the first byte of an answer, after which the client tries the next node.
+Nodes answer within a second."""
+REQUEST_BYTES_PER_S = 2**20
+"""The assumed upload speed; a large request gets a longer timeout by it."""
+PAUSE_S, PAUSE_MAX_S = 0.05, 1.0
+"""First and longest backoff after all nodes have failed; it doubles each round."""
+LOST_S = 10.0
+"""For how long a read that already has a stale answer skips a node that has timed out.
+Otherwise each read in a partition would wait for that node."""
+PAYLOAD_HEADER_BYTES_MAX = 8 * 1024
+"""Limit for a causal payload in a header; a longer one goes into the body, even of a
+GET."""
+PAYLOADS_MAX, PAYLOADS_BYTES_MAX = 16, 64 * 1024
+"""How many causal payloads nodes accept in one request, and how many bytes these may
+have together."""
+
+_T = TypeVar("_T")
+_PAYLOAD = re.compile(r"[\w.,-]*", re.ASCII)
+_UNSAFE = re.compile(rb"[^A-Za-z0-9_~-]")
+_KINDS = [
+    kind
+    for kind in vars(errors).values()
+    if isinstance(kind, type) and issubclass(kind, KVSError) and kind is not KVSError
+]
+_BY_CODE = {kind.code: kind for kind in _KINDS}
+_BY_STATUS = {kind.status: kind for kind in reversed(_KINDS)}
+"""The error class for an answer without a code, by HTTP status; of several classes, the
+first and most general one."""
+_BY_MESSAGE = {
+    "causal_payload was not issued": BadPayload,
+    "this is a checkpoint of watch": BadPayload,
+    "a value is damaged": ValueDamaged,
+}
+"""Up to 0.6.0, nodes send no code under ``/kv-store/``.  These beginnings of their
+messages name the errors that a caller must tell from others of their status."""
+DONE_NOTHING = (RequestTimedOut, Removed, Overloaded, errors.NotServing)
+"""Errors after which the request was not executed, and another node is worth a try."""
+
+
+class Resolve(NamedTuple):
+    """Look up a host name; the outcome is its IP addresses, none if it is unknown."""
+
+    host: str
+    port: int
+    limit_s: float
+
+
+class Send(NamedTuple):
+    """Send a request; the outcome is the response, or why there is none."""
+
+    node: NodeAddress
+    request: bytes
+    answer_s: float
+    """Limit for connecting and for the first byte of the response."""
+    total_s: float
+    """Timeout for the whole request, up to the last byte of the response."""
+
+
+class Pause(NamedTuple):
+    """Sleep, as before a retry."""
+
+    seconds: float
+
+
+class NoResponse(NamedTuple):
+    """The outcome of a request that got no response, with the reason."""
+
+    reason: str
+    sent: bool = True
+    """Whether the node may have received the request."""
+
+
+Step: TypeAlias = Resolve | Send | Pause
+Outcome: TypeAlias = list[str] | Response | NoResponse | None
+Steps: TypeAlias = Generator[Step, Outcome, _T]
+
+
+class NodeAnswer(NamedTuple):
+    """A node's decoded answer, before the session adopts its causal payload."""
+
+    node: NodeAddress
+    fields: dict[str, Value]
+    headers: Mapping[str, str]
+    error: KVSError | None
+    payload: str
+    covers: tuple[str, ...]
+    """The session's causal payloads that the payload of this answer replaces."""
+    worth: tuple[bool, str, int]
+    """Ranks stale answers: success, then the latest value, then the longest body."""
+
+    @property
+    def stale(self) -> bool:
+        """Whether the node may lack writes that the session should see."""
+        return "kvs-stale" in self.headers
+
+
+class Call(NamedTuple):
+    """An HTTP request of the client, without the causal payload."""
+
+    method: str
+    path: str
+    body: bytes | None = None
+    """A JSON body that is sent as it is, without the causal payload."""
+    members: bytes | None = None
+    """A JSON body without its braces; the causal payload is added to it."""
+    headers: tuple[str, ...] = ()
+    plain: bool = False
+    """Whether the answer may lack the field ``result``, which identifies a node."""
+    prefix: Text = ""
+    """A prefix of the request's keys; the reads that join causal payloads list it."""
+    key: Text = ""
+    """The key that routes the request to a group; empty: any group."""
+    reads: bool = False
+    """Whether the request only reads, although it is no GET."""
+    once: bool = False
+    """Whether the request must not be retried once it may have been executed."""
+    extra_s: float = 0.0
+    """Further time that each node gets for its answer."""
+
+    @property
+    def changes(self) -> bool:
+        """Whether the request may write."""
+        return self.method != "GET" and not self.reads
+
+
+class Session:
+    """The causal history of one client, and the calls that continue it."""
+
+    def __init__(
+        self,
+        nodes: Nodes,
+        *,
+        token: str | None,
+        payload: str,
+        timeout_s: float,
+        now: Callable[[], float],
+        parse_number: Callable[[str], Value] | None = None,
+        raise_unknown: bool = False,
+        db: int | None = None,
+    ) -> None:
+        """
+        Begin a session that continues from the causal payload ``payload``.
+
+        :param token: access token, sent with every request.
+        :param timeout_s: time limit for a call with all its retries.
+        :param now: returns monotonic seconds.
+        :param parse_number: converts the numbers in answers.
+        :param raise_unknown: whether a read fails where nodes may lack the value.
+        :param db: the database; None: only the keys of HTTP.
+        :raises BadPayload: if it is not a payload.
+        :raises BadRequest: if the token is not one.
+        """
+        # What was read from a file ends with a newline.
+        payload = optional_text("payload", payload).strip()
+        token = None if token is None else text("token", token).strip()
+        if not _PAYLOAD.fullmatch(payload):
+            raise BadPayload("this is not a causal payload")
+        if token is not None and not re.fullmatch(r"[!-~]+", token):
+            raise BadRequest(
+                "this is not an access token: expected one word of ASCII characters, "
+                "as kvs token prints it"
+            )
+        self.nodes = nodes
+        self.db = db
+        self.in_db = "" if db is None else f"&db={db}"
+        """The suffix ``&db=N`` for query strings; empty without a database."""
+        self._token = token
+        self.timeout_s = timeout_s
+        self.now = now
+        self.parse_number = parse_number
+        self._raise_unknown = raise_unknown
+        self._payloads = tuple(filter(None, payload.split(",")))
+        self._lock = Lock()
+        self.stale = False
+        """Whether any answer was stale, even a "not found"."""
+
+    @property
+    def payload(self) -> str:
+        """
+        The causal payload: a token for all that this session has read and written.
+        """
+        return ",".join(self._payloads)
+
+    def fresh(self, payload: str) -> Session:
+        """Return another session with the same nodes and settings."""
+        return Session(
+            self.nodes,
+            token=self._token,
+            payload=payload,
+            timeout_s=self.timeout_s,
+            now=self.now,
+            parse_number=self.parse_number,
+            raise_unknown=self._raise_unknown,
+            db=self.db,
+        )
+
+    def name(self, parameter: str, given: object) -> Text:
+        """Check a key or prefix argument: text, or with a database any bytes."""
+        if self.db is not None:
+            if isinstance(given, bytes | bytearray | memoryview):
+                return bytes(given)
+            if isinstance(given, str):
+                with suppress(UnicodeEncodeError):
+                    return given.encode(errors="surrogateescape")
+        return text(parameter, given)
+
+    def prefix(self, given: object) -> Text:
+        """Check a prefix argument as ``name`` does; None is the empty prefix."""
+        return "" if given is None else self.name("prefix", given)
+
+    def part(self, payload: str, until: float, nodes: Nodes | None = None) -> Session:
+        """
+        Return a temporary session for one request of a longer call, with a deadline.
+
+        :param nodes: those to ask; None: all.
+        """
+        part = self.fresh(payload)
+        part.nodes = nodes or self.nodes
+        part.timeout_s = max(until - self.now(), 0.001)
+        part._raise_unknown = False
+        return part
+
+    def join(self, prefix: Text) -> Steps[str]:
+        """Return the causal payload; a read first merges several payloads into one."""
+        if len(self._payloads) > 1:
+            with suppress(NoReplicaReached):
+                yield from self.request(self._joining(prefix))
+        return self.payload
+
+    def _joining(self, prefix: Text) -> Call:
+        path = f"/v1/keys?values=false&limit=1&prefix={quote(prefix)}{self.in_db}"
+        return Call("GET", path, prefix=prefix)
+
+    def request(self, call: Call) -> Steps[NodeAnswer]:
+        """
+        Ask one node after the other, with backoff, until an answer or the timeout.
+        """
+        until, pause_s, tries = self.now() + self.timeout_s, PAUSE_S, 0
+        until += call.extra_s * (1 + len(self.nodes))
+        doubt: Unanswered | None = None
+        refusal: KVSError | None = None
+        unreached: type[NoNodeReached] = NoNodeReached
+        stale: NodeAnswer | None = None
+        troubles: dict[str, str] = {}
+        while (left_s := until - self.now()) > 0:
+            node = yield from self.choose(left_s)
+            cut_off = self.nodes.is_lost(node, self.now() - LOST_S)
+            try:
+                if stale is not None and cut_off:
+                    outcome: NodeAnswer | KVSError = NoNodeReached("no answer before")
+                else:
+                    outcome = yield from self._try(call, node, until)
+                if isinstance(outcome, NodeAnswer) and (
+                    call.changes or not outcome.stale
+                ):
+                    return self.accept(outcome)
+            except KVSError as error:
+                if doubt is None:
+                    raise
+                troubles[node.url] = str(error)
+                raise _in_doubt(Unanswered, troubles) from error
+            if isinstance(outcome, NodeAnswer):
+                stale = max(stale or outcome, outcome, key=lambda one: one.worth)
+            elif isinstance(outcome, Unanswered) and call.changes:
+                doubt = outcome
+            elif isinstance(outcome, NoNodeReached):
+                unreached = type(outcome)
+            else:
+                refusal = outcome
+            troubles[node.url] = str(outcome)
+            self.nodes.failed(node)
+            if doubt is not None and call.once:
+                break
+            tries += 1
+            if tries % len(self.nodes) == 0:
+                if stale is not None or not self.nodes.answered:
+                    break
+                self.nodes.look_up_again()
+                yield Pause(max(0, min(pause_s, until - self.now())))
+                pause_s = min(2 * pause_s, PAUSE_MAX_S)
+        if stale is not None:
+            return self._accept_stale(stale)
+        if doubt is not None:
+            raise _in_doubt(type(doubt), troubles)
+        raise refusal or unreached(f"no node answers: {listed(troubles)}")
+
+    def choose(self, left_s: float) -> Steps[NodeAddress]:
+        """Return the node to ask next, resolved; without an address if DNS fails."""
+        node = self.nodes.first
+        if node.address:
+            return node
+        addresses = yield Resolve(node.host, node.port, min(left_s, ANSWER_S))
+        assert isinstance(addresses, list)
+        return self.nodes.found(node, addresses) if addresses else node
+
+    def _try(
+        self, call: Call, node: NodeAddress, until: float
+    ) -> Steps[NodeAnswer | KVSError]:
+        """Ask one node; return an error if another node is worth a try."""
+        if not node.address:
+            return NoNodeReached("unknown host, or no answer from the name server")
+        held = payloads = self._payloads
+        while 1 < (count := _count_fitting(payloads)) < len(payloads):
+            joined = yield from self._send(
+                self._joining(call.prefix), node, until, payloads[:count]
+            )
+            if isinstance(joined, KVSError):
+                return NoNodeReached(str(joined))
+            if joined.error is not None:
+                return joined
+            # Kept by this call only: else calls in parallel would join the same
+            # payloads, and leave as many.
+            payloads = (*payloads[count:], joined.payload)
+        answer = yield from self._send(call, node, until, payloads)
+        if isinstance(answer, NodeAnswer):
+            return answer._replace(covers=held)
+        return answer
+
+    def _send(
+        self, call: Call, node: NodeAddress, until: float, payloads: tuple[str, ...]
+    ) -> Steps[NodeAnswer | KVSError]:
+        lost = Unanswered if call.changes else NoNodeReached
+        ports, began = self.nodes.own_ports[node.url], self.now()
+        direct = yield from self._find_port(call.key, node, until)
+        for to in (node,) if direct is None else (direct, node):
+            now = self.now()
+            left_s = max(until - now, 0.001)
+            request = self.encode(call, to, ",".join(payloads))
+            # All ports share the time of one try, so the next node gets its turn.
+            answer_s = ANSWER_S - min(now - began, PROBE_S)
+            answer_s += len(request) / REQUEST_BYTES_PER_S + call.extra_s
+            response = yield Send(to, request, min(left_s, answer_s), left_s)
+            if to is node or not isinstance(response, NoResponse):
+                break
+            ports.failed(self.now())
+            if response.sent or self.now() >= min(began + PROBE_S, until):
+                break
+        if isinstance(response, NoResponse):
+            if response.reason == LATE:
+                self.nodes.lost(node, self.now())
+            return (lost if response.sent else NoNodeReached)(response.reason)
+        assert isinstance(response, Response)
+        ports.learn(response)
+        return self.judge(call, node, response, payloads)
+
+    def _find_port(
+        self, key: Text, node: NodeAddress, until: float
+    ) -> Steps[NodeAddress | None]:
+        """
+        Return the address of the key's group, probed if needed; None: the public port.
+        """
+        ports = self.nodes.own_ports[node.url]
+        port = ports.port_of(key) if key else None
+        if port is None:
+            return None
+        direct = node.at_port(port)
+        if not ports.is_reached(port) and ports.begin_probe(self.now()):
+            limit_s = min(PROBE_S, max((until - self.now()) / 4, 0.001))
+            host = direct.url.partition("//")[2]
+            probe = f"GET /health/live HTTP/1.1\r\nHost: {host}\r\n\r\n".encode()
+            response = yield Send(direct, probe, limit_s, limit_s)
+            if isinstance(response, Response):
+                ports.end_probe(port, response)
+        return direct if ports.is_reached(port) else None
+
+    def judge(
+        self,
+        call: Call,
+        node: NodeAddress,
+        response: Response,
+        payloads: tuple[str, ...],
+    ) -> NodeAnswer | KVSError:
+        """Decode a node's response; return an error if another node is worth a try."""
+        fields = decode_json(response.body, parse_number=self.parse_number)
+        if not isinstance(fields, dict) or not ("result" in fields or call.plain):
+            in_doubt = call.changes and response.status >= 500
+            return (GatewayFailed if in_doubt else NoNode)(
+                f"answers {response.status}, but is not a node of this store"
+            )
+        self.nodes.answered = True
+        headers = response.headers
+        error = None if response.status < 400 else _error(response, fields)
+        if isinstance(error, (*DONE_NOTHING, Unanswered)):
+            return error
+        # Another node may reach an intact copy.
+        if isinstance(error, ValueDamaged) and call.key and not call.changes:
+            return error
+        payload = fields.get("causal_payload") or headers.get("kvs-causal-payload", "")
+        written = str(fields.get("timestamp", ""))
+        worth = error is None, written, len(response.body)
+        return NodeAnswer(node, fields, headers, error, payload, payloads, worth)
+
+    def accept(self, answer: NodeAnswer) -> NodeAnswer:
+        """
+        Adopt the causal payload of an answer, and return the answer.
+
+        :raises KVSError: if it is an error.
+        """
+        self.learn(answer.payload, instead_of=answer.covers, stale=answer.stale)
+        if answer.error is not None:
+            raise answer.error
+        return answer
+
+    def _accept_stale(self, answer: NodeAnswer) -> NodeAnswer:
+        """Accept the best of the stale answers, and ask its node first from now on."""
+        # This node answers, and the others may be cut off.
+        self.nodes.prefer(answer.node)
+        if self._raise_unknown and "value" not in answer.fields:
+            self.learn(answer.payload, instead_of=answer.covers, stale=True)
+            raise NoReplicaReached(
+                f"{answer.node.url} answers, but may lack data and reaches no replica "
+                "that has it: it is unknown whether there is a value"
+            )
+        return self.accept(answer)
+
+    def learn(self, payload: str, *, instead_of: tuple[str, ...], stale: bool) -> None:
+        """Adopt the causal payload of an answer, in place of those that it covers."""
+        self.stale = self.stale or stale
+        if payload:
+            with self._lock:
+                kept = [old for old in self._payloads if old not in instead_of]
+                self._payloads = (*kept, payload)
+
+    def encode(self, call: Call, node: NodeAddress, payload: str) -> bytes:
+        """Return the bytes of the HTTP request for a call, with a causal payload."""
+        lines = [
+            f"{call.method} {call.path} HTTP/1.1",
+            f"Host: {node.url.partition('//')[2]}",
+            *call.headers,
+        ]
+        if self._token is not None:
+            lines.append(f"Authorization: Bearer {self._token}")
+        body = call.body
+        if call.members is not None:
+            body = b'{"causal_payload":"%b",%b}' % (payload.encode(), call.members)
+        elif body is None and len(payload) > PAYLOAD_HEADER_BYTES_MAX:
+            body = encode_fields({"causal_payload": payload})
+        elif body is None and payload:
+            lines.append(f"KVS-Causal-Payload: {payload}")
+        if body is not None:
+            lines.append("Content-Type: application/json")
+            lines.append(f"Content-Length: {len(body)}")
+        return "\r\n".join([*lines, "", ""]).encode() + (body or b"")
+
+
+def _count_fitting(payloads: tuple[str, ...]) -> int:
+    """Return how many causal payloads, from the first, fit into one request."""
+    length = 0
+    for count, payload in enumerate(payloads[:PAYLOADS_MAX]):
+        length += len(payload) + 1
+        if length > PAYLOADS_BYTES_MAX:
+            return count
+    return min(len(payloads), PAYLOADS_MAX)
+
+
+def quote(part: Text) -> str:
+    """
+    Percent-encode text or bytes as one path segment, or as a query value.
+
+    All but the plainest characters are encoded, so that nothing on the way normalises a
+    path such as ``a/../b``.
+
+    :raises BadRequest: if it has no UTF-8.
+    """
+    try:
+        raw = part.encode() if isinstance(part, str) else part
+        return _UNSAFE.sub(lambda one: b"%%%02X" % one[0][0], raw).decode()
+    except UnicodeEncodeError:
+        raise BadRequest(f"{part[:100]!a} cannot be written in UTF-8") from None
+
+
+def _error(response: Response, fields: Mapping[str, Value]) -> KVSError:
+    message, at = str(fields.get("msg", f"status {response.status}")), fields.get("at")
+    kind = _BY_STATUS.get(response.status, KVSError)
+    if code := fields.get("code") or response.headers.get("kvs-error"):
+        kind = _BY_CODE.get(code, kind)
+    else:
+        kind = next((k for m, k in _BY_MESSAGE.items() if message.startswith(m)), kind)
+    return kind(message) if at is None else kind(message, at=at)
+
+
+def _in_doubt(kind: type[Unanswered], troubles: Mapping[str, str]) -> Unanswered:
+    return kind(
+        "the write may or may not have been made; read the key to find out: "
+        + listed(troubles)
+    )
+
+
+def listed(troubles: Mapping[str, str]) -> str:
+    """Format the failure of each node for an error message, grouping equal ones."""
+    nodes: dict[str, list[str]] = {}
+    for url, trouble in troubles.items():
+        nodes.setdefault(trouble, []).append(url)
+    return "; ".join(f"{', '.join(urls)} ({why})" for why, urls in nodes.items())

@@ -1,0 +1,259 @@
+"""
+Follow the changes of a prefix, without I/O: streams, their checkpoints, reconnecting.
+
+Like a call in ``session``, ``ChangeFeed.next`` is a generator of steps.  It also yields
+``Listen`` and ``Receive``, which a client performs on a connection of this feed alone.
+
+Invariants:
+
+* Changes are returned when their checkpoint has arrived.  What came after the last
+  checkpoint of a broken stream is dropped, and the next stream repeats it.
+* Once a feed has returned anything, it goes on for ever, on any node.  Only an answer
+  that would be the same on all nodes ends it, such as an expired access token.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import deque
+from collections.abc import Callable, Generator, Mapping
+from typing import Any, NamedTuple, TypeAlias, TypeVar
+
+from twisted_kvs.client.arguments import Text, optional_text
+from twisted_kvs.client.connections.http1 import BODY_BYTES_MAX, BadResponse, Response
+from twisted_kvs.client.connections.nodes import NodeAddress
+from twisted_kvs.client.connections.pool import CLOSED
+from twisted_kvs.client.errors import NoNodeReached
+from twisted_kvs.client.results import (
+    Changes,
+    Found,
+    Value,
+    decode_found,
+    decode_json,
+    decode_key,
+    with_length,
+)
+from twisted_kvs.core.errors import KVSError, Unanswered
+
+from .session import (
+    ANSWER_S,
+    DONE_NOTHING,
+    Call,
+    NoResponse,
+    Outcome,
+    Pause,
+    Session,
+    Step,
+    listed,
+    quote,
+)
+
+BEGIN_S = 8.0
+"""Timeout for the start of a change feed.  A node may take 5 s to catch up with a
+checkpoint before it answers."""
+SILENT_S = 25.0
+"""Nodes send a checkpoint every 10 s; a stream that is silent for longer is broken."""
+PAUSE_S, PAUSE_MAX_S = 0.1, 10.0
+"""The first and the highest limit, in seconds, of the random backoff before a change
+feed reconnects.  The limit doubles each time all nodes have failed."""
+
+_T = TypeVar("_T")
+
+
+class Listen(NamedTuple):
+    """Close the stream, connect to a node and send a request; the outcome is None."""
+
+    node: NodeAddress
+    request: bytes
+    limit_s: float
+
+
+class Receive(NamedTuple):
+    """Wait for bytes of the stream; the outcome is empty at its end."""
+
+    limit_s: float
+
+
+StreamStep: TypeAlias = Step | Listen | Receive
+StreamOutcome: TypeAlias = Outcome | bytes
+StreamSteps: TypeAlias = Generator[StreamStep, StreamOutcome, _T]
+
+
+class ChangeFeed:
+    """A resumable reader of the change feed for one prefix, without I/O."""
+
+    def __init__(
+        self,
+        session: Session,
+        prefix: Text,
+        *,
+        since: str | None,
+        values: bool,
+        read: Callable[[dict[str, Value], bytes], Any] | None = None,
+        more: Mapping[str, str] | None = None,
+    ) -> None:
+        """
+        Connect when the first changes are wanted.
+
+        :param since: a checkpoint, or ``now``; None: begin with all keys.
+        :param values: whether values are transferred, too.
+        :param read: returns what ``Changes.keys`` has for a key, from the fields of its
+            line and the line itself.
+        :param more: parameters of the query, for what only a backup needs.  With
+            them, each name in ``Changes.keys`` follows the number of its database.
+        """
+        self._found = read or (lambda fields, _: decode_found(fields))
+        # Of a line that is passed on, only texts are used, and Python refuses to
+        # convert long integers.
+        self._parse_number = session.parse_number if read is None else str
+        self._session = session
+        self._prefix = session.prefix(prefix)
+        self._since = optional_text("since", since)
+        self._values = values
+        self._more = more or {}
+        self._begun = False
+        """Whether the feed has ever delivered a checkpoint.  From then on, failed
+        connections are retried without a time limit."""
+        self._failures = 0
+        """How many tries to connect failed since the last checkpoint; decides the
+        backoff."""
+        self._node: NodeAddress | None = None
+        """The node that sends the current stream; None while there is no stream."""
+        self._response = Response()
+        self._rest = b""
+        """The line that is not complete yet."""
+        self._keys: dict[str, Found | None] = {}
+        self._reset = False
+        """Whether the node has restarted the feed since the last checkpoint, so that
+        the next changes tell the caller to discard its copy."""
+        self._groups: deque[tuple[Changes, str]] = deque()
+        """Batches of changes that are ready to return, with their causal payloads."""
+        self._payload = ""
+        """The last causal payload of this stream, which the next one replaces."""
+
+    def next(self) -> StreamSteps[Changes]:
+        """
+        Wait for changes, however long it takes.
+
+        :raises NoNodeReached: if no node answers, and none has answered this feed yet.
+        :raises KVSError: if the nodes refuse the request.
+        """
+        nodes, now = self._session.nodes, self._session.now
+        until = now() + self._session.timeout_s
+        troubles: dict[str, str] = {}
+        while not self._groups:
+            node = self._node or (yield from self._session.choose(ANSWER_S))
+            try:
+                if self._node is None:
+                    yield from self._listen(node)
+                else:
+                    yield from self._receive(SILENT_S)
+            except (BadResponse, NoNodeReached, Unanswered, *DONE_NOTHING) as error:
+                self._node = None
+                troubles[node.url] = str(error)
+                nodes.failed(node)
+                self._failures += 1
+                if self._failures % len(nodes) == 0:
+                    if not self._begun and (not nodes.answered or now() >= until):
+                        raise NoNodeReached(
+                            f"no node answers: {listed(troubles)}"
+                        ) from None
+                    nodes.look_up_again()
+                yield Pause(pause_s(self._failures // len(nodes)))
+            except KVSError:
+                # Another call of this method would miss the lines that remain.
+                self._node = None
+                raise
+        changes, payload = self._groups.popleft()
+        self._session.learn(payload, instead_of=(self._payload,), stale=changes.stale)
+        self._payload = payload
+        return changes
+
+    def _listen(self, node: NodeAddress) -> StreamSteps[None]:
+        """Begin a stream after the last checkpoint."""
+        if not node.address:
+            raise NoNodeReached("unknown host, or no answer from the name server")
+        session = self._session
+        payload = yield from session.join(self._prefix)
+        values = "" if self._values else "false"
+        query = {"prefix": self._prefix, "since": self._since, "values": values}
+        query.update(self._more, db="" if session.db is None else str(session.db))
+        given = "&".join(
+            f"{name}={quote(text)}" for name, text in query.items() if text
+        )
+        call = Call("GET", f"/v1/watch?{given}".rstrip("?"))
+        failed = yield Listen(node, session.encode(call, node, payload), ANSWER_S)
+        if isinstance(failed, NoResponse):
+            raise NoNodeReached(failed.reason)
+        self._response = response = Response()
+        self._rest, self._keys, self._reset, self._payload = b"", {}, False, ""
+        complete = False
+        while not (response.status == 200 or complete):
+            complete = yield from self._receive(BEGIN_S)
+        if complete:
+            answer = session.judge(call, node, response, tuple(payload.split(",")))
+            if isinstance(answer, KVSError):
+                raise answer
+            session.accept(answer)
+            raise BadResponse(f"answers {response.status}")
+        session.nodes.answered = True
+        self._node = node
+
+    def _receive(self, limit_s: float) -> StreamSteps[bool]:
+        """Read a piece; return whether it completes an answer that is no stream."""
+        response = self._response
+        piece = yield Receive(limit_s)
+        if isinstance(piece, NoResponse):
+            raise BadResponse(piece.reason)
+        assert isinstance(piece, bytes)
+        complete = response.feed(piece) if piece else response.end()
+        if not (piece or complete):
+            raise BadResponse(CLOSED)
+        if response.status == 200:
+            self._read(response.body if complete else response.take())
+            if complete:
+                raise BadResponse("the node has ended the stream")
+        return complete
+
+    def _read(self, text: bytes) -> None:
+        *lines, self._rest = (self._rest + text).split(b"\n")
+        if len(self._rest) > BODY_BYTES_MAX:
+            raise BadResponse(f"a line has more than {BODY_BYTES_MAX} bytes")
+        for line in filter(None, lines):
+            fields = decode_json(line, parse_number=self._parse_number)
+            if not isinstance(fields, dict):
+                raise BadResponse("answers, but is not a node of this store")
+            kind = fields.get("type")
+            if kind == "key":
+                database = f"{fields.get('db', 0)} " if self._more else ""
+                self._keys[database + decode_key(fields)] = self._found(fields, line)
+            elif kind == "reset":
+                self._keys, self._reset = {}, True
+            elif kind == "checkpoint":
+                self._take_checkpoint(fields)
+
+    def _take_checkpoint(self, fields: dict[str, Value]) -> None:
+        stale = fields.get("stale", False)
+        keys = self._keys
+        if stale:
+            keys = {
+                key: with_length(found._replace(stale=True), found.length)
+                if isinstance(found, Found)
+                else found
+                for key, found in keys.items()
+            }
+        self._since = fields["checkpoint"]
+        changes = Changes(keys, self._reset, fields["live"], self._since, stale)
+        self._groups.append((changes, fields.get("causal_payload", "")))
+        self._keys, self._reset = {}, False
+        self._begun, self._failures = True, 0
+
+
+def pause_s(rounds: int) -> float:
+    """
+    Return the backoff after so many rounds in which all nodes have failed.
+
+    It is random, so that the readers of a node that stops do not return all at once.
+    """
+    longest_s: float = min(PAUSE_S * 2.0 ** min(rounds, 30), PAUSE_MAX_S)
+    return longest_s * os.urandom(1)[0] / 255

@@ -1,0 +1,141 @@
+"""
+Checks whether a step may run a command, and use a key, at this node.
+
+Rules: R31, renewals; R33, changes of CRDTs; R45, eviction; R48, ordered keys and ids;
+R53, majority keys.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from msgspec import Struct
+
+from twisted_kvs.commands.command import Command, Trait
+from twisted_kvs.commands.node_state.store_view import Edit, StoreView
+from twisted_kvs.core.auth.access_tokens import AccessToken
+from twisted_kvs.core.errors import MAYBE_EXECUTED, BadRequest, NotServing, Unanswered
+from twisted_kvs.core.gc.usage import readable_bytes, value_bytes
+from twisted_kvs.core.keys.databases import in_words
+from twisted_kvs.core.keys.link_rules import is_record
+from twisted_kvs.core.keys.rows import head_of
+from twisted_kvs.core.values import EMPTIED
+from twisted_kvs.core.versions import Version
+
+from .receipts import MustLeaveSite
+
+
+class NeedsMajority(Exception):
+    """A step has met a majority key, in a request that no majority confirms (R53)."""
+
+
+class Access(Struct, gc=False):
+    """What one step may do.  Each check raises a ``KVSError`` that ends the step."""
+
+    _store_view: StoreView
+    token: AccessToken | None
+    """That of the client; None allows all keys."""
+    _is_owner: bool
+    """Whether the step may write the keys that belong to a link."""
+    needs_room: bool = False
+    """Whether a command has run that may add data, although the node is at its cap."""
+    has_written: bool | None = None
+    """Whether the running script has called a command that writes; None outside one."""
+
+    def note_command(self, command: Command[Any, Any]) -> None:
+        """
+        Note a command that may add data at the cap (R45).  As in Redis, a script goes
+        on once it has begun to write, so that workers can drain a full queue.
+        """
+        if self._store_view.writes.refusal and command.writes:
+            self.needs_room |= not (Trait.AT_CAP in command.traits or self.has_written)
+            if self.has_written is not None:
+                self.has_written = True
+
+    def check_room(
+        self, edits: Mapping[str, Edit], earlier: Mapping[str, Edit]
+    ) -> None:
+        """Raise ``CapReached`` if such a command has left more data than it found."""
+        view, growth = self._store_view, 0
+        if not (self.needs_room and view.writes.refusal):
+            return
+        for key, edit in edits.items():
+            if self._is_owner and is_record(head_of(key)):
+                continue
+            growth += _size(key, edit)
+            if key in earlier:
+                growth -= _size(key, earlier[key])
+            else:
+                growth -= readable_bytes(view.state.siblings(key), view.wall_us)
+        if growth > 0:
+            raise view.writes.refusal.with_traceback(None)
+
+    def check_key(self, key: str, right: str) -> None:
+        """
+        Check that the token and the links allow a key, and that this group has it.
+
+        :raises MustLeaveSite: for an ordered key that a script has not declared (R48).
+        :raises NeedsMajority: the same for a majority key.
+        """
+        if self.token is not None:
+            self.token.check_right(right)
+            self.token.check_key(key)
+        linked = self._store_view.node.linked
+        is_guarded = linked.any and right == "write" and not self._is_owner
+        if is_guarded and (refusal := linked.refusal(key)):
+            raise refusal
+        majority = self._store_view.majority_keys
+        if majority is not None and key in majority:
+            raise NeedsMajority
+        ordered = self._store_view.writes.ordered_keys
+        if ordered is not None and key in ordered:
+            raise MustLeaveSite
+        holds = self._store_view.node.holds
+        if holds is not None and not holds(key):
+            # Only scripts and SORT get here.  Clients know the first words from Redis.
+            raise BadRequest(
+                "Script attempted to access a non local key in a cluster node: "
+                f"{in_words(key)}; nothing was written"
+            )
+
+    def check_listing(self, prefix: str) -> None:
+        """Check that the token may read all keys with a prefix."""
+        if self.token is not None:
+            self.token.check_right("read")
+            self.token.check_key(prefix)
+
+    def check_first_run(self) -> None:
+        """
+        Raise ``Unanswered`` if another replica may have run this request already.
+
+        Call this before a change that is not idempotent, such as an increment (R33).
+        """
+        if self._store_view.writes.is_repeat:
+            raise Unanswered(MAYBE_EXECUTED)
+
+    def id_offset(self, key: str) -> int | None:
+        """Return ``View.id_offset`` of this node; None unless the key counts ids."""
+        view = self._store_view
+        if view.node.id_keys is None or key not in view.node.id_keys:
+            return None
+        view.makes_ids = True
+        if (offset := view.node.id_offset()) is None:
+            raise NotServing(
+                "this node reaches no replica that serves, so it might return an id "
+                "twice; ask another node"
+            )
+        return offset
+
+    def check_renewal(self, version: Version) -> None:
+        """Raise ``NotServing`` if a new TTL might revive a deleted value (R31)."""
+        if not self._store_view.writes.may_renew(version):
+            raise NotServing(
+                "this node reaches no replica that serves, so the value may have "
+                "been deleted; ask another node"
+            )
+
+
+def _size(key: str, edit: Edit) -> int:
+    held = edit.held
+    return value_bytes(key, len(held.value)) if held and held.expires != EMPTIED else 0

@@ -1,0 +1,36 @@
+"""
+Tells eviction by LRU which keys the commands use (R45).
+
+Rule: R45, eviction.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec import Struct
+
+from twisted_kvs.commands.command import Command, Trait
+from twisted_kvs.core.replica.records.recent_reads import RecentReads
+from twisted_kvs.core.versions import Version
+
+
+class KeyUses(Struct, gc=False):
+    """Records the reads of one step, except those that only inspect a key."""
+
+    reads: RecentReads
+    wall_us: int
+    inspects: bool = False
+
+    def begin(self, command: Command[Any, Any]) -> None:
+        """Note which command the next reads belong to."""
+        self.inspects = Trait.INSPECTS in command.traits
+
+    def note_read(self, key: str) -> None:
+        if not self.inspects:
+            self.reads.note(key, self.wall_us)
+
+    def idle_s(self, version: Version) -> int:
+        """Return the seconds since a version was written, or its key was read."""
+        used_us = max(version.ts, self.reads.last_us(version.key))
+        return max(0, self.wall_us - used_us) // 1_000_000

@@ -1,0 +1,677 @@
+"""
+The keys as a step sees them: the stored versions, and its own buffered writes.
+
+A ``Keyspace`` writes all or nothing.  Each step has its own, unless simple steps run
+together.  A *draft* is the working copy of a CRDT that the step changes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from itertools import chain, islice
+from typing import TypeAlias, cast
+
+from twisted_kvs.commands.args import Args
+from twisted_kvs.commands.command import Command
+from twisted_kvs.commands.meter import (
+    BYTE_US,
+    ITEM_BYTES,
+    ITEM_US,
+    KEY_BYTES,
+    KEY_US,
+    Meter,
+)
+from twisted_kvs.commands.node_state.store_view import Edit, Held, StoreView
+from twisted_kvs.commands.replies import RedisError, Reply
+from twisted_kvs.commands.sequences.copies import copy_in, copy_out
+from twisted_kvs.commands.sequences.row_buffer import RowBuffer
+from twisted_kvs.commands.sequences.sequence import SequenceDraft, SequenceView
+from twisted_kvs.core.auth.access_tokens import AccessToken
+from twisted_kvs.core.causality import Dot
+from twisted_kvs.core.crdt.contents import (
+    ONLY,
+    Content,
+    Items,
+    ValueKind,
+    content_of,
+    is_paged,
+    kind_of,
+    pack_content,
+)
+from twisted_kvs.core.crdt.draft import BYTES_MAX, ITEMS_MAX, Draft
+from twisted_kvs.core.crdt.heads import to_head
+from twisted_kvs.core.crdt.ranking import Ranking
+from twisted_kvs.core.crdt.state import History, State
+from twisted_kvs.core.errors import NotServing, TooLarge, ValueDamaged
+from twisted_kvs.core.keys.databases import is_marked
+from twisted_kvs.core.messages.requests import Wait
+from twisted_kvs.core.pages.paths import is_full
+from twisted_kvs.core.replica.operations.eviction import has_deferred_delete
+from twisted_kvs.core.replica.pending import KeyFilter
+from twisted_kvs.core.values import DAMAGED, merges
+from twisted_kvs.core.versions import (
+    Antichain,
+    Version,
+    competing,
+    etag,
+    siblings_etag,
+    visible,
+)
+
+from .access import Access
+from .key_uses import KeyUses
+from .pages import READ_US, PagedDraft, PagedItems
+from .receipts import Pops
+from .script_limits import Scripts
+
+WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
+_ABSENT = "-"
+"""The prefix of the WATCH fingerprint of a key that has no value."""
+_DECODED_PER_US, _ENCODED_PER_US = 8, 32
+"""The items of a CRDT that are decoded, or encoded, in a microsecond."""
+_LIST_US, _SCRIPTED_LIST_US = 100, 500
+"""The overhead of a change of a list.  That in a script includes the script's other
+calls for the same queued job."""
+_AHEAD_MIN, _AHEAD_MAX, _DECODED_MAX = 20, 200, 1000
+_DRAFT_BYTES = 1500
+_DELETED, _MISSED = Edit(None), Edit(None, changes=False)
+_IF_EVICTED = Edit(None, changes=False, if_evicted=True)
+ItemsDraft: TypeAlias = Draft | PagedDraft
+
+
+class Keyspace:
+    """
+    Reads and changes the values of keys for one step.
+
+    Writes are buffered until ``finish``.  Reads see these writes, and those of earlier
+    steps of the same request.
+
+    Commands reach the other parts of their step through the attributes ``access``,
+    ``meter``, ``pops``, ``scripts`` and ``uses``.
+    """
+
+    def __init__(
+        self,
+        store_view: StoreView,
+        earlier: Mapping[str, Edit],
+        token: AccessToken | None,
+        *,
+        may_be_long: bool = False,
+        wait: Wait | None = None,
+    ) -> None:
+        """
+        :param earlier: the buffered writes of earlier steps of the same request.
+        :param may_be_long: whether the step can begin again as a long one.
+        :param wait: set if a blocking command may wait.
+        """
+        self._store_view, self._earlier = store_view, earlier
+        self.wall_us, self.rng = store_view.wall_us, store_view.node.rng
+        self.converted, self.wait = store_view.writes.converted, wait
+        self.list_reads = store_view.list_reads
+        # A blocked command of a client may run in the request of a link.
+        self.access = Access(store_view, token, store_view.writes.is_owner and not wait)
+        self.meter = Meter(store_view.may_block, may_be_long)
+        if store_view.long is not None:
+            self.meter.make_long(store_view.long.pause)
+        self.pops = Pops(store_view, wait)
+        self.scripts = Scripts(store_view.node.lua, self.meter)
+        reads = store_view.node.reads
+        self.uses = None if reads is None else KeyUses(reads, self.wall_us)
+        self._antichains: dict[str, Antichain | None] = {}
+        """None: a long step reads a key again, so that its value takes no memory."""
+        self._edits: dict[str, Edit] = {}
+        self._drafts: dict[str, Draft] = {}
+        """A read uses the draft of a key rather than its buffered write."""
+        self._decoded: dict[str, Items] = {}
+        self._paged: dict[str, PagedItems] = {}
+        """A ``PagedDraft`` for a key with a draft."""
+        self._rows: RowBuffer | None = None
+        self._missed: dict[str, Edit] = {}
+        """The deletes that have found no value; they do not count as writes."""
+
+    def finish(self) -> dict[str, Edit]:
+        """
+        Encode the changed CRDTs, and return all buffered writes by key.
+
+        :raises TooLarge: if a value has grown too much.
+        :raises CapReached: if the step adds data at the cap.
+        """
+        for key, draft in self.meter.each(self._drafts.items(), KEY_US):
+            if not draft.changed:
+                continue
+            if pages := self._pages(key):
+                assert isinstance(pages, PagedDraft)
+                self._edits.update(pages.finish())
+            elif draft.state.kind.is_sequence:
+                draft.check()
+            held = Held(draft.close(), draft.state.expires)
+            ts = self._kept_ts(key) if draft.only_renewed else None
+            self._edits[key] = Edit(held, renewed_ts=ts, merged=True)
+            self.meter.charge_done(len(draft.state.items) // _ENCODED_PER_US)
+        if self._rows is not None:
+            self._edits.update(self._rows.finish())
+        self.access.check_room(self._edits, self._earlier)
+        return self._missed | self._edits if self._missed else self._edits
+
+    # Any kind of value.
+
+    def has(self, key: str) -> bool:
+        """Return whether a key has a value."""
+        return self.expiry(key) is not None
+
+    def may_exist(self, keys: list[str]) -> Iterator[str]:
+        """Cheaply skip keys of which the store knows nothing; use it before a write."""
+        for key in keys:
+            self.access.check_key(key, "read")
+            if self._store_view.state.siblings(key) or key in self._earlier:
+                yield key
+
+    def ahead(self, keys: list[str]) -> Iterable[str]:
+        """Return keys that a command is about to use; many are loaded together."""
+        if len(keys) < _AHEAD_MIN:
+            return keys
+        pages = (keys[at : at + _AHEAD_MAX] for at in range(0, len(keys), _AHEAD_MAX))
+        return chain.from_iterable(map(self._prepared, pages))
+
+    def _prepared(self, keys: list[str]) -> list[str]:
+        self.meter.charge_overhead(len(keys))
+        self._store_view.state.prepare(keys)
+        return keys
+
+    def expiry(self, key: str) -> int | None:
+        """Return when a key expires, in microseconds; 0: never; None: no value."""
+        self._read(key)
+        if draft := self._drafts.get(key):
+            return draft.state.expires if self._exists(key) else None
+        held = self._held(key)
+        return None if held is None else held.expires
+
+    def kind(self, key: str) -> ValueKind | None:
+        """Return the type of a key's value; None if it has none."""
+        self._read(key)
+        if draft := self._drafts.get(key):
+            return draft.state.kind if self._exists(key) else None
+        held = self._intact(key)
+        return None if held is None else kind_of(held.value)
+
+    def whole(self, key: str) -> Held | None:
+        """Return a key's encoded value of any type, to ``put`` it at another key."""
+        kind, draft = self.kind(key), self._drafts.get(key)
+        if kind is not None and kind.is_sequence:
+            self.pops.peeked.add(key)
+            content = Content(kind, copy_out(self.sequence(key, kind)))
+            return Held(pack_content(content), self.expiry(key) or 0)
+        if kind is not None and (pages := self._pages(key)):
+            value = pack_content(Content(kind, pages.read_all()))
+            return Held(value, self.expiry(key) or 0)
+        if draft is None or kind is None:
+            return kind and self._intact(key)
+        self.meter.charge(len(draft.state.items) // _DECODED_PER_US)
+        return Held(pack_content(draft.state), draft.state.expires)
+
+    def put(self, key: str, value: bytes, expires: int = 0) -> None:
+        """Replace the value of a key."""
+        self._write(key)
+        if self._store_view.writes.editor is not None:
+            # This node will create the new version, and must load the ones it replaces.
+            self._load(key)
+        if key in self._drafts or merges(value) or self._has_pages(key):
+            self.replace(key, content_of(value), expires)
+        else:
+            self._buffer(key, Edit(Held(value, expires)))
+
+    def _buffer(self, key: str, edit: Edit) -> None:
+        if self._store_view.long:
+            self.meter.hold(_size(edit) - _size(self._edits.get(key)))
+        self._edits[key] = edit
+
+    def replace(self, key: str, content: Content, expires: int = 0) -> None:
+        """Replace the value of a key by a CRDT; empty content deletes the key."""
+        if content.items and content.kind.is_sequence:
+            self.clear(key)
+            copy_in(self.changing(key, content.kind), content)
+            self._open(key).expire(expires)
+        elif content.items:
+            self._charge_items(content.items)
+            if self._has_pages(key):
+                self.clear(key)
+            first, rest = _divided(content.items)
+            self._open(key).replace(Content(content.kind, first), expires)
+            self._put_rest(key, rest)
+        else:
+            self.delete(key)
+
+    def renew(self, key: str, expires: int, *, is_same: bool = False) -> None:
+        """
+        Set the expiry time of an existing key, and keep its value; 0: never.
+
+        :param is_same: only write the key again, with the expiry that it has.  A CRDT
+            then does not compete with a concurrent change of its TTL.
+        """
+        self._write(key)
+        held, draft = self._intact(key), self._drafts.get(key)
+        if self._edit(key) is None and not (draft and draft.changed):
+            version = self._version(key)
+            assert version is not None, "there is no value to renew"
+            self.access.check_renewal(version)
+        if not (draft or held is None or merges(held.value)):
+            renewed = Held(held.value, expires)
+            self._buffer(key, Edit(renewed, renewed_ts=self._kept_ts(key)))
+        elif is_same:
+            self._open(key).changed = True
+        else:
+            self._open(key).expire(expires)
+
+    def delete(self, key: str, *, is_blind: bool = True) -> bool:
+        """
+        Delete a key; return whether it had a value.
+
+        :param is_blind: False if a missing key is left alone, unless it was evicted.
+        """
+        self._write(key)  # Even without a value, there may be a tombstone to write.
+        self._load(key)
+        self.pops.check_removal(key)
+        draft, edit = self._drafts.get(key), self._edit(key)
+        if edit and edit.held and has_deferred_delete(edit.held.value):
+            draft = self._open(key)
+        has_more = draft and (draft.state.items or draft.state.history.deferred)
+        if has_more or self._has_pages(key):
+            had = self._exists(key)
+            self.clear(key)
+            return had
+        had = draft is None and self._held(key) is not None
+        if had:
+            self._buffer(key, _DELETED)
+        elif edit is None or edit.if_evicted:
+            self._missed[key] = _MISSED if is_blind else _IF_EVICTED
+        return had
+
+    def mark(self, key: str) -> str:
+        """Return a fingerprint of a key's stored versions, for WATCH."""
+        self._read(key)
+        siblings = self._siblings(key)
+        if visible(siblings, wall_us=self.wall_us):
+            return siblings_etag(siblings)
+        if not siblings and key in self._store_view.node.bulk_sealed:
+            return f"{_ABSENT}sealed"
+        dots = [*competing(siblings), *[one.dot for one in siblings if one.is_seal]]
+        return _ABSENT + " ".join([etag([dot]) for dot in dots])
+
+    def has_changed(self, key: str, mark: str) -> bool:
+        """Return whether a key was written or has expired since WATCH took ``mark``."""
+        now, edit = self.mark(key), self._edit(key)
+        if edit is not None and edit.changes:
+            return True
+        if now.startswith(_ABSENT) and mark.startswith(_ABSENT) and mark != _ABSENT:
+            # Compaction replaces a tombstone or an expired value by a seal (a final
+            # tombstone), and then drops that.  Neither counts as a change.
+            dots = competing(self._siblings(key))
+            return any(etag([dot]) not in mark for dot in dots)
+        return now != mark
+
+    def unwritten(self, key: str) -> Version | None:
+        """Return the visible version of a key, unless this request has written it."""
+        return None if self._edit(key) else self._version(key)
+
+    def loaded(self) -> list[str]:
+        """Return the keys that this step has looked up."""
+        return list(self._antichains)
+
+    def lock_pattern(self, name: object, matches: Callable[[str], bool]) -> None:
+        """Keep other steps from writing the keys that a search is about to look for."""
+        if self._store_view.long:
+            self._store_view.long.lock_pattern(name, matches)
+
+    def keys(self, prefix: str, choose: KeyFilter) -> list[str]:
+        """Return, sorted, the existing keys that match a Lua script's KEYS or SCAN."""
+        self.access.check_listing(prefix)
+        edited = {*self._earlier, *self._edits, *self._drafts}
+        self.meter.charge(ITEM_US * len(edited))
+        marked = is_marked(prefix)
+        begin = [k for k in edited if k.startswith(prefix) and is_marked(k) == marked]
+        found = list(filter(self._exists, choose(begin)))
+        for key, siblings in self._store_view.state.search(
+            prefix, choose, self.wall_us
+        ):
+            if key not in edited and visible(siblings, wall_us=self.wall_us):
+                found.append(key)
+        self.meter.charge(len(found) // 8)
+        return sorted(found)
+
+    # Lists and streams.
+
+    @property
+    def rows(self) -> RowBuffer:
+        """The rows of lists and streams, with the changes of this step."""
+        if self._rows is None:
+            self._rows = RowBuffer(self._store_view, self._earlier, self.meter)
+        return self._rows
+
+    def sequence(self, key: str, kind: ValueKind) -> SequenceView:
+        """Open a list or stream to read it; a change of it voids the handle."""
+        return SequenceView(key, self.all_items(key, kind), self.rows)
+
+    def changing(self, key: str, kind: ValueKind) -> SequenceDraft:
+        """Open a list or stream to change it; this voids earlier handles on it."""
+        is_scripted = self.scripts.since_s is not None
+        self.meter.charge_overhead(_SCRIPTED_LIST_US if is_scripted else _LIST_US)
+        return SequenceDraft(key, self.draft(key, kind), self.rows)
+
+    def history(self, key: str) -> tuple[History, list[Dot] | None]:
+        """
+        Return the history of an existing CRDT, and the dots of its versions.  A value
+        that this request has changed has no dots yet.
+        """
+        draft = self._drafts.get(key)
+        state = draft.state if draft else State.of(cast(Held, self._stored(key)).value)
+        if self._edit(key) or (draft and draft.changed):
+            return state.history, None
+        return state.history, [version.dot for version in self._siblings(key)]
+
+    # One kind of value; these methods raise WRONGTYPE if the key has another.
+
+    def get(self, key: str) -> Held | None:
+        """
+        Return the value of a string or a counter, encoded as a string; None if missing.
+
+        :raises ValueDamaged: if this node's copy is corrupt, so another replica should
+            be asked.
+        """
+        self._read(key)
+        if key not in self._drafts:
+            held = self._intact(key)
+            if held is None or not merges(held.value):
+                return held
+        value = self.items(key, ValueKind.STRING).get(ONLY)
+        return None if value is None else Held(value, self.expiry(key) or 0)
+
+    def items(self, key: str, kind: ValueKind) -> Mapping[bytes, bytes]:
+        """
+        Return the items of a key's CRDT, such as hash fields, until it is changed.
+
+        To go through all of them, use ``all_items``.
+        """
+        found = self.kind(key)
+        if found is None:
+            return {}
+        if found.type != kind.type:
+            raise RedisError(WRONG_TYPE)
+        if draft := self._drafts.get(key):
+            return self._pages(key) or draft.state.items
+        held = self._stored(key)
+        assert held is not None
+        if is_paged(held.value):
+            return cast(PagedItems, self._pages(key))
+        if key in self._edits:
+            return content_of(held.value).items
+        if key not in self._decoded:
+            if len(self._decoded) >= _DECODED_MAX:
+                self._decoded.clear()
+            opened = self._store_view.node.open_values
+            if opened is not None and kind.is_collection:
+                self._decoded[key] = opened.items(held.value)
+            else:
+                self._decoded[key] = content_of(held.value).items
+            self.meter.charge(len(self._decoded[key]) // _DECODED_PER_US)
+        return self._decoded[key]
+
+    def item(self, key: str, kind: ValueKind, name: bytes) -> bytes | None:
+        """Return the content of one field or member; None if it is missing."""
+        view, opened = self._store_view, self._store_view.node.open_values
+        # A step that uses a key again is better off with its own pages.
+        is_used = key in self._antichains or key in self._drafts or self._edit(key)
+        if opened is not None and not is_used:
+            self._read(key)
+            version = self._version(key)
+            value = version.value if version else None
+            if value and kind_of(value) is kind:
+                if is_paged(value):
+                    value = opened.only_page(key, value, name, view.state.siblings)
+                    self.meter.charge(READ_US + BYTE_US * len(value or b""))
+                if value:
+                    items = opened.items(value)
+                    self.meter.charge(len(items) // _DECODED_PER_US)
+                    return items.get(name)
+        return self.items(key, kind).get(name)
+
+    def all_items(self, key: str, kind: ValueKind) -> Items:
+        """Return all items of a key's CRDT; do not modify them."""
+        items = self.items(key, kind)
+        return items.read_all() if isinstance(items, PagedItems) else cast(Items, items)
+
+    def ranking(self, key: str) -> Ranking:
+        """Return the members of a sorted set in order, until it is changed."""
+        items = self.items(key, ValueKind.ZSET)
+        if isinstance(items, PagedItems):
+            return items.ranking()
+        self.meter.charge(ITEM_US * len(items))
+        return Ranking.of(items, items.values())
+
+    def draft(self, key: str, kind: ValueKind) -> Draft:
+        """
+        Open a key's value as a CRDT that the command may change.
+
+        Check all arguments before the first change: a Redis error does not undo it.
+        """
+        self._read(key)
+        was_open = key in self._drafts
+        draft = self._open(key)
+        state = draft.state
+        if state.history.paging and not self._exists(key):
+            self._settle(key, is_replaced=state.kind is not kind)
+        if not state.items:
+            state.kind = kind
+        elif state.kind.type != kind.type:
+            if not was_open:
+                del self._drafts[key]
+                self._paged.pop(key, None)
+            raise RedisError(WRONG_TYPE)
+        return draft
+
+    # Hashes, sets and sorted sets.
+
+    def editing(self, key: str, kind: ValueKind) -> ItemsDraft:
+        """Open a collection for one change, as ``draft`` does."""
+        draft = self.draft(key, kind)
+        return cast("PagedDraft | None", self._pages(key)) or draft
+
+    def fill(self, key: str, kind: ValueKind, items: Items, bytes_max: int) -> int:
+        """
+        Write items into a collection, and return how many are new.
+
+        :param bytes_max: limit for each name with its content.
+        """
+        draft, limit = self.editing(key, kind), min(bytes_max, BYTES_MAX)
+        for name, content in items.items():
+            if (size := len(name) + len(content)) > limit:
+                raise TooLarge(
+                    f"a field or member has {size} bytes; the limit is {limit}"
+                )
+        self._charge_items(items)
+        first, rest = _divided(items)
+        return draft.put(first) + self._put_rest(key, rest)
+
+    def _put_rest(self, key: str, rest: Items) -> int:
+        """Write the second part of many items; a draft in pages pauses between them."""
+        if not rest:
+            return 0
+        return cast(ItemsDraft, self._pages(key) or self._drafts[key]).put(rest)
+
+    def _charge_items(self, items: Items) -> None:
+        self.meter.charge(ITEM_US * len(items))
+        if self._store_view.long:
+            size = sum(map(len, items)) + sum(map(len, items.values()))
+            self.meter.hold(ITEM_BYTES * len(items) + 2 * size)
+
+    def remove(self, key: str, kind: ValueKind, names: list[bytes]) -> None:
+        """Remove items of a collection; ``names`` must be distinct and present."""
+        self.meter.charge(ITEM_US * len(names))
+        self.editing(key, kind).remove(names)
+        if self._drafts[key].state.history.paging and not self._exists(key):
+            self._settle(key)
+
+    def _has_pages(self, key: str) -> bool:
+        if draft := self._drafts.get(key):
+            return draft.state.history.paging is not None
+        held = self._stored(key)
+        return held is not None and is_paged(held.value)
+
+    def _pages(self, key: str) -> PagedItems | None:
+        """Return the pages of a key; a changed value moves there if it is large."""
+        if pages := self._paged.get(key):
+            return pages
+        view, draft = self._store_view, self._drafts.get(key)
+        source, root = (view, self._earlier, self.meter), None
+        if draft is None:
+            if (held := self._stored(key)) and is_paged(held.value):
+                self._paged[key] = PagedItems(key, State.of(held.value), *source)
+            return self._paged.get(key)
+        if not (state := draft.state).history.paging:
+            if draft.only_renewed or not (state.kind.is_collection and state.items):
+                return None
+            if not is_full(state, view.node.page_size, 2):
+                return None
+            root = to_head(state, draft.new_tag())
+        self._paged[key] = PagedDraft(key, draft, *source, root=root)
+        return self._paged[key]
+
+    def _settle(self, key: str, *, is_replaced: bool = False) -> None:
+        """Empty a head without items, unless pages of it may be on their way."""
+        if is_replaced or cast(PagedDraft, self._pages(key)).is_complete():
+            self.clear(key, deletes=False)
+
+    def clear(self, key: str, *, deletes: bool = True) -> None:
+        """
+        Empty a CRDT; one in pages keeps the totals of its increments.
+
+        :param deletes: whether the items that were evicted from its key go, too.
+        """
+        draft, removed = self._open(key), None
+        if draft.state.history.paging:
+            removed = cast(PagedDraft, self._pages(key)).gather(self.wall_us)
+            del self._paged[key]
+        draft.state.history.removed.update(removed or {})
+        if deletes:
+            draft.replace(None, 0)
+        else:
+            draft.empty()
+
+    def _open(self, key: str) -> Draft:
+        if draft := self._drafts.get(key):
+            return draft
+        self._write(key)
+        editor, edit = self._store_view.writes.editor, self._edit(key)
+        if editor is None:
+            raise NotServing("a query cannot change a value")
+        if edit is not None and edit.merged and edit.held is not None:
+            draft = editor.resume(State.of(edit.held.value), self.wall_us)
+        else:
+            draft = editor.begin(self._siblings(key), self.wall_us)
+        self.meter.charge(len(draft.state.items) // _DECODED_PER_US)
+        if self._store_view.long:
+            items, size = len(draft.state.items), draft.state.history.size
+            self.meter.hold(_DRAFT_BYTES + ITEM_BYTES * items + 2 * size)
+        self._paged.pop(key, None)
+        if edit is not None and not edit.merged:
+            draft.redo(edit.held, renewed=edit.renewed_ts is not None)
+        self._drafts[key] = draft
+        return draft
+
+    def _read(self, key: str) -> None:
+        self.access.check_key(key, "read")
+        self._load(key)
+        if self.uses is not None and self._antichains[key] != ():
+            self.uses.note_read(key)
+
+    def _write(self, key: str) -> None:
+        self.access.check_key(key, "write")
+        if admit := self._store_view.writes.admit:
+            admit(key)
+
+    def _load(self, key: str) -> None:
+        if key not in self._antichains:
+            view = self._store_view
+            siblings = view.state.siblings(key)
+            self._antichains[key] = None if siblings and view.long else siblings
+            size = 0
+            for version in siblings:
+                size += len(version.value or b"")
+            self.meter.charge_load(key, size)
+
+    def _siblings(self, key: str) -> Antichain:
+        loaded = self._antichains.get(key)
+        return self._store_view.state.siblings(key) if loaded is None else loaded
+
+    def _exists(self, key: str) -> bool:
+        draft = self._drafts.get(key)
+        if draft is None:
+            return self._held(key) is not None
+        if draft.state.history.paging:
+            return self._has_items(key)
+        return bool(draft.state.items)
+
+    def _has_items(self, key: str) -> bool:
+        pages = self._pages(key)
+        assert pages is not None
+        if pages.paging.may_be_empty and pages.has_items():
+            pages.paging.may_be_empty = False
+        return not pages.paging.may_be_empty
+
+    def _edit(self, key: str) -> Edit | None:
+        return self._edits.get(key) or self._missed.get(key) or self._earlier.get(key)
+
+    def _kept_ts(self, key: str) -> int | None:
+        """Return the timestamp that a TTL change keeps; None if the value is new."""
+        if edit := self._edit(key):
+            return edit.renewed_ts
+        version = self._version(key)
+        return None if version is None else version.ts
+
+    def _version(self, key: str) -> Version | None:
+        return visible(self._siblings(key), wall_us=self.wall_us)
+
+    def _held(self, key: str) -> Held | None:
+        held = self._stored(key)
+        if held and is_paged(held.value) and key not in self._drafts:
+            return held if self._has_items(key) else None
+        return held
+
+    def _stored(self, key: str) -> Held | None:
+        if edit := self._edit(key):
+            held = edit.held
+            return None if held is None or 0 < held.expires <= self.wall_us else held
+        version = self._version(key)
+        return (
+            Held(version.value, version.expires) if version and version.value else None
+        )
+
+    def _intact(self, key: str) -> Held | None:
+        held = self._held(key)
+        if held is not None and held.value == DAMAGED:
+            raise ValueDamaged("a value is damaged on the disk of this node")
+        return held
+
+
+def _size(edit: Edit | None) -> int:
+    return KEY_BYTES + len(edit.held.value) if edit and edit.held else 0
+
+
+def _divided(items: Items) -> tuple[Items, Items]:
+    """Return the items that a whole value may take in one piece, and the others."""
+    if len(items) <= ITEMS_MAX:
+        return items, {}
+    pairs = iter(items.items())
+    return dict(islice(pairs, ITEMS_MAX)), dict(pairs)
+
+
+def run_command(
+    command: Command[Keyspace, Reply], keyspace: Keyspace, args: Args
+) -> Reply:
+    """Run a command of a step or script; a ``RedisError`` becomes its reply."""
+    keyspace.access.note_command(command)
+    if keyspace.uses is not None:
+        keyspace.uses.begin(command)
+    try:
+        return command.run(keyspace, args)
+    except RedisError as error:
+        return error

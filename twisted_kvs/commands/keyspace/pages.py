@@ -1,0 +1,387 @@
+"""
+Reads and changes a hash, set or sorted set whose items are in pages (R47).
+
+Rules: R36, pub/sub and keyspace notifications; R47, pages.
+"""
+
+from __future__ import annotations
+
+import math
+from bisect import insort
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from itertools import chain, islice
+
+from twisted_kvs.commands.meter import BYTE_US, ITEM_US, KEY_US, STEP_US_MAX, Meter
+from twisted_kvs.commands.node_state.store_view import SEALED, Edit, Held, StoreView
+from twisted_kvs.core.causality import covers
+from twisted_kvs.core.crdt.contents import Items
+from twisted_kvs.core.crdt.draft import BYTES_MAX, ITEMS_MAX, Draft
+from twisted_kvs.core.crdt.heads import ADDED, DEPTH_MAX
+from twisted_kvs.core.crdt.numbers import Number
+from twisted_kvs.core.crdt.ranking import Ranking
+from twisted_kvs.core.crdt.state import State
+from twisted_kvs.core.keys.rows import INTERNAL_VALUE
+from twisted_kvs.core.pages.paths import DIGITS, following, is_full, quarters
+from twisted_kvs.core.pages.summaries import Summaries, Summary
+from twisted_kvs.core.pages.tree import NotReady, PageTree
+
+READ_US, WRITE_US, _NAME_US = 30, 40, 3
+"""The cost of reading a page, of encoding one, and of finding that of a name."""
+_CHANGE_US = 400
+"""The overhead of a command that changes pages, and of following it in a summary."""
+_PAGE_BYTES, _DECODED_SHARE = 1500, 4
+"""The memory of a decoded page: a fixed part, and a multiple of its stored size."""
+GATHERED_MAX = 4096
+"""A delete keeps the totals of the increments in up to this many pages."""
+_PROBED_MAX, _MOVED_MAX = 32, 4
+"""The pages that are searched for an item or for one to move, and those that each
+change moves from a younger tree into the oldest."""
+_DOUBLINGS_MAX = 4
+"""Pages may change again before a step is sent anew, by writers or the sweeper.  So
+each miss doubles what the next step may read for the summary, at most this often."""
+
+
+class PagedItems(PageTree, Mapping[bytes, bytes]):
+    """
+    The items of a collection in pages, as one step sees them.
+
+    :raises NotReady: from each method that needs the summary, while that is built.
+    """
+
+    def __init__(
+        self,
+        key: str,
+        head: State,
+        store_view: StoreView,
+        earlier: Mapping[str, Edit],
+        meter: Meter,
+    ) -> None:
+        """:param earlier: the buffered writes of earlier steps of the request."""
+        super().__init__(key, head, store_view.state.siblings, store_view.state.rows)
+        self._store_view, self._earlier, self._meter = store_view, earlier, meter
+        self._summaries = store_view.node.summaries
+        self._all: Items | None = None
+        self._followed: Summary | None = None
+
+    def _values(self, row: str) -> list[bytes]:
+        if edit := self._earlier.get(row):
+            values = [edit.held.value] if edit.held else []
+        else:
+            values = super()._values(row)
+        if values:
+            size = sum(map(len, values))
+            self._meter.charge(READ_US + BYTE_US * size)
+            self._meter.hold(_PAGE_BYTES + _DECODED_SHARE * size)
+        return values
+
+    def _unstored_keys(self) -> Iterable[str]:
+        return chain(super()._unstored_keys(), self._earlier)
+
+    def __getitem__(self, name: bytes) -> bytes:
+        if self._all is not None:
+            return self._all[name]
+        self._meter.charge(_NAME_US)
+        return self.page_of(name).items[name]
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(self.read_all())
+
+    def __bool__(self) -> bool:
+        return True
+
+    def __len__(self) -> int:
+        return self.summary().count if self._all is None else len(self._all)
+
+    def read_all(self) -> Items:
+        """Return all items; do not modify them."""
+        if self._all is None:
+            self._all, _ = self.scan("", math.inf)
+        return self._all
+
+    def scan(
+        self, first: str, count: float, size: float = math.inf, leaves: float = math.inf
+    ) -> tuple[Items, str]:
+        """
+        Return the items of the leaves from a path on, until they reach a number or a
+        size, or so many leaves are read.
+
+        :returns: also the path at which to go on; empty at the end.
+        """
+        found: Items = {}
+        for path, page in self.leaves(first):
+            self._meter.charge(ITEM_US / 2 * len(page.items))
+            found.update(page.items)
+            size, leaves = size - page.history.size, leaves - 1
+            if len(found) >= count or size <= 0 or leaves <= 0:
+                return found, following(path)
+        return found, ""
+
+    def has_items(self) -> bool:
+        if self._summaries.find(self.key):
+            with suppress(NotReady):
+                return len(self) > 0
+        found, rest = self.scan("", 1, leaves=_PROBED_MAX)
+        return bool(found or (rest and len(self)))
+
+    def estimated_count(self) -> int:
+        """Return the number of items; the head's estimate if counting takes long."""
+        if self.paging.is_rough:
+            with suppress(NotReady):
+                return len(self)
+        return self.paging.count
+
+    def ranking(self) -> Ranking:
+        """Return the order of a sorted set; it is valid until the next change."""
+        ranking = self.summary(ranked=True).ranking
+        assert ranking is not None
+        return ranking
+
+    def draw(self) -> bytes:
+        """Return a random name."""
+        path, index = self.summary().draw(self._store_view.node.rng)
+        self._meter.charge(10 * _NAME_US)
+        pages = [page for _, page in self.leaves(path, path)]
+        return next(islice(chain(*[page.items for page in pages]), index, None))
+
+    def summary(self, *, ranked: bool = False) -> Summary:
+        view, summaries = self._store_view, self._summaries
+        summary, budget = summaries.of(self, ranked=ranked), math.inf
+        if summary is not self._followed:
+            commit = view.state.rows.commit
+            viewer = commit() if commit else view.identity
+            summary.follow(self, viewer)
+            # The background sees only the durable state.
+            doublings = min(summary.misses, _DOUBLINGS_MAX)
+            budget = view.node.page_size.summarized << doublings
+            budget += 2 * len(self.unstored)
+            budget = 0 if self.key in summaries.wanted else budget
+            summaries.use(self.key, view.wall_us)
+        if summary.dirty and view.long:
+            summaries.refresh(self, summary, math.inf)
+        elif summary.dirty:
+            self._meter.charge_overhead(_CHANGE_US * min(len(summary.dirty), budget))
+            if not summaries.refresh(self, summary, budget):
+                summary.misses += self.key not in summaries.wanted
+                summaries.want(self.key)
+                raise NotReady("this node is indexing a large value; try again")
+        self._followed, summary.misses = summary, 0
+        return summary
+
+
+class PagedDraft(PagedItems):
+    """A collection in pages that one step changes; it offers what ``Draft`` does."""
+
+    def __init__(
+        self,
+        key: str,
+        draft: Draft,
+        store_view: StoreView,
+        earlier: Mapping[str, Edit],
+        meter: Meter,
+        *,
+        root: State | None = None,
+    ) -> None:
+        """:param root: the value, if it has just become a head."""
+        super().__init__(key, draft.state, store_view, earlier, meter)
+        self.draft, self.kind = draft, draft.kind
+        self._changed: set[str] = set()
+        self._owned: set[str] = set()
+        """The changed paths that have one page, which no other overlaps."""
+        if root is not None:
+            # If the step runs again, it may need the summary of the former value.
+            self._root, self._summaries = [root], Summaries()
+            self._lower_root()
+            self._fit("")
+
+    @property
+    def shown(self) -> Mapping[bytes, bytes]:
+        return self
+
+    def leaves(self, first: str = "", under: str = "") -> Iterator[tuple[str, State]]:
+        if first == under and first in self._owned:
+            # A script may need the summary after each change.
+            return iter([(first, self.at(first)[0])])
+        return super().leaves(first, under)
+
+    def put(self, items: Items) -> int:
+        """Set fields or members, as ``Draft.put`` does."""
+        before = self.paging.count
+        self._change(items, lambda page, names: page.put({n: items[n] for n in names}))
+        return self.paging.count - before
+
+    def count(self, name: bytes, target: Number) -> None:
+        self._change([name], lambda page, _: page.count(name, target))
+        self.paging.counted = True
+
+    def add(self, name: bytes, amount: Number) -> None:
+        self._change([name], lambda page, _: page.add(name, amount))
+        self.paging.counted = True
+
+    def remove(self, names: list[bytes]) -> None:
+        """Remove fields or members; ``names`` must be distinct and present."""
+        if names and not self._change(names, Draft.remove, adds=False):
+            self.paging.may_be_empty = True
+
+    def _change(
+        self,
+        names: Iterable[bytes],
+        change: Callable[[Draft, list[bytes]], object],
+        *,
+        adds: bool = True,
+    ) -> bool:
+        """Change the pages of some names; return whether any of them has items."""
+        self._meter.charge_overhead(_CHANGE_US)
+        self._lower_root()
+        paging, has_items, by_path = self.paging, False, dict[str, list[bytes]]()
+        for name in names:
+            self._meter.charge(_NAME_US)
+            by_path.setdefault(self._own(name), []).append(name)
+        summary, is_complete = self._summaries.find(self.key), self.is_complete()
+        for path, some in self._meter.each(by_path.items(), WRITE_US):
+            [page] = self.at(path)
+            count, size = len(page.items), page.history.size
+            change(self.draft.beside(page, is_complete=is_complete), some)
+            paging.count += len(page.items) - count
+            paging.size += page.history.size - size
+            has_items = has_items or bool(page.items)
+            if summary:
+                summary.note(path)
+            self._fit(path)
+        self._all = None
+        self._tag(adds=adds)
+        paging.may_be_empty &= not has_items
+        return has_items
+
+    def _tag(self, *, adds: bool) -> None:
+        """Record a change in the head; the stamp tells it from a renewal (R36)."""
+        tree = {self.trees[0]: self.draft.new_tag()[:8]}
+        self.draft.put(tree | {ADDED: b""} if adds else tree)
+
+    def _set(self, path: str, pages: list[State]) -> None:
+        if path not in self._changed:
+            self._meter.charge(WRITE_US)
+            self._meter.charge_overhead(KEY_US)
+            self._changed.add(path)
+            insort(self.unstored, path)
+        self._pages[path] = pages
+        self._owned.discard(path)
+        self._joined.clear()
+
+    def _lower_root(self) -> None:
+        if root := self._root:
+            self._root, self.paging.root = [], b""
+            self._set("", [self.join(self.at("") + root)])
+            self._tag(adds=bool(root[0].items))
+
+    def _split(self, path: str) -> None:
+        page = self.join(self.at(path))
+        self._meter.charge(ITEM_US * len(page.items))
+        for digit, part in quarters(page, len(path), self._path).items():
+            self._set(path + digit, [self.join([*self.at(path + digit), part])])
+        self._set(path, [])
+        self.paging.depth = max(self.paging.depth, len(path) + 1)
+
+    def _fit(self, path: str) -> None:
+        """Split a changed page until no part is too large."""
+        size, pages = self._store_view.node.page_size, self.at(path)
+        if pages and len(path) < DEPTH_MAX and is_full(pages[0], size):
+            self._split(path)
+            for digit in DIGITS:
+                self._fit(path + digit)
+
+    def _own(self, name: bytes) -> str:
+        """
+        Return the path of the page to change for a name.  Pages over it are pushed down
+        first: a change claims to have seen all earlier writes of this writer.
+        """
+        full = self._path(name)
+        on_path = (full[:depth] for depth in range(self.paging.depth + 1))
+        path = next(filter(self.at, on_path), "")
+        if path in self._owned:
+            return path
+        while not self.is_leaf(path):
+            if self.at(path):
+                self._split(path)
+            path = full[: len(path) + 1]
+        pages, editor = self.at(path), self._store_view.writes.editor
+        page, row = self.join(pages), self._prefixes[0] + path
+        is_stored = len(self.trees) == 1 and path not in self._changed
+        if editor and is_stored and row not in self._earlier:
+            editor.tidy(page, self._siblings(row), self._siblings(self.key))
+        self._set(path, [page])
+        self._owned.add(path)
+        return path
+
+    def is_complete(self) -> bool:
+        """Return whether this node has all pages that the head has seen."""
+        view = self._store_view
+        is_named = not self.paging.is_partial or view.node.is_stable(self.key)
+        return is_named and view.state.has_all()
+
+    def gather(self, stamp: int) -> dict[bytes, bytes]:
+        """Return the tombstones that a delete would leave in a whole value."""
+        found: dict[bytes, bytes] = {}
+        has_time = self._store_view.long or self._meter.us < STEP_US_MAX / 2
+        is_small = self.paging.count <= ITEMS_MAX and self.paging.size <= 2 * BYTES_MAX
+        if self.paging.counted and is_small and has_time:
+            for _, page in islice(self.leaves(), GATHERED_MAX):
+                page.clear(stamp)
+                found |= page.history.leaving | page.history.removed
+        return found
+
+    def finish(self) -> dict[str, Edit]:
+        """Complete the head, and return the writes of all changed pages."""
+        self._lower_root()
+        self._merge_trees()
+        paging, edits = self.paging, {}
+        paging.is_partial = not self.is_complete()
+        if paging.is_rough and not paging.is_partial:
+            with suppress(NotReady):
+                count, depth = self.summary().count, self.summary().depth
+                paging.depth = max([depth, *map(len, self.unstored)])
+                paging.size = paging.size * count // max(paging.count, 1)
+                paging.count, paging.is_rough = count, False
+        paging.is_rough |= paging.is_partial
+        for path in self._meter.each(sorted(self._changed)):
+            self._fit(path)
+        for path in self._meter.each(sorted(self._changed), WRITE_US):
+            pages = self.at(path)
+            for prefix in self._prefixes:
+                if pages and prefix == self._prefixes[0]:
+                    # Another page may have a share that this one has removed in part.
+                    is_alone = path in self._owned and not paging.is_partial
+                    page = self.draft.beside(pages[0])
+                    value = INTERNAL_VALUE + page.close(forgets=is_alone)
+                    edits[prefix + path] = Edit(Held(value))
+                elif self._values(prefix + path):
+                    edits[prefix + path] = SEALED
+        return edits
+
+    def _merge_trees(self) -> None:
+        """
+        Move a few pages into the oldest tree.  Forget a tree that has none, but only
+        when no member can still have its items only there.
+        """
+        if len(self.trees) == 1 or self.draft.only_renewed:
+            return
+        prefix, paging = self._prefixes[-1], self.paging
+        editor = self._store_view.writes.editor
+        listed = chain(self.unstored, self.stored_paths(prefix, ""))
+        left = list(
+            islice((p for p in listed if self._values(prefix + p)), _PROBED_MAX)
+        )
+        for path in [p for p in left if p not in self._changed][:_MOVED_MAX]:
+            self._set(path, [self.join(self.at(path))])
+        if left:
+            paging.moved = []
+        elif not (paging.moved or self.key in self._earlier) and self.is_complete():
+            paging.moved = [one.dot for one in self._siblings(self.key)]
+        if (
+            paging.moved
+            and editor
+            and all(covers(editor.stable, d) for d in paging.moved)
+        ):
+            paging.moved = []
+            self.draft.remove(self.trees[-1:])
+        self._tag(adds=False)

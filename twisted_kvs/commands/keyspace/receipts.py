@@ -1,0 +1,140 @@
+"""
+Receipts: a pop stores what it has taken, until its client has got the reply (R43).
+
+The client's node confirms the receipt when it has sent the reply.  If that never
+happens, the primary puts the elements back.  So an unanswered pop loses nothing.
+
+Rules: R43, pops; R44, blocked clients.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import compress
+
+import msgspec
+from msgspec.structs import replace
+
+from twisted_kvs.commands.node_state.store_view import StoreView
+from twisted_kvs.commands.replies import Reply, Shaped
+from twisted_kvs.core.crdt.contents import ValueKind
+from twisted_kvs.core.crdt.draft import Draft
+from twisted_kvs.core.keys.rows import head_of, receipt_key
+from twisted_kvs.core.messages.requests import Wait
+
+RECEIPT_BYTES = 2**20
+"""A receipt ends with the element that reaches this size.  So it fits into a value, and
+one step can undo it."""
+_ELEMENT_BYTES = 100
+"""What each element adds to that size beside its content."""
+
+
+class Receipt(msgspec.Struct, array_like=True, gc=False):
+    """What pops have taken from one end of a list, a sorted set or a stream."""
+
+    contents: list[bytes]
+    """The elements or members, in the order in which they were popped."""
+    left: bool = False
+    scores: list[bytes] = []
+    """The score of each member; empty for a list."""
+    moved: tuple[str, bytes] | None = None
+    """For BLMOVE: the list to which the element has gone, and its position there."""
+    expires: int = 0
+    """When the key was to expire; it gets this time again if the pop has emptied it."""
+    origin: str = ""
+    """The client's node."""
+    repeatable: bool = False
+    """Whether a retry with the client's ``Idempotency-Key`` may fetch the elements."""
+    group: tuple[bytes, bytes] | None = None
+    """For XREADGROUP: the group and the consumer; ``contents`` are the ids."""
+
+    @property
+    def kind(self) -> ValueKind:
+        """The type of the key that was popped."""
+        if self.group is not None:
+            return ValueKind.STREAM
+        return ValueKind.ZSET if self.scores else ValueKind.LIST
+
+
+unpack_receipt = msgspec.msgpack.Decoder(Receipt).decode
+
+
+class MustLeaveSite(Exception):
+    """A step must run at the primary of the cluster, for example to pop."""
+
+
+class Pops(msgspec.Struct, gc=False):
+    """The pops of one step: whether they may run here and now, and their receipts."""
+
+    _store_view: StoreView
+    wait: Wait | None
+    receipts: dict[str, Receipt] = {}
+    """By their internal keys."""
+    peeked: set[str] = set()
+    """The lists whose elements the step has read.  To remove elements from them
+    afterwards counts as a pop."""
+    _room: int = 0
+    """The bytes that the last receipt can still take."""
+
+    def check_may_pop(self) -> None:
+        """Raise ``MustLeaveSite`` unless this node is the cluster's primary."""
+        if not self._store_view.pops.may_pop:
+            raise MustLeaveSite
+
+    def check_removal(self, key: str) -> None:
+        """Check the removal of a key or its elements, which may count as a pop."""
+        if key in self.peeked:
+            self.check_may_pop()
+
+    def must_queue(self, key: str) -> bool:
+        """
+        Return whether a blocking pop must wait although the key has elements, because
+        other blocked clients are ahead of it (R44).
+        """
+        room = self._store_view.pops.room
+        return bool(self.wait and room and room.defers(key, self.wait))
+
+    def is_woken_by_other(self, key: str) -> bool:
+        """Return whether a blocked command runs for a write of another key."""
+        room = self._store_view.pops.room
+        return bool(self.wait and room and room.woken_by(self.wait) not in (None, key))
+
+    def keep_receipt(self, key: str, draft: Draft, receipt: Receipt) -> None:
+        """Record a pop; consecutive ones from one end of a key share receipts."""
+        view, wait = self._store_view, self.wait
+        assert view.writes.editor is not None
+        receipt.expires = draft.state.history.lifetime.expires
+        receipt.origin = wait.ticket.node if wait else view.pops.origin
+        receipt.repeatable = view.pops.repeatable and not wait
+        name, last = next(reversed(self.receipts.items()), ("", receipt))
+        source = key, receipt.left, receipt.kind, receipt.group
+        if (head_of(name), last.left, last.kind, last.group) != source:
+            self._room = 0
+        for at, content in enumerate(receipt.contents):
+            if self._room <= 0:
+                last = replace(receipt, contents=[], scores=[])
+                self.receipts[receipt_key(key, view.writes.editor.new_tag())] = last
+                self._room = RECEIPT_BYTES
+            last.contents.append(content)
+            last.scores += receipt.scores[at : at + 1]
+            self._room -= _ELEMENT_BYTES + len(content)
+
+    def handed_out(self, replies: Reply) -> dict[str, Receipt]:
+        """
+        Return the receipts, reduced to the elements that appear in the replies: a
+        script may pop elements that it does not return.
+        """
+        texts = set(_texts_in(replies))
+        for receipt in self.receipts.values():
+            kept = [one in texts for one in receipt.contents]
+            receipt.contents = list(compress(receipt.contents, kept))
+            receipt.scores = list(compress(receipt.scores, kept))
+        return {key: one for key, one in self.receipts.items() if one.contents}
+
+
+def _texts_in(reply: Reply) -> Iterator[bytes]:
+    if isinstance(reply, bytes):
+        yield reply
+    elif isinstance(reply, list | Shaped):
+        for item in reply.items if isinstance(reply, Shaped) else reply:
+            yield from (item,) if type(item) is bytes else _texts_in(item)

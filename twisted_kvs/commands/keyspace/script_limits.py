@@ -1,0 +1,65 @@
+"""
+What the Lua scripts of one step share: their limits, and their pub/sub messages.
+
+Rule: R36, pub/sub and keyspace notifications.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from msgspec import Struct
+
+from twisted_kvs.commands.meter import Meter, RunLong
+from twisted_kvs.commands.node_state.store_view import Lua
+from twisted_kvs.commands.replies import Reply
+from twisted_kvs.core.errors import NeedsMore
+
+_RUN_US = 200
+"""The overhead of starting a further script of a transaction."""
+
+
+class Scripts(Struct, gc=False):
+    """The scripts of one step."""
+
+    lua: Lua
+    meter: Meter
+    messages: list[Reply] = []
+    """What the scripts have published: channel, text, channel, and so on.  The client's
+    node sends it when the step has ended (R36)."""
+    since_s: float | None = None
+    """``Lua.spent_s`` when the first script began; the CPU limit counts from there."""
+    sources: dict[bytes, bytes] = {}
+    """The scripts that the step has named, by their hashes."""
+    _granted_us: float = 0.0
+    _kept_bytes: int = 0
+    """The bytes that the step has returned or published before the running command."""
+
+    def run(
+        self, script: Sequence[object], call: Callable[[list[bytes], int], object]
+    ) -> object:
+        """Run a script as ``Lua.run`` does; raise ``RunLong`` if it needs more."""
+        if self.since_s is None:
+            self.since_s, self._granted_us = self.lua.spent_s, self.meter.us
+        else:
+            self.meter.charge_overhead(_RUN_US)
+        self._kept_bytes = self.meter.copied_bytes
+        self.end_call()
+        try:
+            return self.lua.run(script, call, since_s=self.since_s)
+        except NeedsMore:
+            raise RunLong from None
+
+    def end_call(self) -> None:
+        """Forget the reply of a command; in a long step, its work gives more time."""
+        meter = self.meter
+        if meter.pause is not None:
+            meter.copied_bytes = self._kept_bytes
+            self.lua.extend((meter.us - self._granted_us) / 1e6)
+            self._granted_us = meter.us
+
+    def publish(self, channel: bytes, text: bytes) -> None:
+        self.meter.charge_bytes(size := len(channel) + len(text))
+        self.meter.hold(100 + size)
+        self._kept_bytes += size
+        self.messages += channel, text

@@ -1,0 +1,1 @@
+"""What a node gives to its steps, and what it keeps between them."""

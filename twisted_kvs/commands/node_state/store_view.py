@@ -1,0 +1,235 @@
+"""
+What Redis commands get from their node, and the writes that they return to it.
+
+Rules: R9, delete; R31, renewals; R33, changes of CRDTs; R42, sequences and rows;
+R43, pops; R44, blocked clients; R45, eviction; R48, ordered keys and ids;
+R49, late elements; R50, consumer groups; R52, long steps; R53, majority keys.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Container, Iterable, Sequence
+from typing import NamedTuple, Protocol
+
+from msgspec import Struct, field
+
+from twisted_kvs.commands.patterns.key_patterns import KeyPatterns
+from twisted_kvs.core.errors import CapReached, StorageFull
+from twisted_kvs.core.pages.summaries import Summaries
+from twisted_kvs.core.pages.tree import RowIndex
+from twisted_kvs.core.queries.linked_keys import LinkedKeys
+from twisted_kvs.core.replica.crdt_editor import CrdtEditor
+from twisted_kvs.core.replica.pending import KeyFilter
+from twisted_kvs.core.replica.records.recent_reads import RecentReads
+from twisted_kvs.core.settings import PageSize
+from twisted_kvs.core.values import Converted
+from twisted_kvs.core.versions import SEAL_TS, Antichain, Version
+
+from .list_reads import RequestReads
+from .open_values import OpenValues
+from .waiting import WaitingRoom
+
+
+class Held(NamedTuple):
+    """The value of a key in its stored encoding, with its expiry time."""
+
+    value: bytes
+    expires: int = 0
+    """When the value expires, in microseconds since the epoch; 0: never."""
+
+
+class Edit(Struct, frozen=True):
+    """The buffered write to one key: a new value, or a delete."""
+
+    held: Held | None
+    """None deletes the key."""
+    changes: bool = True
+    """False for a delete that has found no value."""
+    renewed_ts: int | None = None
+    """If only the TTL has changed: the timestamp that the value keeps (R31)."""
+    merged: bool = False
+    """Whether the new value is a CRDT state derived from the stored one (R33)."""
+    if_evicted: bool = False
+    """Whether a delete that has found no value counts only after an eviction (R45)."""
+
+
+SEALED = Edit(None, renewed_ts=SEAL_TS)
+"""Removes a key by a seal, which loses against every concurrent write (R9)."""
+
+
+class Lua(Protocol):
+    """The interface of the Lua interpreter; ``lua/process.py`` implements it."""
+
+    spent_s: float
+    """The CPU time that has counted against the limit so far, less the extensions."""
+
+    def extend(self, seconds: float) -> None:
+        """Give the running script more CPU time, by taking it off ``spent_s``."""
+
+    def kill(self, *, functions: bool = False) -> int:
+        """End the scripts, or the functions, of long steps; return how many run."""
+
+    def functions(self) -> list[tuple[list[bytes], float]]:
+        """Return the command of each running function, and its seconds so far."""
+
+    def run(
+        self,
+        script: Sequence[object],
+        call: Callable[[list[bytes], int], object],
+        *,
+        since_s: float,
+    ) -> object:
+        """
+        Run a Lua script, and return its result, or its error as a table.
+
+        :param script: its code, its SHA-1 hash, KEYS and ARGV.  For a function: the
+            code of its library, its name, keys and arguments, and the command's name.
+            If its name is empty, the result lists the functions of the library.
+        :param call: serves ``redis.call``, given the command's words and the RESP
+            version; an exception ends the script.
+        :param since_s: the value of ``spent_s`` from which the CPU limit counts.
+        :raises NeedsMore: if the script may succeed in a long step.
+        :raises KVSError: if it has exceeded a limit, or cannot run.
+        """
+
+
+class NodeParts(Struct, frozen=True, kw_only=True):
+    """What a node gives to all of its requests alike."""
+
+    rng: random.Random
+    wall_us: Callable[[], int]
+    lua: Lua
+    summaries: Summaries
+    open_values: OpenValues | None
+    """None without shortcuts."""
+    page_size: PageSize
+    holds: Callable[[str], bool] | None
+    """Whether a key belongs to this node's group; None: every key does."""
+    is_stable: Callable[[str], bool]
+    """Whether every member has the versions of a key, so no row of it is under way."""
+    bulk_sealed: Container[str]
+    """The keys whose seals are not stored, and not dropped yet (R9)."""
+    reads: RecentReads | None
+    """Records which keys the commands read; None unless the node evicts by LRU."""
+    id_keys: KeyPatterns | None
+    """The counters that return ids (R48)."""
+    id_offset: Callable[[], int | None]
+    """The offset of this node's ids; None if it may lack its own increments."""
+    entry_offset: Callable[[], int | None]
+    """The same for the ids of a stream's entries; None if the node is alone (R50)."""
+    linked: LinkedKeys
+
+
+class StateReader(Struct, frozen=True, kw_only=True):
+    """Reads one state of the replica: the durable one, or the applied one."""
+
+    siblings: Callable[[str], Antichain]
+    listed: Callable[[str], Iterable[tuple[str, Antichain]]]
+    """Lists keys, such as rows, from a given one on, without values."""
+    search: Callable[[str, KeyFilter, int], Iterable[tuple[str, Antichain]]]
+    """Yields the keys with a prefix that a filter chooses; for KEYS and SCAN in
+    scripts.  Those without a value at the given time may be left out."""
+    prepare: Callable[[Iterable[str]], None]
+    """Loads keys that are about to be read, which is faster than one by one."""
+    rows: RowIndex
+    has_all: Callable[[], bool]
+    """Whether the state is known to have every write that this node has heard of."""
+
+
+class WriteRules(Struct, frozen=True, kw_only=True):
+    """What one request may write, and how."""
+
+    editor: CrdtEditor | None
+    """Opens CRDTs for changes; None if the commands are read-only."""
+    may_renew: Callable[[Version], bool]
+    """Whether this node may change the TTL of a version.  It may not if it could have
+    missed a delete whose tombstone is compacted: the value would return (R31)."""
+    admit: Callable[[str], None] | None
+    """Call it before a key is written; raises ``NotReady`` if a long step has locked
+    the key.  None if there are no locks (R52)."""
+    is_repeat: bool
+    """Whether this is a retry of commands that another replica may have executed."""
+    ordered_keys: KeyPatterns | None
+    """The keys that the steps must leave to the primary of the cluster (R48)."""
+    refusal: CapReached | StorageFull | None
+    """The error for commands that add data, at the cap (R45) or on a full disk."""
+    converted: Converted
+    """The large strings of the steps, which the node has encoded beforehand in pieces,
+    so that a step does not block it for that."""
+    is_owner: bool
+    """Whether the request may write the keys that belong to a link."""
+
+
+READ_ONLY = WriteRules(
+    editor=None,
+    may_renew=lambda version: True,
+    admit=None,
+    is_repeat=False,
+    ordered_keys=None,
+    refusal=None,
+    converted=(),
+    is_owner=False,
+)
+
+
+class PopRules(Struct, frozen=True, kw_only=True):
+    """Whether one request may pop or wait for elements, and what its receipts say."""
+
+    may_pop: bool
+    """Whether this node is the primary of the cluster (R43)."""
+    room: WaitingRoom | None
+    """The blocked commands; None unless this node is a primary (R44)."""
+    origin: str
+    """The node to which the clients are connected; it confirms their pops (R43)."""
+    repeatable: bool
+    """Whether the request has a client's ``Idempotency-Key``."""
+
+
+NO_POPS = PopRules(may_pop=False, room=None, origin="", repeatable=False)
+
+
+class LongStep(Protocol):
+    """What commands need of a step that runs over many turns (R52)."""
+
+    def pause(self, us: float) -> None:
+        """Let other work run if it is due, before so much work that cannot pause."""
+
+    def lock_pattern(self, name: object, matches: Callable[[str], bool]) -> None:
+        """Lock all keys that match a pattern, also those that do not exist yet."""
+
+
+class StoreView(Struct, kw_only=True):
+    """
+    What the steps of one request get from their node.
+
+    No input has a default, here or in a part, so mypy finds a caller that omits one.
+    """
+
+    node: NodeParts
+    state: StateReader
+    writes: WriteRules
+    pops: PopRules
+    wall_us: int
+    may_block: Callable[[], bool]
+    """Whether work that cannot pause may run now; if not, it warns the peers.  See
+    ``KeepAlive.may_block``."""
+    majority_keys: KeyPatterns | None
+    """The keys that the steps must leave to a request for majority keys (R53)."""
+    long: LongStep | None
+    list_reads: RequestReads | None
+    """None if no other node can change a list (R49)."""
+
+    # These are no inputs: they belong to the steps.
+    identity: object = field(default_factory=object)
+    """Tells this request from others, for a summary that outlives it."""
+    lacks_rows: bool = False
+    """Set when a command has left out elements whose rows have not arrived (R42)."""
+    makes_ids: bool = False
+    """Set when a command has made an id, which a power cut must not free (R48)."""
+    makes_entry_ids: bool = False
+    """Set when ``XADD`` has chosen an id that no other entry may have."""
+
+    def forget_changes(self) -> None:
+        """Make summaries read the pages again that a failed step has changed."""
+        self.identity = object()

@@ -1,0 +1,201 @@
+"""
+A primary's queue of blocked Redis clients, those of all nodes (R44).
+
+The primary keeps each blocking command that has found nothing, and runs it again right
+after a command has written one of its keys.  The client's node sends the command again
+and again while it waits; each time is a *try*.
+
+Rule: R44, blocked clients.
+"""
+
+from __future__ import annotations
+
+from bisect import insort
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from operator import attrgetter
+
+from msgspec.structs import replace
+
+from twisted_kvs.commands.replies import Shape, Shaped, pack_reply
+from twisted_kvs.core.messages.requests import Step, Ticket, Wait
+
+STILL_WAITING = pack_reply(Shaped(Shape.WAITING, []))
+SERVED_S = 10.0
+"""For at least this long, a late try of a served command does not run as a new one."""
+_JITTER_S = 0.02
+"""A blocked command moves up only if a try shows that it is older by this much, which
+is more than the jitter of the network."""
+
+
+class WouldBlock(Exception):
+    """A blocking command has found nothing, and waits for a write of ``keys``."""
+
+    def __init__(
+        self,
+        keys: list[str],
+        words: list[bytes] | None = None,
+        *,
+        group: bytes | None = None,
+    ) -> None:
+        """
+        :param words: the arguments from now on, if they change, as ``$`` of XREAD does.
+        :param group: the consumer group of XREADGROUP, which keeps what it has written.
+        """
+        self.keys, self.words, self.group = keys, words, group
+
+
+@dataclass(eq=False, slots=True)
+class Waiter:
+    """A blocked command at the primary."""
+
+    ticket: Ticket
+    step: Step
+    keys: list[str]
+    since: float
+    until: float
+    """When the command is dropped, unless the client's node has sent it again."""
+    group: bytes | None
+
+
+class WaitingRoom:
+    """The blocked commands of each key, the longest waiting first; in memory only."""
+
+    def __init__(
+        self, now: Callable[[], float], ask_majority: Callable[[], bool]
+    ) -> None:
+        """:param ask_majority: causes a request with votes; False if it would fail."""
+        self._now, self._ask_majority = now, ask_majority
+        self._waiters: dict[Ticket, Waiter] = {}
+        self._queues: dict[str, list[Waiter]] = {}
+        self._outcomes: dict[Ticket, tuple[float, bytes]] = {}
+        """For each served command: until when a try is answered, and with what."""
+        self.ready: dict[str, None] = {}
+        """The keys that were written since their blocked commands have last run."""
+        self.parked: dict[str, None] = {}
+        """The ready keys whose next command names a majority key, so needs votes."""
+        self.served: list[tuple[Ticket, bytes]] = []
+        """The outcomes to send to clients when the current request is durable."""
+        self._serving = ""
+
+    def __len__(self) -> int:
+        return len(self._waiters)
+
+    def enter(self, step: Step, blocked: WouldBlock) -> None:
+        """Queue a blocked command, or renew its place."""
+        wait, now = step.wait, self._now()
+        assert wait is not None
+        known = self._waiters.get(wait.ticket)
+        if known and known.since < now - wait.waited_s + _JITTER_S:
+            known.until = now + wait.lease_s
+        else:
+            # A try that was long on its way has made the command seem younger.
+            self.leave(wait.ticket)
+            [(name, words, database)] = step.commands
+            commands = [(name, blocked.words or words, database)]
+            step = replace(step, commands=commands, wait=replace(wait, again=True))
+            keys = list(dict.fromkeys(blocked.keys))
+            since, until = now - wait.waited_s, now + wait.lease_s
+            waiter = Waiter(wait.ticket, step, keys, since, until, blocked.group)
+            self._waiters[wait.ticket] = waiter
+            for key in keys:
+                insort(
+                    self._queues.setdefault(key, []), waiter, key=attrgetter("since")
+                )
+
+    def leave(self, ticket: Ticket) -> None:
+        """Take a command out of the queues, if it is there."""
+        waiter = self._waiters.pop(ticket, None)
+        if waiter is not None:
+            for key in waiter.keys:
+                self._queues[key].remove(waiter)
+                if not self._queues[key]:
+                    del self._queues[key]
+
+    def written(self, keys: Iterable[str] | None) -> None:
+        """
+        Note that keys were written, so that their blocked commands run; None: all keys.
+        """
+        queues = self._queues
+        waited = queues if keys is None else filter(queues.__contains__, keys)
+        self.ready.update(dict.fromkeys(waited))
+
+    def defers(self, key: str, wait: Wait) -> bool:
+        """
+        Return whether a try must queue although its key has elements, because other
+        commands are ahead of it.  The key is then served next.
+
+        That happens while another node's push is not yet committed, and when a request
+        had no time to serve all commands.
+        """
+        known = self._waiters.get(wait.ticket)
+        has_turn = self.woken_by(wait) is not None
+        if has_turn or key not in self._queues or self._queues[key][0] is known:
+            return False
+        self.ready[key] = None
+        return True
+
+    def park(self, key: str) -> bool:
+        """Keep a key for the next request with votes; False if there is no majority."""
+        if has_majority := self._ask_majority():
+            self.parked[key] = None
+        return has_majority
+
+    def unpark(self) -> None:
+        self.ready, self.parked = self.parked | self.ready, {}
+
+    def take_ready(self) -> str:
+        """Return the key that was written first; its blocked commands run next."""
+        self._serving = key = next(iter(self.ready))
+        del self.ready[key]
+        return key
+
+    def woken_by(self, wait: Wait) -> str | None:
+        """Return the key for which a blocked command runs; None if this is a try."""
+        known = self._waiters.get(wait.ticket)
+        # The queued copy of a command runs only when it is that command's turn.
+        return self._serving if known and known.step.wait is wait else None
+
+    def is_awaited(self, key: str) -> bool:
+        return key in self._queues
+
+    def waiting_for(self, key: str) -> list[Waiter]:
+        """
+        Return the blocked commands of a key, in the order in which they are served.
+        """
+        return list(self._queues.get(key, ()))
+
+    def serve(self, waiter: Waiter, outcome: bytes) -> None:
+        """
+        End the wait of a command that has run, and keep its outcome for its client.
+        """
+        self.leave(waiter.ticket)
+        self._outcomes[waiter.ticket] = (
+            max(waiter.until, self._now() + SERVED_S),
+            outcome,
+        )
+        self.served.append((waiter.ticket, outcome))
+
+    def outcome(self, ticket: Ticket) -> bytes | None:
+        """Return the answer to a try of a command that was served; else None."""
+        return self._outcomes.get(ticket, (0, None))[1]
+
+    def delivered(self, ticket: Ticket) -> None:
+        """
+        Free an outcome that the client's node has got; a late try still does not run.
+        """
+        self._outcomes[ticket] = self._now() + SERVED_S, STILL_WAITING
+
+    def revoke(self, is_void: Callable[[Ticket], bool]) -> None:
+        """Drop undelivered outcomes, so that the next tries run these commands anew."""
+        for ticket, (_, outcome) in list(self._outcomes.items()):
+            if outcome is not STILL_WAITING and is_void(ticket):
+                del self._outcomes[ticket]
+
+    def expire(self, is_gone: Callable[[Ticket], bool]) -> None:
+        """Drop the commands that were not renewed in time, or whose node is gone."""
+        now = self._now()
+        for ticket, waiter in list(self._waiters.items()):
+            if waiter.until < now or is_gone(ticket):
+                self.leave(ticket)
+        self._outcomes = {t: one for t, one in self._outcomes.items() if one[0] > now}

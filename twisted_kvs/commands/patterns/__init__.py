@@ -1,0 +1,1 @@
+"""Glob patterns, and the settings and channel names that use them."""

@@ -1,0 +1,1 @@
+"""The CRDTs of lists and streams."""

@@ -1,0 +1,108 @@
+"""
+What the head of a stream holds of its consumer groups, and how that merges (R50).
+
+A group is its *cursor*: which entries it has been given.  Each writer keeps its copy of
+the cursor as an item of its own, so a merge keeps all, and readers join them.  Each
+``XGROUP CREATE`` begins an *incarnation*, which names the rows of the group.
+
+Rule: R50, consumer groups.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Sequence
+
+import msgspec
+
+from twisted_kvs.core.crdt.cells import STAMP_BYTES, TAG_BYTES
+from twisted_kvs.core.crdt.contents import Items, ValueKind, content_of
+from twisted_kvs.core.errors import ValueDamaged
+
+CURSOR, PENDING, RETURNED = b"g", b"p", b"r"
+"""The first bytes of the names of a group's items.  The hash of the group's name
+follows; then a writer, or the id of a pending entry.  One is *returned* if its consumer
+has not got it, so that the group gets it again."""
+GROUP_ROW = "q"
+"""Begins the name of a group's row; the incarnation follows."""
+HASH_BYTES, INCARNATION_BYTES = 12, STAMP_BYTES + 3
+_STREAM = ValueKind.STREAM.head
+_CURSOR_MARK = bytes([0xC4, 1 + HASH_BYTES + TAG_BYTES - STAMP_BYTES]) + CURSOR
+"""How the name of a cursor's item begins in MessagePack."""
+
+
+class Cursor(msgspec.Struct, array_like=True, gc=False):
+    """How far a consumer group has read; ids are given in 16 bytes."""
+
+    name: bytes
+    incarnations: list[bytes]
+    """More than one if both sides of a partition have created the group."""
+    epoch: int
+    """The stamp of the last ``XGROUP SETID``; only the cursors of the latest count."""
+    horizons: dict[bytes, int]
+    """The first entry that was not delivered, in each lane and of each writer."""
+    floor: bytes
+    """An id that the stream had not reached when it was set; else empty."""
+    last: bytes
+    """The greatest id that was delivered or set."""
+    read: int | None
+    """What ``XINFO`` shows as ``entries-read``."""
+
+
+pack_cursor = msgspec.msgpack.Encoder().encode
+_unpack_cursor = msgspec.msgpack.Decoder(Cursor).decode
+
+
+def hash_of(name: bytes) -> bytes:
+    """Return what stands for the name of a group or consumer in items and rows."""
+    return hashlib.blake2b(name, digest_size=HASH_BYTES).digest()
+
+
+def cursors_of(items: Items, prefix: bytes = CURSOR) -> list[Cursor]:
+    """Return the cursors of a stream's groups, sorted by name."""
+    copies: dict[bytes, list[Cursor]] = {}
+    for name in [name for name in items if name.startswith(prefix)]:
+        cursor = _unpack_cursor(items[name])
+        copies.setdefault(cursor.name, []).append(cursor)
+    return [_join(copies[name]) for name in sorted(copies)]
+
+
+def count_groups(value: bytes | None) -> int:
+    """Count the groups of any stored value; most without groups are not decoded."""
+    if not (value and value.startswith(_STREAM) and _CURSOR_MARK in value):
+        return 0
+    try:
+        items = content_of(value).items
+    except ValueDamaged:
+        return 0
+    return len({name[: 1 + HASH_BYTES] for name in items if name[:1] == CURSOR})
+
+
+def _join(copies: Sequence[Cursor]) -> Cursor:
+    if len(copies) == 1:
+        return copies[0]
+    epoch = max([one.epoch for one in copies])
+    latest, horizons = [one for one in copies if one.epoch == epoch], dict[bytes, int]()
+    for name, first in sorted(
+        [pair for one in latest for pair in one.horizons.items()]
+    ):
+        horizons[name] = first
+    return Cursor(
+        copies[0].name,
+        sorted({found for one in copies for found in one.incarnations}),
+        epoch,
+        horizons,
+        max([one.floor for one in latest]),
+        max([one.last for one in latest]),
+        max([one.read for one in latest if one.read is not None], default=None),
+    )
+
+
+def incarnations_of(items: Items) -> set[bytes]:
+    """Return the incarnations whose rows a stream names."""
+    return {found for one in cursors_of(items) for found in one.incarnations}
+
+
+def parse_group_row(text: str) -> bytes:
+    """Return the incarnation of a group's row, given the end of its key."""
+    return bytes.fromhex(text[1 : 1 + 2 * INCARNATION_BYTES])

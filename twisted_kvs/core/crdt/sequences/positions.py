@@ -1,0 +1,94 @@
+"""
+The positions that order the elements of a list, the same on all nodes (R42).
+
+A position is a string of bytes that ends with the tag of its write, so it is unique.
+Pushes move outwards from the middle by the clock, so those of two sides of a partition
+interleave by time.
+
+The position of an inserted element has a *context* before its tag: which changes of
+the list its writer had seen (R49).
+
+Rules: R42, sequences and rows; R49, late elements.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from math import isqrt
+
+from twisted_kvs.core.crdt.cells import STAMP_BYTES, TAG_BYTES, is_process, make_tag
+from twisted_kvs.core.crdt.state import History
+
+INLINE = b"e"
+"""The first byte of the name of an item that is an element of a list or stream, stored
+in the value itself and not in a row.  The element's position follows."""
+LAST_ID = b"i"
+"""The name of the item with the greatest id that a stream has had.  It also keeps a
+stream without entries from counting as deleted."""
+_MIDDLE = 2**63
+_CONTEXT_WRITERS_MAX = 8
+"""A context names the latest of the other writers, in 16 bytes each.  All further ones
+count as seen up to the last stamp of any of them."""
+
+
+def tag_of(position: bytes) -> tuple[int, bytes]:
+    """Return the stamp and the writer with which a position ends."""
+    tag = position[-TAG_BYTES:]
+    return int.from_bytes(tag[:STAMP_BYTES]), tag[STAMP_BYTES:]
+
+
+def outermost(positions: Iterable[bytes]) -> int:
+    """Return the greatest distance of positions from the middle; 0 without any."""
+    places = [abs(int.from_bytes(one[:STAMP_BYTES]) - _MIDDLE) for one in positions]
+    return max(places, default=0)
+
+
+def at_distance(distance: int, tag: bytes, *, left: bool) -> bytes:
+    """Return the position for a push, ``distance`` left or right of the middle."""
+    return (_MIDDLE + (-distance if left else distance)).to_bytes(STAMP_BYTES) + tag
+
+
+def between(low: bytes, high: bytes, ending: bytes) -> bytes:
+    """
+    Return a position between two neighbours, for LINSERT.
+
+    It lies near the newer neighbour.  That leaves room for a series of insertions at
+    one place, whose positions would else grow by a bit each.
+
+    :param ending: the context and the tag.
+    """
+    width = start = stop = 0
+    while stop - start < 2:
+        width += STAMP_BYTES
+        start, stop = (
+            int.from_bytes(p[:width].ljust(width, b"\0")) for p in (low, high)
+        )
+    step = isqrt(stop - start)
+    place = start + step if low[-TAG_BYTES:] > high[-TAG_BYTES:] else stop - step
+    return place.to_bytes(width) + ending
+
+
+def pack_context(history: History, writer: bytes) -> bytes:
+    """Return the context of an insertion: a horizon, some tags, and their number."""
+    others = [
+        (at, w) for w, at in history.seen.items() if w != writer and is_process(w)
+    ]
+    others.sort(reverse=True)
+    tags = [make_tag(*one) for one in others[:_CONTEXT_WRITERS_MAX]]
+    horizon = max([history.horizon, *[at for at, _ in others[len(tags) :]]])
+    return b"".join([horizon.to_bytes(STAMP_BYTES), *tags, bytes([len(tags)])])
+
+
+def context_of(position: bytes) -> History | None:
+    """Return what the writer of an inserted element had seen; None for a pushed one."""
+    stamp, own = tag_of(position)
+    # Only a context makes the length odd.
+    if len(position) % 2 == 0:
+        if len(position) == STAMP_BYTES + TAG_BYTES and outermost([position]) >= stamp:
+            return None
+        return History(horizon=stamp)  # Release 0.5.0 inserts without a context.
+    seen, rest = {own: stamp}, position[: -TAG_BYTES - 1]
+    for _ in range(position[-TAG_BYTES - 1]):
+        at, writer = tag_of(rest)
+        seen[writer], rest = at, rest[:-TAG_BYTES]
+    return History(seen=seen, horizon=int.from_bytes(rest[-STAMP_BYTES:]))

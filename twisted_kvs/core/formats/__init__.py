@@ -1,0 +1,1 @@
+"""The versions and types that messages, stores and backups share."""

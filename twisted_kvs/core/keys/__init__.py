@@ -1,0 +1,1 @@
+"""The names of keys: their limits, their databases, and internal and linked keys."""

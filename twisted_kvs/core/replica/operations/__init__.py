@@ -1,0 +1,1 @@
+"""Operations on a replica that one feature each needs."""

@@ -1,0 +1,169 @@
+"""
+The versions by which a replica evicts keys, or frees the space of expired values (R45).
+
+Invariant: an eviction replaces only what its node has, and loses against a concurrent
+write as a whole.  That of a plain value ranks just below the value, so that a write
+which the value has beaten stays hidden.  It also names the value, so that a write which
+has replaced it wins with any timestamp.  That of a CRDT is a value that has seen
+nothing, so it removes no item from a concurrent version; see ``crdt/evictions.py``.
+
+Rules: R3, write; R9, delete; R12, stable; R45, eviction; R46, absent members;
+R47, pages.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import TypeAlias
+
+from twisted_kvs.core.causality import VersionVector, join, leq
+from twisted_kvs.core.crdt.contents import is_paged
+from twisted_kvs.core.crdt.heads import trees_of
+from twisted_kvs.core.crdt.state import State
+from twisted_kvs.core.errors import ValueDamaged
+from twisted_kvs.core.freed import may_free, pack_freed, unpack_freed
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.values import EMPTIED, merges
+from twisted_kvs.core.versions import (
+    SEAL_TS,
+    Antichain,
+    Evicted,
+    Version,
+    count_siblings,
+    has_crdt,
+    stands_for,
+    visible,
+    winner,
+)
+
+_Removal: TypeAlias = tuple[tuple[str, bytes | None, int], int, Evicted]
+"""A write that removes a value, its timestamp, and the versions that it names."""
+
+
+def evict(
+    replica: Replica, shown: Sequence[Version], stable: VersionVector
+) -> list[Version]:
+    """
+    Evict keys, and return the new versions.
+
+    A key is left out if its eviction might replace a write that the replica lacks, or
+    tear its value.
+
+    :param shown: the winners of different keys in the applied state.
+    :param stable: the writes that every member has (R12).
+    """
+    whole = [one for one in shown if not _may_tear(replica, one)]
+    return _remove(replica, [_eviction(replica, one, stable) for one in whole])
+
+
+def _may_tear(replica: Replica, shown: Version) -> bool:
+    """
+    Return whether a concurrent write could bring back only one of the trees between
+    which the pages of a value are moving (R47).
+    """
+    with suppress(ValueDamaged):
+        trees = trees_of(State.of(shown.value).items) if is_paged(shown.value) else ()
+        return len(trees) > 1 and not replica.is_stable(shown.key)
+    return False
+
+
+def free_expired(replica: Replica, keys: list[str], passed_us: int) -> list[Version]:
+    """
+    Free the plain values that had expired by a time, and return the writes (R46).
+
+    A value with siblings stays, because the write would replace these, too.
+    """
+    removals: list[_Removal] = []
+    replica.antichains.prepare(keys)
+    for siblings in map(replica.antichains.applied, keys):
+        won = visible(siblings) if count_siblings(siblings) == 1 else None
+        if won and won.value and won.is_over(passed_us) and may_free(won.value):
+            freed = won.key, pack_freed(won.value, won.expires), EMPTIED
+            removals.append((freed, won.ts, _names(siblings)))
+    return _remove(replica, removals)
+
+
+def empty_head(replica: Replica, key: str) -> list[Version]:
+    """Delete a collection whose pages are all gone; a concurrent addition stays."""
+    siblings = replica.antichains.applied(key)
+    if won := visible(siblings):
+        (draft := replica.editor.begin(siblings, won.ts)).empty()
+        emptied = key, draft.close(), draft.state.expires
+        return _remove(replica, [(emptied, won.ts, ())])
+    return []
+
+
+def seal(replica: Replica, keys: list[str]) -> list[Version]:
+    """Seal keys at once (R9), also while the replica lacks writes."""
+    return _remove(replica, [((key, None, 0), SEAL_TS, ()) for key in keys])
+
+
+def _remove(replica: Replica, removals: list[_Removal]) -> list[Version]:
+    if removals and replica.may_seal:
+        return replica.put_dated(removals)
+    made = []
+    for write, ts, evicted in removals:
+        past, vv = replica.replaced([write[0]]), replica.applied.vv
+        # A write of the second actor comes after all that this actor has named (R3).
+        if leq(past, vv) or leq(replica.writers.second.upto, join(past, vv)):
+            made += replica.put_dated([(write, ts, evicted)])
+    return made
+
+
+def _eviction(replica: Replica, shown: Version, stable: VersionVector) -> _Removal:
+    key, below = shown.key, max(shown.ts - 1, 0)
+    siblings = replica.antichains.applied(key)
+    if has_crdt(siblings):
+        emptied = replica.editor.forgetting(shown)
+        return (key, emptied, EMPTIED), below, ()
+    # No older write can follow a stable value, so the first phase of R9 is not needed.
+    if len(siblings) == 1 and leq(shown.upto, stable):
+        return (key, None, EMPTIED), SEAL_TS, ()
+    return (key, None, 0), below, _names(siblings)
+
+
+def _names(siblings: Antichain) -> Evicted:
+    return tuple(sorted({one for v in siblings for one in stands_for(v, siblings)}))
+
+
+def is_evicting(version: Version) -> bool:
+    """
+    Return whether an eviction has written a version.
+
+    Its seal has an expiry, unlike those of compaction.  Its tombstone names versions,
+    and lacks the expiry ``EMPTIED`` with which 0.5.0 marks those of expired values.
+    """
+    if version.value is None:
+        is_marked = version.expires == EMPTIED
+        return is_marked if version.is_seal else bool(version.evicted) and not is_marked
+    with suppress(ValueDamaged):
+        return version.expires == EMPTIED and not State.of(version.value).history.seen
+    return False
+
+
+def has_deferred_delete(value: bytes | None) -> bool:
+    """Return whether a delete of a stored value would remove an evicted CRDT, too."""
+    with suppress(ValueDamaged):
+        return merges(value) and bool(State.of(value).history.deferred)
+    return False
+
+
+def winning_eviction(siblings: Antichain) -> Version | None:
+    """
+    Return the winner of a key that has only seals and evictions of plain values.
+
+    The eviction of a CRDT must stay: without its generation, a process could use an old
+    writer id again.
+    """
+    won = None if has_crdt(siblings) else winner(siblings)
+    if won is None or won.is_seal:
+        return None
+    return won if all(one.is_seal or is_evicting(one) for one in siblings) else None
+
+
+def is_eviction(shown: Version, removal: Version, wall_us: int) -> bool:
+    """Return whether the removal of an unexpired value is an eviction, not a delete."""
+    if removal.is_freed:
+        return unpack_freed(removal.value or b"")[1] > wall_us
+    return removal.is_seal or removal.ts == shown.ts - 1

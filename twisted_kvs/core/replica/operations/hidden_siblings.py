@@ -1,0 +1,102 @@
+"""
+Backup and restore of hidden siblings: concurrent versions that have lost by
+last-writer-wins, and that reads do not show (R21).
+
+Invariant: a hidden version is restored after its winner, by the same actor.  So a
+vector that covers it covers the winner, and no replica ever shows it in place of that
+one.
+
+The hidden version is still concurrent with the winner, because its past ends before the
+winner's dot: a dotted version vector (Preguica et al., arXiv 1011.5808).  No actor is
+added to the version vector.
+
+Rules: R21, batches; R28, lost writes; R31, renewals; R32, join.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from msgspec.structs import replace
+
+from twisted_kvs.core.crdt.contents import kind_of
+from twisted_kvs.core.messages.requests import HIDDEN_MAX, Hidden
+from twisted_kvs.core.replica.outcomes import Minted
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.values import VALUE_BYTES_MAX, merges, shown_bytes
+from twisted_kvs.core.versions import Antichain, Version, has_any_value, rank, winner
+
+
+def hidden_versions(siblings: Antichain) -> tuple[list[Version], int]:
+    """
+    Return the hidden siblings of a key, highest rank first.
+
+    :returns: also how many were left out, because one message would not hold them.
+    """
+    won = winner(siblings)
+    if won is None or len(siblings) == 1 or not has_any_value(siblings):
+        return [], 0
+    # Versions that differ only in their TTL (R31), or are copies of one write (R28),
+    # count as one: the one that expires last.
+    alike = {
+        (version.ts, version.value): version
+        for version in sorted(siblings, key=lambda one: (not one.expires, one.expires))
+        if not (version.is_seal or version.is_freed)
+    }
+    if merges(won.value):
+        # Only values of another type have lost; the others are part of the join (R32).
+        shown = kind_of(won.value or b"").type
+        alike = {
+            same: version
+            for same, version in alike.items()
+            if not (won.is_over(0) or version.is_over(0))
+            and kind_of(version.value or b"").type != shown
+        }
+    else:
+        alike.pop((won.ts, won.value), None)
+    kept: list[Version] = []
+    room = VALUE_BYTES_MAX - shown_bytes(won.value)
+    for version in sorted(alike.values(), key=rank, reverse=True):
+        size = shown_bytes(version.value)
+        if size <= room and len(kept) < HIDDEN_MAX:
+            kept.append(version)
+            room -= size
+    return kept, len(alike) - len(kept)
+
+
+def _loses(one: Hidden, won: Version) -> bool:
+    """
+    Return whether a restored sibling would lose against ``won`` and stay hidden, rather
+    than be merged with it as a CRDT (R32).
+    """
+    if not (merges(one.value) or merges(won.value)):
+        return True
+    types = {kind_of(value or b"").type for value in (one.value, won.value)}
+    return len(types) > 1 and not won.is_over(0)
+
+
+def put_hidden(
+    replica: Replica, winners: Sequence[Minted], hidden: Mapping[str, Sequence[Hidden]]
+) -> list[Minted]:
+    """
+    Write versions that are concurrent with the batch just written, and lose against it.
+
+    :param winners: what ``Replica.put_together`` has returned, in this turn.
+    :param hidden: by key, highest rank first.
+    :returns: the new versions; the payload of the last one covers all writes.
+    """
+    first, writers = winners[0].version, replica.writers
+    writer = writers.first if first.actor == writers.first.actor else writers.second
+    before = {**first.past, first.actor: first.counter - 1}
+    past = {actor: counter for actor, counter in before.items() if counter}
+    minted = []
+    for won in winners:
+        key = won.version.key
+        losing = [one for one in hidden.get(key, ()) if _loses(one, won.version)]
+        for place, one in enumerate(losing, start=1):
+            ts = max(won.version.ts - place, 0)
+            version = writer.mint((key, one.value, one.expires), ts=ts, past=past)
+            replica.add_concurrent(version)
+            payload = won.payload._replace(vector=writer.upto)
+            minted.append(replace(won, version=version, created=False, payload=payload))
+    return minted

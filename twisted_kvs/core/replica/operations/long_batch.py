@@ -1,0 +1,125 @@
+"""
+Turns the writes of a long step into one batch, over many turns (R52).
+
+The batch has a spare actor of the process, since other writes go on meanwhile.  A small
+one is applied at once.  A large one is stored like a peer's delta: as an invisible
+stage (R7), which one small commit then shows.
+
+Rules: R7, a pull is one atomic delta; R21, batches; R33, changes of CRDTs;
+R52, long steps.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+
+from twisted_kvs.core.causality import VersionVector, covers, including, join, leq
+from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.replica.crdt_editor import CrdtEditor
+from twisted_kvs.core.replica.outcomes import Minted, Stage
+from twisted_kvs.core.replica.records.writers import Writer
+from twisted_kvs.core.replica.replica import Replica, new_version
+from twisted_kvs.core.versions import Version, shown_among
+
+from .snapshot_view import SnapshotView
+
+
+class LongBatch:
+    """The versions of one long step; they come after what its view shows."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        view: SnapshotView,
+        writer: Writer,
+        editor: CrdtEditor,
+        payload: Payload,
+    ) -> None:
+        """From now on, the view no longer moves."""
+        view.is_fixed = True
+        self._replica, self.view, self._editor = replica, view, editor
+        self._writer, self._lamport = writer, payload.lamport
+        self._minter = replace(writer)
+        """Its counter is used up only when a version is stored."""
+        self._stage: Stage | None = None
+        self.versions: list[Version] = []
+        """Those that are not stored yet."""
+        self.size = 0
+        """The bytes of their values."""
+        vv = view.frontier.vv
+        self._past = vv if view.had_all else join(view.frontier.floor, writer.upto)
+        self._follow(payload.vector)
+
+    def _follow(self, vector: VersionVector) -> None:
+        # A missing write may be a delete or an increment: these must not be lost (R33).
+        if leq(vector, self.view.frontier.vv):
+            self._past = join(self._past, vector)
+
+    def follow(self, key: str) -> None:
+        """Come after the versions of a key; needed only if the view lacks writes."""
+        for version in self.view.siblings(key):
+            self._follow(version.upto)
+
+    def begin(self, count: int, *, ts: int, staged: bool) -> None:
+        """Fix the number of the writes, and their timestamp."""
+        self.ts, self.last = ts, (self._writer.actor, self._writer.counter + count)
+        if count > 1:
+            # The writes of a batch come after each other, too (R21).
+            self._past = including(self._past, self.last)
+        if staged:
+            self._stage = self._replica.staging.begin_own(
+                self.last, self.view.frontier.cuts
+            )
+            # The store may keep the rows of a dropped stage for a while.
+            self._writer.counter += count
+
+    def mint(
+        self,
+        write: tuple[str, bytes | None, int],
+        renewed: Mapping[str, int],
+        edited: Collection[str],
+    ) -> None:
+        """Add the next write to ``versions``; see ``Replica.put_together``."""
+        siblings = self.view.siblings(key := write[0])
+        version = new_version(
+            self._minter,
+            write,
+            siblings,
+            editor=None if key in edited else self._editor,
+            ts=self.ts,
+            stamp=renewed.get(key, self.ts),
+            past=self._past,
+        )
+        if staying := [old for old in siblings if not covers(self._past, old.dot)]:
+            version = shown_among(version, staying)
+        self.versions.append(version)
+        self._version, self.size = version, self.size + len(version.value or b"")
+
+    def store(self) -> int:
+        """Move ``versions`` to the stage; return the commit that stores them."""
+        assert self._stage is not None
+        versions, self.versions, self.size = self.versions, [], 0
+        return self._replica.staging.add(self._stage, versions, unseen_by=self.view)
+
+    def apply(self) -> Minted:
+        """Make all writes visible; those of a stage must be durable."""
+        replica, (stage, self._stage) = self._replica, (self._stage, None)
+        lamport = max(replica.applied.lamport, self._lamport) + 1
+        replica.hear_lamport(lamport)
+        if stage is None:
+            replica.add_batch(self.versions)
+        else:
+            replica.validate(stage)
+        self._writer.counter, self._writer.upto = self.last[1], self._minter.upto
+        return Minted(
+            version=self._version,
+            created=False,
+            payload=Payload(self._minter.upto, lamport),
+            commit=replica.last_commit,
+        )
+
+    def drop(self) -> None:
+        """Free the stage, unless it was applied."""
+        if self._stage is not None:
+            self._replica.staging.drop(self._stage)

@@ -1,0 +1,93 @@
+"""
+Recovers writes that the cluster gave up as lost, but that a node still has (R28).
+
+Their node was removed while it was partitioned, or its old disk was restored.  The
+version vectors of all other nodes already cover the dots of these writes, so these
+nodes would ignore them.  So their node writes *copies* of them, under new dots.
+
+Rules: R3, write; R8, eager push; R10, floor and full join; R28, lost writes;
+R45, eviction.
+"""
+
+from __future__ import annotations
+
+import random
+
+from twisted_kvs.core.causality import VersionVector, join, leq
+from twisted_kvs.core.gc.bulk_seals import BulkSeal, is_bulk
+from twisted_kvs.core.keys.validation import NO_KEY
+from twisted_kvs.core.replica.records.writers import Writer, Writers
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.versions import SEAL_TS, Antichain, Version, effective_ts
+
+
+class ReturnedWrites:
+    """Writes the copies.  Each keeps its value, timestamp and expiry."""
+
+    def __init__(self, replica: Replica, rng: random.Random) -> None:
+        """:param rng: draws the fresh actors for the copies."""
+        self._replica = replica
+        self._rng = rng
+        self._writers: dict[tuple[bool, int], Writer] = {}
+        """The actors for the copies, by whether this node has the whole past of the
+        key, and by the version's position among its siblings."""
+
+    @property
+    def dots(self) -> VersionVector:
+        """The version vector of all copies written so far."""
+        return {writer.actor: writer.counter for writer in self._writers.values()}
+
+    def write(self, key: str) -> list[Version]:
+        """
+        Copy all siblings of a key that has a returned write, and return the copies.
+
+        They stay concurrent with each other, and replace what the originals had
+        replaced.
+        """
+        applied, copies = self._replica.antichains.applied, list[Version]()
+        # The copy of a bulk seal lists no keys, but the feed must report them.
+        for bulk in filter(is_bulk, applied(key)):
+            for seal in BulkSeal.of(bulk).seals():
+                copies += [] if applied(seal.key) else self._copy(seal.key, (seal,))
+        return copies + self._copy(key, applied(key))
+
+    def _copy(self, key: str, siblings: Antichain) -> list[Version]:
+        replica, copies = self._replica, list[Version]()
+        past = replica.replaced([key])
+        if not any(replica.cuts.above(version.dot) for version in siblings):
+            return copies
+        # Keys whose past names missing writes get separate actors.  Otherwise all later
+        # copies would replace these missing writes (R3).
+        whole = leq(past, replica.applied.vv)
+        for place, version in enumerate(siblings):
+            # The writes of an actor come after each other, so each version has its own.
+            if (whole, place) not in self._writers:
+                self._writers[whole, place] = self._draw()
+            writer = self._writers[whole, place]
+            upto = join(past, writer.upto)
+            # All copies come after the evicted versions, so none names these (R45).
+            ts = effective_ts(version, siblings)
+            write = key, None if ts == SEAL_TS else version.value, version.expires
+            copies.append(writer.mint(write, ts=ts, past=upto))
+            replica.add_concurrent(copies[-1])
+        return copies
+
+    def end(self) -> None:
+        """
+        Make the other nodes apply the deletes among the returned writes.
+
+        Compaction may have left no trace of such a delete here.  So this writes a seal
+        that replaces nothing, and raises the floor over it.  The others then need a
+        full join (R10).
+        """
+        replica, writer = self._replica, self._draw()
+        # Skip a counter: a peer then refuses a push of the seal, and pulls it together
+        # with everything else that is here (R8).
+        writer.counter = 1
+        # Under a client's key the seal would replace the versions below the floor.
+        seal = writer.mint((NO_KEY, None, 0), ts=SEAL_TS, past=replica.applied.floor)
+        replica.add_concurrent(seal)
+        replica.raise_floor(seal.upto)
+
+    def _draw(self) -> Writer:
+        return Writers(self._replica.name, self._rng).first

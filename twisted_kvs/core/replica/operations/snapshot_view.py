@@ -1,0 +1,172 @@
+"""
+The state of a replica as a long step sees it, over many turns of the reactor (R52).
+
+The view keeps the former siblings of each key that changes, so it shows one moment.  A
+step that writes also *locks* the keys that it looks up: other steps wait before they
+write them.  Its view moves on to the present for as long as no locked key changes.
+
+Plain HTTP writes, replication and compaction wait for no lock.  If they change a locked
+key, the view stays *behind*.  The step is then like a replica in a partition: its
+writes are concurrent with theirs.
+
+Rules: R7, a pull is one atomic delta; R52, long steps.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator
+from itertools import islice
+
+from sortedcontainers import SortedDict
+
+from twisted_kvs.core.keys.databases import FIRST_PLAIN
+from twisted_kvs.core.keys.rows import ROWS, head_of, is_internal, rows_of
+from twisted_kvs.core.pages.tree import RowIndex
+from twisted_kvs.core.replica.pending import KeyFilter, PendingSiblings, size_of, valued
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.versions import Antichain
+
+FORMER_BYTES_MAX = 256 * 2**20
+"""A view that would have to keep more of what others replace is void."""
+
+
+class SnapshotView:
+    """One long step's view of the keys, and its locks."""
+
+    def __init__(self, replica: Replica, *, locks: bool) -> None:
+        self._replica, self.locks = replica, locks
+        self._live: PendingSiblings = replica.antichains
+        self.rows = RowIndex(self._row_names)
+        self._locked: dict[str, bool] = {}
+        """For each key, whether it is known to have no versions."""
+        self._patterns: dict[object, Callable[[str], bool]] = {}
+        self._former: SortedDict[str, Antichain] = SortedDict()
+        self._ordered: set[str] = set()
+        """The keys that other steps have written since the view's moment.  Unlike
+        other writes, these must not be concurrent with this step."""
+        self.restart()
+
+    def restart(self) -> None:
+        """Show the present, for a step that begins again; the locks stay."""
+        self._locked = dict.fromkeys(self._locked, False)
+        self._stages: set[int] = set()
+        """The stages under way of which the view has seen all parts (R7)."""
+        self.is_behind = self.is_void = self.is_fixed = False
+        self._move_on()
+        if not self.locks:
+            # A read shows the durable state.
+            self.frontier = self._replica.durable
+            for key in self._live.pending_keys():
+                self._keep(key, self._live.durable(key))
+
+    def resume(self) -> None:
+        """Move on if possible; call it before each slice of the step."""
+        if self.locks and not (self.is_behind or self.is_fixed or self._stages):
+            self._move_on()
+
+    def _move_on(self) -> None:
+        self.frontier, self.had_all = self._replica.applied, self._replica.has_all()
+        self._former.clear()
+        self._former_bytes = 0
+        self._ordered.clear()
+
+    # Reads.
+
+    def siblings(self, key: str) -> Antichain:
+        """Return the siblings of a key, without locking it."""
+        if self._locked.get(key):
+            return ()
+        found = self._former.get(key)
+        return self._live.applied(key) if found is None else found
+
+    def has_changed_rows(self, key: str) -> bool:
+        """Return whether the rows of a key differ from the present ones."""
+        prefix = rows_of(key)
+        return bool(next(self._former.irange(prefix), "").startswith(prefix))
+
+    def _row_names(self, first: str, count: int) -> list[str]:
+        return self._merged(self._live.durable_rows.stored(first, count), first, count)
+
+    def _merged(self, stored: list[str], first: str, count: int) -> list[str]:
+        # No cursor of the store may stay open over a pause, so each page is a query.
+        pending = [key for key in self._live.pending_keys() if key >= first]
+        former = islice(self._former.irange(first), count)
+        return sorted({*stored, *pending, *former})[:count]
+
+    def search(
+        self, prefix: str, choose: KeyFilter, wall_us: int
+    ) -> Iterator[tuple[str, Antichain]]:
+        """Yield the chosen keys with a prefix, as ``PendingSiblings.search`` does."""
+        first = prefix or FIRST_PLAIN
+        while first.startswith(prefix):
+            stored = self._live.names(first, wall_us)
+            if not (page := self._merged(stored, first, len(stored) or 500)):
+                return
+            keys = choose([key for key in page if key.startswith(prefix)])
+            self._live.prepare(keys)
+            yield from ((key, self.siblings(key)) for key in keys)
+            first = page[-1] + "\0"
+
+    # Locks.
+
+    def lock(self, key: str) -> Antichain:
+        """Return the siblings of a key, and lock it; its rows share the lock."""
+        found = self.siblings(key)
+        # It may have changed while a stage has kept the view from moving on.
+        self.is_behind |= self.locks and key in self._former
+        if self.locks and key[0] != ROWS:
+            self._locked[key] = not found
+        return found
+
+    def lock_pattern(self, name: object, matches: Callable[[str], bool]) -> None:
+        """Lock all keys that KEYS or SCAN would find, also future ones."""
+        if self.locks:
+            self._patterns[name] = matches
+            self.is_void |= any(map(matches, self._ordered))
+            self.is_behind = self.is_behind or any(map(self.holds, self._former))
+
+    def holds(self, key: str) -> bool:
+        if is_internal(key):
+            return (head_of(key) if key[0] == ROWS else key) in self._locked
+        return key in self._locked or any(one(key) for one in self._patterns.values())
+
+    def unlock(self) -> None:
+        self._locked, self._patterns = {}, {}
+
+    def is_overtaken(self, key: str) -> bool:
+        """Return whether another step has written a key since the view's moment."""
+        return key in self._ordered
+
+    # What happens to the replica meanwhile.
+
+    def ordering(self, keys: Iterable[str]) -> None:
+        """Note that another step writes these keys, which are not locked."""
+        if self.locks:
+            self._ordered.update([key for key in keys if not is_internal(key)])
+
+    def changing(self, key: str, before: Antichain, after: Antichain) -> None:
+        """Note a change of a key."""
+        new = [one for one in after if all(one.dot != old.dot for old in before)]
+        if valued(before) != valued(after) or not all(one.is_seal for one in new):
+            self._keep(key, before)
+
+    def _keep(self, key: str, before: Antichain) -> None:
+        if not self.is_void and key not in self._former:
+            self._former[key] = before
+            self._former_bytes += size_of(key, before)
+            self.is_void = self._former_bytes > FORMER_BYTES_MAX
+        self.is_behind = self.is_behind or self.holds(key)
+
+    def staging(self, stage: int, keys: Collection[str], *, is_first: bool) -> None:
+        """Note a part of a stage.  Its keys count as changed from now on."""
+        if is_first:
+            self._stages.add(stage)
+        if stage in self._stages:
+            self._live.prepare(keys)
+            for key in keys:
+                self._keep(key, self._live.applied(key))
+
+    def end_stage(self, stage: int, *, is_valid: bool) -> None:
+        """Note that a stage has become visible, or was dropped."""
+        self.is_void |= is_valid and stage not in self._stages
+        self._stages.discard(stage)

@@ -1,0 +1,111 @@
+"""
+The graveyard: compacted deletes that a store remembers for the change feed (R26).
+
+Compaction replaces a tombstone by a *seal*, and finally drops that, too (R9).  A reader
+of the feed that was away meanwhile would keep the deleted value for ever.  So the store
+keeps the dot and the key of each dropped seal, which is a *grave*, and the feed reports
+it like a version.
+
+If there are too many graves, or if keys were removed without one, the *horizon*, the
+version vector above which the graves are complete, rises to the compaction floor.  A
+reader whose checkpoint covers the horizon misses no deletion.
+
+Invariant: graves are removed one commit after the horizon has risen above them.  The
+store may show a commit before it is published, and until then the old horizon counts.
+
+Rules: R9, delete; R20, retired actors; R26, feed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from twisted_kvs.core.causality import EMPTY, VersionVector
+from twisted_kvs.core.errors import ValueDamaged
+from twisted_kvs.core.gc.bulk_seals import BulkSeal
+from twisted_kvs.core.gc.retired_actors import Retired
+from twisted_kvs.core.keys.rows import is_internal
+from twisted_kvs.core.replica.reader import Change, VersionReader
+from twisted_kvs.core.replica.state import GraveyardChanges, ReplicaState
+from twisted_kvs.core.versions import Version
+
+GRAVES_SHARE = 10
+"""Graves are discarded when they outnumber both ``Settings.graves_min`` and the visible
+versions divided by this number; that bounds their disk space."""
+
+
+class Graveyard:
+    """The graves of one store: bounded in number, and complete above ``horizon``."""
+
+    def __init__(self, reader: VersionReader, *, graves_min: int) -> None:
+        """
+        Call ``load`` next.
+
+        :param reader: counts the durable graves and versions.
+        :param graves_min: up to this many graves are never discarded for their number.
+        """
+        self._reader = reader
+        self._graves_min = graves_min
+        self.horizon: VersionVector = EMPTY
+        self.packed_horizon: VersionVector = EMPTY
+        """The horizon as it is stored, with a marker (R20).  Packed only when it rises,
+        because every commit stores it."""
+        self._clear(0)
+
+    def _clear(self, graves: int) -> None:
+        self._graves = graves
+        self._new: list[Change] = []
+        self._traceless = self._outdated = False
+
+    def load(self, stored: ReplicaState, horizon: VersionVector) -> None:
+        """
+        Reload the number of graves and the horizon from disk.
+
+        :param horizon: that of ``stored``, with its markers expanded.
+        """
+        self._clear(self._reader.count_graves())
+        self.horizon = horizon
+        self.packed_horizon = stored.floor if stored.horizon is None else stored.horizon
+
+    def bury(self, seals: Iterable[Change]) -> None:
+        """Keep graves for the seals that the open commit drops."""
+        # Also if other versions of the key are left: a reader may have received these
+        # while the deletion won against them.
+        self._new += [seal for seal in seals if not is_internal(seal[1])]
+
+    def bury_bulk(self, version: Version) -> None:
+        """Keep graves for the keys of a bulk seal that the open commit drops."""
+        try:
+            self._new += BulkSeal.of(version).changes()
+        except ValueDamaged:
+            self.lose()
+
+    def lose(self) -> None:
+        """
+        Record that the open commit removes keys without graves, so that readers that
+        are behind must start over.
+        """
+        self._traceless = True
+
+    def close(self, floor: VersionVector, retired: Retired) -> GraveyardChanges | None:
+        """
+        Return what the open commit changes in the graveyard; None if nothing.
+
+        The horizon rises to ``floor`` if the graves are too many or incomplete.
+
+        :param floor: the floor after this commit; covers every seal that was dropped.
+        :param retired: to pack the stored horizon.
+        """
+        if not (self._new or self._traceless or self._outdated):
+            return None
+        new, emptied = self._new, self._outdated
+        graves = len(new) if emptied else self._graves + len(new)
+        limit = max(self._graves_min, self._reader.count() // GRAVES_SHARE)
+        rises = self._traceless or graves > limit
+        self._clear(graves)
+        if rises:
+            self.horizon = floor
+            self.packed_horizon = retired.shortest(floor)
+            self._outdated = True
+            new = []
+        return GraveyardChanges(emptied=emptied, graves=tuple(new))

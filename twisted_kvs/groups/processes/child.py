@@ -1,0 +1,199 @@
+"""
+The child process of one group: its start, signals and shared port.
+
+A node without groups needs none of this (G2, G3).
+
+Rules: G2, groups; G3, a machine lives and dies as a whole.
+"""
+
+from __future__ import annotations
+
+import os
+import pickle
+import signal
+import socket
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from threading import Thread
+from typing import IO, Any, NamedTuple
+
+from twisted.application.service import IService, Service
+from twisted.internet.defer import Deferred, ensureDeferred, maybeDeferred
+from twisted.internet.error import ReactorNotRunning
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.protocol import Factory
+from twisted.internet.task import LoopingCall, deferLater
+from twisted.logger import globalLogBeginner
+
+from twisted_kvs.core.errors import KVSError
+from twisted_kvs.groups.links import Link, Links, Procedure
+from twisted_kvs.limits.admission import PortState
+from twisted_kvs.service.configuration.options import Configuration
+from twisted_kvs.service.lifecycle import ANSWER_S, Close, KVSService, one_line
+from twisted_kvs.service.log.queue import LogQueue
+
+from .layout import GroupLayout, PortRange
+
+LINK_FD = 3
+"""A child's socket to the process of group ``n`` has this file descriptor plus
+``n``."""
+HURRY = signal.SIGUSR2
+"""The signal that stops a child without a drain.  A second SIGTERM does not: an init
+system may send one to all processes, and the launcher sends its own."""
+BLOCKED = signal.SIGINT, signal.SIGUSR1, signal.SIGHUP
+"""A child starts with these signals blocked.  The first two stay so: they are for the
+launcher, though a terminal sends Ctrl-C to all processes."""
+
+BEAT_S = 0.5
+"""A stopping child sends the launcher an empty line this often: it does not hang."""
+
+_STAYS: Procedure[None, bool] = Procedure("stays", None, bool, limit_s=2.5)
+"""Asks whether a process has connections to close.  It waits a moment for their end."""
+
+
+class GroupProcess(NamedTuple):
+    """What a group's node needs beyond a usual one: its links and the public port."""
+
+    links: Links
+    listen: Callable[[Factory], IService]
+    """Returns the service that listens on the public port."""
+
+
+class SharedPort(Service):
+    """
+    Listens on the public port; the kernel divides its connections among the groups.
+    """
+
+    def __init__(self, reactor: Any, http: PortRange, site: Factory) -> None:
+        self._reactor, self._http, self._site = reactor, http, site
+        self._port: Any = None
+
+    def privilegedStartService(self) -> None:
+        """:raises BadConfiguration: if the port cannot be opened."""
+        with self._http.listen(self._http.ports[0], shared=True) as listening:
+            listening.setblocking(False)
+            self._port = self._reactor.adoptStreamPort(
+                listening.fileno(), listening.family, self._site
+            )
+
+    def stopService(self) -> Deferred[None]:
+        super().stopService()
+        return maybeDeferred(self._port.stopListening)
+
+
+class _LinkFactory(Factory):
+    noisy = False
+
+    def __init__(self, link: Link) -> None:
+        self._link = link
+
+    def buildProtocol(self, addr: object) -> Link:
+        return self._link
+
+
+def _connect_links(reactor: Any, links: Links) -> None:
+    """Take over the sockets that the launcher has given to this process."""
+    for group, link in links.by_group.items():
+        with socket.socket(fileno=LINK_FD + group) as end:
+            end.setblocking(False)
+            reactor.adoptStreamConnection(end.fileno(), end.family, _LinkFactory(link))
+
+
+def close_together(
+    links: Links, close: Close, state: PortState, clock: IReactorTime
+) -> Close:
+    """
+    Return a function that closes this process's client connections, and waits until the
+    processes of the other groups have closed theirs.
+
+    Until then their last requests may need the node of this group.
+    """
+    is_closed = False
+
+    async def stays() -> bool:
+        until = clock.seconds() + ANSWER_S / 2
+        while not is_closed and clock.seconds() < until:
+            await deferLater(clock, 0.01)
+        return state.draining and not is_closed
+
+    async def close_all() -> None:
+        nonlocal is_closed
+        await close()
+        is_closed = True
+        # A process that has ended or hangs has no requests.
+        with suppress(KVSError):
+            while True in await links.call_all(_STAYS, None):
+                pass
+
+    links.serve(_STAYS, lambda _: ensureDeferred(stays()))
+    return lambda: ensureDeferred(close_all())
+
+
+def run_child(
+    reactor: Any,
+    build: Callable[[Configuration, GroupProcess], KVSService],
+    log: LogQueue,
+) -> None:
+    """
+    Run the node of the group that the launcher names on standard input.
+
+    :raises SystemExit: with one line, if it cannot start.
+    """
+    # Not ``sys.stdin``: Python aborts at its exit if a thread is blocked in there.
+    launcher = os.fdopen(0, "rb", closefd=False)
+    layout: GroupLayout = pickle.load(launcher)  # noqa: S301 - from the launcher
+    # A thread, because the start blocks the reactor, and so may a disk.
+    Thread(target=_follow_launcher, args=[launcher, log], daemon=True).start()
+    style = replace(layout.configuration.log, form="json")
+    observers = [style.observer(sys.stdout, log)]
+    globalLogBeginner.beginLoggingTo(observers, redirectStandardIO=False)
+    links = Links(reactor, layout.slot_range)
+    group = GroupProcess(links, partial(SharedPort, reactor, layout.http))
+    try:
+        service = build(layout.configuration, group)
+    except (KVSError, OSError) as error:
+        raise SystemExit(f"kvs: {one_line(error)}") from None
+    service.startService()
+    _connect_links(reactor, links)
+    _take_signals(service, reactor)
+    reactor.addSystemEventTrigger("before", "shutdown", service.stopService)
+    reactor.run(installSignalHandlers=False)
+    # Python gives up its handlers before the process ends.
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
+
+
+def _follow_launcher(launcher: IO[bytes], log: LogQueue) -> None:
+    """Read the launcher's totals of dropped log lines, and end with the launcher."""
+    try:
+        for line in launcher:
+            log.note_launcher(int(line))
+    finally:
+        os._exit(1)
+
+
+def _take_signals(service: KVSService, reactor: Any) -> None:
+    """
+    Install the handlers for stopping and for reloading files.
+
+    Before this call, SIGTERM and ``HURRY`` kill the process, which has answered
+    nothing.
+    """
+
+    def stop() -> None:
+        with suppress(ReactorNotRunning):
+            reactor.stop()
+            LoopingCall(os.write, sys.stderr.fileno(), b"\n").start(BEAT_S)
+
+    def hurry() -> None:
+        service.end_waits()
+        stop()
+
+    calls = {signal.SIGTERM: stop, HURRY: hurry, signal.SIGHUP: service.read_again}
+    for number in calls:
+        signal.signal(
+            number, lambda n, _: reactor.callFromThread(calls[signal.Signals(n)])
+        )
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGHUP])

@@ -1,0 +1,263 @@
+"""
+Starts a process for each group, and passes on signals and log lines (G3).
+
+Invariant: a machine lives and dies as a whole.  If a child ends, the launcher stops the
+others and exits with status 1.  If the launcher ends, so do the children.
+
+Rule: G3, a machine lives and dies as a whole.
+"""
+
+from __future__ import annotations
+
+import atexit
+import math
+import os
+import pickle
+import resource
+import signal
+import socket
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from itertools import combinations
+from pathlib import Path
+from typing import Any
+
+from attrs import define
+from twisted.application.service import Service
+from twisted.internet.defer import Deferred, DeferredList
+from twisted.internet.error import ProcessExitedAlready, ReactorNotRunning
+from twisted.internet.interfaces import IDelayedCall
+from twisted.internet.protocol import ProcessProtocol
+from twisted.internet.task import LoopingCall
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from twisted_kvs.clock import seconds
+from twisted_kvs.core.errors import BadConfiguration
+from twisted_kvs.core.settings import MIB
+from twisted_kvs.service.configuration.variables import GROUPS, SECRET
+from twisted_kvs.service.lifecycle import HURRIED, STOP_S, log_start
+from twisted_kvs.service.log.formats import emit_json
+from twisted_kvs.service.log.queue import LogQueue
+
+from .child import BLOCKED, HURRY, LINK_FD
+from .layout import GroupLayout
+
+KILL_S = STOP_S + 0.3
+"""After its drain, a child that is silent for so long is taken to hang, and killed.
+So is one that still runs so long after it was told to hurry."""
+LINE_BYTES_MAX = MIB
+"""A longer line of a child is logged in pieces."""
+TELL_S = 1.0
+"""Interval for telling group 0, for its metric, how many log lines were dropped."""
+_PROGRAM = "from twisted_kvs.tap import run_group; run_group()"
+_SPARE_FILES = 32
+
+
+def check_process(groups: int) -> None:
+    """
+    Raise ``BadConfiguration`` unless this process can start so many children.
+
+    It needs enough file descriptors, and access to Python and this code.
+    """
+    # At once: the ends of all links, and three pipes to each child.
+    needed = groups * (groups - 1) + 3 * groups + _SPARE_FILES
+    allowed, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if allowed != resource.RLIM_INFINITY and allowed < needed:
+        raise BadConfiguration(
+            f"{GROUPS.shown}: got {groups}, which needs {needed} open files, but the "
+            f"process may open only {allowed}; raise that limit with ulimit -n"
+        )
+    for path, mode in ((sys.executable, os.X_OK), (__file__, os.R_OK)):
+        if not os.access(path, mode, effective_ids=True):
+            raise BadConfiguration(
+                f"{GROUPS.shown}: the processes of groups need {path}, which user "
+                f"{os.geteuid()} cannot use"
+            )
+
+
+class GroupChild(ProcessProtocol):
+    """The launcher's end of one child: configures it, logs for it, reports its end."""
+
+    transport: Any
+
+    def __init__(self, layout: GroupLayout, on_end: Callable[[int, int], None]) -> None:
+        """:param on_end: takes the group, and the exit status or the negated signal."""
+        self._layout, self._on_end = layout, on_end
+        self._begun: dict[int, bytes] = {}
+        self.heard_at = -math.inf
+        self.group = layout.slot_range.number
+        self.ended: Deferred[None] = Deferred()
+
+    def connectionMade(self) -> None:
+        """Hand over the configuration; the pipe stays open while the launcher runs."""
+        self.transport.write(pickle.dumps(self._layout))
+
+    def childDataReceived(self, childFD: int, data: bytes) -> None:
+        self.heard_at = seconds()
+        *lines, rest = (self._begun.pop(childFD, b"") + data).split(b"\n")
+        if len(rest) > LINE_BYTES_MAX:
+            lines.append(rest)
+        else:
+            self._begun[childFD] = rest
+        for line in filter(None, lines):
+            emit_json(line.decode(errors="replace"), self.group)
+
+    def childConnectionLost(self, childFD: int) -> None:
+        """Log a last line that has no line break."""
+        self.childDataReceived(childFD, b"\n")
+
+    def processEnded(self, reason: Failure) -> None:
+        ending: Any = reason.value
+        self._on_end(self.group, -ending.signal if ending.signal else ending.exitCode)
+        self.ended.callback(None)
+
+    def signal(self, number: int) -> None:
+        with suppress(ProcessExitedAlready):
+            self.transport.signalProcess(number)
+
+
+@define(eq=False, repr=False, slots=False)
+class Launcher(Service):
+    """Starts, signals and stops the child processes of a machine, one per group."""
+
+    _log = Logger()
+
+    _reactor: Any
+    _layouts: Sequence[GroupLayout]
+    _start_lines: Sequence[str]
+    """Logged at the start, before the warnings."""
+    _warnings: Sequence[str]
+    _queue: LogQueue
+
+    def __attrs_post_init__(self) -> None:
+        self._children: list[GroupChild] = []
+        self._told = 0
+        self._has_failed = self._is_hurried = False
+        self._killing: IDelayedCall | None = None
+
+    def startService(self) -> None:
+        super().startService()
+        log_start(self._log, self._start_lines, self._warnings)
+        # Only a running reactor notices that a child has ended.
+        self._reactor.callWhenRunning(self._spawn)
+
+    def _spawn(self) -> None:
+        # The children import what this process does, whatever the directory is now.
+        environment = {**os.environ, "PYTHONPATH": _import_path()}
+        environment.pop(SECRET, None)
+        files: list[dict[int, object]] = [
+            {0: "w", 1: "r", 2: "r"} for _ in self._layouts
+        ]
+        try:
+            with _blocking_signals(), ExitStack() as stack:
+                for a, b in combinations(range(len(files)), 2):
+                    near, far = map(stack.enter_context, socket.socketpair())
+                    files[a][LINK_FD + b] = near.fileno()
+                    files[b][LINK_FD + a] = far.fileno()
+                for layout, given in zip(self._layouts, files, strict=True):
+                    child = GroupChild(layout, self._ended)
+                    # The last argument is only for ps.
+                    command = sys.executable, "-Pc", _PROGRAM, f"group {child.group}"
+                    self._reactor.spawnProcess(
+                        child, command[0], command, env=environment, childFDs=given
+                    )
+                    self._children.append(child)
+        except OSError as error:
+            self._fail(f"cannot start the process of a group ({error})")
+        else:
+            telling = LoopingCall(self._tell_dropped)
+            telling.clock = self._reactor
+            telling.start(TELL_S)
+
+    def _tell_dropped(self) -> None:
+        if self.running and (dropped := self._queue.dropped) > self._told:
+            self._told = dropped
+            self._children[0].transport.write(b"%d\n" % dropped)
+
+    def _ended(self, group: int, status: int) -> None:
+        how = f"by signal {-status}" if status < 0 else f"with status {status}"
+        cause = f"the process of group {group} has ended {how}"
+        if self.running:
+            # If a signal to stop went to all processes, ours is in this queue already.
+            self._reactor.callFromThread(self._fail, cause)
+        # These signals end a child that is still starting.
+        elif status not in (0, -signal.SIGTERM, -HURRY):
+            self._log.warn("{line}", line=cause)
+            self._end_waits()
+
+    def _fail(self, cause: str) -> None:
+        try:
+            self._reactor.stop()
+        except ReactorNotRunning:
+            return
+        self._has_failed = self._is_hurried = True
+        self._log.critical("{cause}, so this node ends; start it again", cause=cause)
+        # twistd has no way to end with a status.  By then it has removed its pid file.
+        atexit.register(os._exit, 1)
+
+    def _signal(self, number: int) -> None:
+        for child in self._children:
+            child.signal(number)
+
+    def read_again(self) -> None:
+        """Send SIGHUP to all groups, so that they reload certificates and auth file."""
+        self._signal(signal.SIGHUP)
+
+    def hurry(self) -> None:
+        """End the waits of all groups now; does nothing if they are not stopping."""
+        if self._end_waits():
+            self._log.info(HURRIED)
+
+    def _end_waits(self) -> bool:
+        if self._killing is None or self._is_hurried:
+            return False
+        self._is_hurried = True
+        self._killing.reset(KILL_S)
+        self._signal(HURRY)
+        return True
+
+    def stopService(self) -> Deferred[None]:
+        """Stop all groups; fires when their processes have ended."""
+        super().stopService()
+        # After a failure there is no drain: some keys are missing already.
+        self._signal(HURRY if self._has_failed else signal.SIGTERM)
+        drain_s = 0.0 if self._has_failed else self._layouts[0].configuration.drain_s
+        self._killing = self._reactor.callLater(drain_s + KILL_S, self._kill)
+        ended = DeferredList([child.ended for child in self._children])
+        return ended.addCallback(self._stopped)
+
+    def _kill(self) -> None:
+        self._killing = self._reactor.callLater(KILL_S, self._kill)
+        for child in self._children:
+            hangs = self._is_hurried or seconds() - child.heard_at >= KILL_S
+            if hangs and not child.ended.called:
+                self._log.warn(
+                    "the process of group {group} did not stop in time, killing it",
+                    group=child.group,
+                )
+                child.signal(signal.SIGKILL)
+
+    def _stopped(self, _: object) -> None:
+        if self._killing is not None:
+            self._killing.cancel()
+            self._killing = None
+
+
+@contextmanager
+def _blocking_signals() -> Iterator[None]:
+    """
+    Block ``BLOCKED`` while children are spawned, so that they start with that mask.
+    """
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, BLOCKED)
+    try:
+        yield
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+
+
+def _import_path() -> str:
+    package = str(Path(__file__).parents[3])
+    places = [place for place in sys.path if os.path.isabs(place)]
+    return os.pathsep.join(places if package in places else [package, *places])

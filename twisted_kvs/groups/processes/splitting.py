@@ -1,0 +1,409 @@
+"""
+The data directory of a machine with groups, and its split into more groups (G8).
+
+The directory keeps ``kvs.lock``, which the launcher holds, and ``kvs.identity``, which
+says how many groups it has.  ``groups-4/2`` is the ordinary data directory of group 2
+of 4.  A split takes these steps, each durable before the next:
+
+1. It copies the stores to ``groups-4.new``, each with the keys of one group.
+2. It records the new number in ``kvs.identity``.  This is the moment of the split.
+3. It renames ``groups-4.new`` to ``groups-4``, and removes the old stores.
+
+After a crash the next start undoes step 1, or repeats step 3.  A new directory gets an
+empty store, which is split like any other.
+
+Invariants: only two things are ever removed: copies that were never used, and stores
+whose split is recorded.  Other files stay, and so do their directories.  From step 2
+on, releases without groups refuse the directory.
+
+Rules: R55, early answers; G8, split.
+"""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from twisted.logger import Logger
+
+from twisted_kvs import clock
+from twisted_kvs.core.auth.secrets import Secrets
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.errors import BadConfiguration, DiskFull, StoreRefused
+from twisted_kvs.core.settings import MIB
+from twisted_kvs.service.configuration.variables import GROUPS
+from twisted_kvs.service.open_cluster import FORMAT_WITHOUT_TOKENS, OPEN_FILE, remember
+from twisted_kvs.slots import COUNTS, WHOLE, SlotRange, slot_of_key
+from twisted_kvs.storage.early_writes import commit_journal
+from twisted_kvs.storage.faults import database_files
+from twisted_kvs.storage.journal import JOURNAL_FILE
+from twisted_kvs.storage.progress import PROGRESS_FILE
+from twisted_kvs.storage.sqlite.directory import (
+    DATABASE_FILE,
+    IDENTITY_FILE,
+    LOCK_FILE,
+    Identity,
+    StoreDirectory,
+    sync_directory,
+)
+from twisted_kvs.storage.sqlite.heap import trim_heap
+from twisted_kvs.storage.sqlite.reserve import BALLAST_FILE
+from twisted_kvs.storage.sqlite.split_copy import narrow_database
+from twisted_kvs.storage.sqlite.store import SqliteStorage
+from twisted_kvs.storage.sqlite.tables.schema import FORMAT_MIN, look_over
+from twisted_kvs.storage.sqlite.thread import CallersThread
+
+GROWTH = 1.25
+"""Free space that a split needs, as a multiple of a store's size.  Copies take about
+the space of their original, but pages may be filled less well."""
+UPGRADE_GROWTH = 2.5
+"""Free space that the split of a store of the oldest format needs, as a multiple of its
+size.  Such a store is first rewritten in place, through its write-ahead log."""
+GROUP_BYTES = MIB
+"""Extra space that a split needs for each group.  Each new store has all version
+vectors and actors, and needs a log when it is opened."""
+PROGRESS_S = 5.0
+
+
+def directory_of(root: Path, slot_range: SlotRange) -> Path:
+    """Return the data directory of a group, given that of its machine."""
+    if slot_range.groups == 1:
+        return root
+    return _finished(root, slot_range.groups) / str(slot_range.number)
+
+
+def check(root: Path, groups: int, *, name: Name, secrets: Secrets) -> None:
+    """
+    Check that a data directory is this machine's, and has at most ``groups`` groups.
+
+    Nothing is changed, and nothing stays open: this is for use before a daemon forks.
+
+    :param secrets: the cluster's secrets, not those derived for one group.
+    :raises BadConfiguration: if it has more groups.
+    :raises StoreRefused: if it is in use, incomplete, or of another node or cluster.
+    """
+    _Machine(root, groups, name=name, secrets=secrets).check()
+
+
+def prepare(
+    root: Path, groups: int, *, name: Name, secrets: Secrets, site: str = ""
+) -> ExitStack:
+    """
+    Lock a data directory, and split its stores if it has fewer than ``groups``.
+
+    The call blocks until the split is done.  The process may be ended at any moment.
+
+    :param secrets: without a label.
+    :param site: the machine's site, which the directory records.
+    :returns: the lock of the directory; close it when the groups have stopped.
+    :raises KVSError: with one line: as ``check``, and if a store is damaged or the disk
+        has no room.  The directory has all of its data then.
+    """
+    machine = _Machine(root, groups, name=name, secrets=secrets, site=site)
+    try:
+        with ExitStack() as held:
+            machine.check()
+            # One group makes its store itself, as a node without groups always has.
+            if groups > 1 or machine.unfinished():
+                machine.prepare(held)
+            return held.pop_all()
+    except OSError as error:
+        reason = error.strerror or error
+        raise StoreRefused(f"{error.filename or root}: {reason}") from error
+
+
+def _finished(root: Path, groups: int) -> Path:
+    return root / f"groups-{groups}"
+
+
+def _unfinished(root: Path, groups: int) -> Path:
+    return root / f"groups-{groups}.new"
+
+
+def _remove_data(directory: Path) -> None:
+    names = JOURNAL_FILE, OPEN_FILE, PROGRESS_FILE, BALLAST_FILE
+    others = [directory / name for name in names]
+    for file in (*database_files(directory / DATABASE_FILE), *others):
+        file.unlink(missing_ok=True)
+
+
+def _remove_groups(place: Path) -> None:
+    """Remove the stores of all groups in a directory, and the directories if empty."""
+    stores = [place / str(number) for number in range(COUNTS[-1])]
+    for store in filter(Path.is_dir, stores):
+        _remove_data(store)
+        for name in (IDENTITY_FILE, f"{IDENTITY_FILE}.new", LOCK_FILE):
+            (store / name).unlink(missing_ok=True)
+    for directory in filter(Path.is_dir, (*stores, place)):
+        # It may have other files, or be a mount point.
+        with suppress(OSError):
+            directory.rmdir()
+
+
+class _Original(NamedTuple):
+    """A store that is to be split."""
+
+    label: int
+    database: Path
+    format: int
+    versions: int
+
+    @classmethod
+    def checked(
+        cls, slot_range: SlotRange, database: Path, identity: Identity
+    ) -> _Original:
+        """:raises StoreRefused: if a node would not start with the store."""
+        format_, record = look_over(database, identity.store)
+        return cls(slot_range.label, database, format_, record.visible if record else 0)
+
+    @property
+    def room_bytes(self) -> int:
+        """The free disk space that the split of this store needs."""
+        files = database_files(self.database)
+        growth = UPGRADE_GROWTH if self.format == FORMAT_MIN else GROWTH
+        return int(growth * sum(file.stat().st_size for file in files))
+
+
+class _Machine:
+    """The data directory of a machine that starts with some number of groups."""
+
+    _log = Logger()
+
+    def __init__(
+        self, root: Path, groups: int, *, name: Name, secrets: Secrets, site: str = ""
+    ) -> None:
+        assert groups in COUNTS
+        self._own = StoreDirectory(
+            root,
+            name=name,
+            fingerprints=secrets.fingerprints,
+            may_be_divided=True,
+            site=site,
+        )
+        self._root = self._own.path
+        self._groups = groups
+        self._name = name
+        self._secrets = secrets
+
+    def check(self) -> None:
+        try:
+            self._check_count(self._own.hold())
+        finally:
+            self._own.release()
+
+    def unfinished(self) -> list[Path]:
+        places = (_unfinished(self._root, count) for count in COUNTS[1:])
+        return [place for place in places if place.exists()]
+
+    def prepare(self, held: ExitStack) -> None:
+        """:param held: gets the lock of the directory."""
+        self._commit_journals()
+        identity = self._own.acquire()
+        held.callback(self._own.release)
+        self._check_count(identity)
+        self._finish(identity.parts)
+        with ExitStack() as locks:
+            stores = self._lock_stores(identity, locks)
+            self._remove_older(identity.parts)
+            if identity.parts == self._groups:
+                self._own.adopt(identity)
+                return
+            self._split(identity, [_Original.checked(*store) for store in stores])
+
+    def _commit_journals(self) -> None:
+        """Before a split, which copies only databases, store the last writes (R55)."""
+        identity = self._own.inspect()
+        if identity is None or identity.parts == self._groups:
+            return
+        for slot_range in SlotRange.all_of(identity.parts):
+            place = directory_of(self._root, slot_range)
+            if (place / JOURNAL_FILE).exists():
+                store = SqliteStorage(
+                    place,
+                    name=self._name,
+                    fingerprints=self._secrets.labelled(slot_range.label).fingerprints,
+                    thread=CallersThread(),
+                    site=identity.site,
+                )
+                commit_journal(store, self._name)
+
+    def _check_count(self, identity: Identity | None) -> None:
+        found = 1 if identity is None else identity.parts
+        path = self._root / IDENTITY_FILE
+        if found not in COUNTS:
+            raise StoreRefused(f"{path}: damaged: names {found} groups")
+        for count in COUNTS[1:]:
+            # No crash leaves this, but mixing the files of several backups does.
+            if count > found and (place := _finished(self._root, count)).exists():
+                fault = "missing" if identity is None else "from before the split"
+                raise StoreRefused(f"{path}: {fault}, but {place.name} is there")
+        if found > self._groups:
+            raise BadConfiguration(
+                f"{GROUPS.shown}: got {self._groups}, but {self._root} has {found} "
+                f"groups, expected at least {found}: groups cannot be joined"
+            )
+
+    def _store(self, place: Path, slot_range: SlotRange) -> StoreDirectory:
+        fingerprints = self._secrets.labelled(slot_range.label).fingerprints
+        return StoreDirectory(place, name=self._name, fingerprints=fingerprints)
+
+    def _inspect(self, store: StoreDirectory, slot_range: SlotRange) -> Identity | None:
+        """
+        Return a store's identity, if any; refuse another group's store, naming it.
+        """
+        try:
+            return store.inspect()
+        except StoreRefused:
+            for other in [one for count in COUNTS for one in SlotRange.all_of(count)]:
+                with suppress(StoreRefused):
+                    self._store(store.path, other).inspect()
+                    break
+            else:
+                raise
+        raise StoreRefused(
+            f"{store.path}: has the data of group {other.number} of {other.groups}, "
+            f"expected group {slot_range.number} of {slot_range.groups}"
+        )
+
+    def _lock_stores(
+        self, identity: Identity, locks: ExitStack
+    ) -> list[tuple[SlotRange, Path, Identity]]:
+        """
+        Lock the existing stores; return each group with its database and identity.
+        """
+        if identity.parts == 1:
+            return [(WHOLE, self._own.database, identity)]
+        stores = []
+        for slot_range in SlotRange.all_of(identity.parts):
+            place = directory_of(self._root, slot_range)
+            # An incomplete copy of the directory must not pass for a whole one.
+            if not place.exists():
+                raise StoreRefused(
+                    f"{place}: missing; restore it, or create it as an empty directory "
+                    "so that this group gets its data from the other replicas"
+                )
+            store = self._store(place, slot_range)
+            if self._inspect(store, slot_range) is None:
+                self._log.warn(
+                    "{place} is empty: group {group} of this machine has no data "
+                    "until it gets it from the other replicas",
+                    place=place,
+                    group=slot_range.number,
+                )
+            stores.append((slot_range, store.database, store.acquire()))
+            locks.callback(store.release)
+        return stores
+
+    def _split(self, identity: Identity, originals: list[_Original]) -> None:
+        needed = sum(x.room_bytes for x in originals) + self._groups * GROUP_BYTES
+        if (free := shutil.disk_usage(self._root).free) < needed:
+            raise self._no_room(identity, needed, f"{free // MIB} MiB are free")
+        progress = _Progress(originals, self._groups)
+        progress.begin(self._root, needed)
+        try:
+            for original in originals:
+                self._copy(original, progress.add)
+        except Exception as error:
+            self._finish(identity.parts)
+            if type(error) is DiskFull:
+                raise self._no_room(identity, needed, "the disk became full") from error
+            raise
+        self._own.divide(identity, self._groups)
+        self._finish(self._groups)
+        self._remove_older(self._groups)
+        progress.end()
+        trim_heap()
+
+    def _no_room(self, identity: Identity, needed: int, fault: str) -> DiskFull:
+        return DiskFull(
+            f"{GROUPS.shown}: got {self._groups}, but the split of {self._root} needs "
+            f"{-(-needed // MIB)} MiB of free space, and {fault}; nothing is lost: "
+            f"free some space, or start with KVS_GROUPS={identity.parts} as before"
+        )
+
+    def _copy(self, original: _Original, on_progress: Callable[[int], None]) -> None:
+        directory = original.database.parent
+        if original.format == FORMAT_WITHOUT_TOKENS:
+            # Only its format says that it was open, and the copying upgrades it.
+            remember(str(directory), True)
+        shares = [
+            x for x in SlotRange.all_of(self._groups) if original.label in x.lineage
+        ]
+        copies = []
+        for slot_range in shares:
+            place = _unfinished(self._root, self._groups) / str(slot_range.number)
+            store = self._store(place, slot_range)
+            # This makes an empty store, and syncs it and its directories.
+            store.acquire()
+            store.release()
+            remember(str(place), (directory / OPEN_FILE).exists())
+            copies.append(store.database)
+
+        def place_of(key: str) -> int:
+            return shares[0].owner(slot_of_key(key)) % len(shares)
+
+        narrow_database(
+            original.database, copies, place_of=place_of, on_progress=on_progress
+        )
+
+    def _finish(self, groups: int) -> None:
+        """Rename the copies of a recorded split into place; remove all other copies."""
+        for place in self.unfinished():
+            if place == _unfinished(self._root, groups):
+                # A process that was killed may not have synced its record.
+                sync_directory(self._root)
+                place.rename(_finished(self._root, groups))
+            else:
+                _remove_groups(place)
+
+    def _remove_older(self, groups: int) -> None:
+        if groups == 1:
+            return
+        # Until the new name is durable, the groups must not store anything under it.
+        sync_directory(self._root)
+        _remove_data(self._root)
+        for count in COUNTS[1:]:
+            if count < groups and (place := _finished(self._root, count)).exists():
+                _remove_groups(place)
+
+
+class _Progress:
+    """Logs how far a split is; nothing if there is no data."""
+
+    _log = Logger()
+
+    def __init__(self, originals: list[_Original], groups: int) -> None:
+        self._before, self._after = len(originals), groups
+        self._versions = sum(original.versions for original in originals)
+        self._done = 0
+        self._began = self._logged = clock.seconds()
+
+    def begin(self, root: Path, needed_bytes: int) -> None:
+        if self._versions:
+            self._log.info(
+                "splitting {root} from {before} into {after} groups: {versions} "
+                "versions, up to {mib} MiB more on disk; no answers until it ends",
+                root=root,
+                before=self._before,
+                after=self._after,
+                versions=self._versions,
+                mib=-(-needed_bytes // MIB),
+            )
+
+    def add(self, versions: int) -> None:
+        self._done += versions
+        if self._versions and clock.seconds() - self._logged >= PROGRESS_S:
+            self._logged = clock.seconds()
+            percent = min(99, 100 * self._done // self._versions)
+            self._log.info("splitting: {percent} % done", percent=percent)
+
+    def end(self) -> None:
+        if self._versions:
+            self._log.info(
+                "the split into {after} groups is complete, after {seconds:.1f} s",
+                after=self._after,
+                seconds=clock.seconds() - self._began,
+            )

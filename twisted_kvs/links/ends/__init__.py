@@ -1,0 +1,1 @@
+"""This cluster as one end of a link: answers its calls with reads and writes."""

@@ -1,0 +1,289 @@
+"""
+Answers the calls of a mirror at its source or its target.
+
+Names travel without their prefix, which each end adds for itself.  So a shop cannot
+name a key outside its rules.  Values travel as the JSON of the HTTP API.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+from urllib.parse import quote, unquote_to_bytes
+
+import msgspec
+
+from twisted_kvs.commands.collection_chunks import Portion
+from twisted_kvs.commands.list_chunks import ELEMENTS_MAX, Excerpt, part_of
+from twisted_kvs.commands.sequences.stream_ids import id_text, parse_id
+from twisted_kvs.core.crdt.contents import ValueKind
+from twisted_kvs.core.crdt.draft import ITEMS_MAX
+from twisted_kvs.core.errors import BadCheckpoint, BadRequest, WritesMissing
+from twisted_kvs.core.keys.databases import (
+    NAME_BYTES_MAX,
+    database_and_name,
+    marked_key,
+)
+from twisted_kvs.core.keys.link_rules import PARTS, Rule
+from twisted_kvs.core.keys.validation import stored_key
+from twisted_kvs.core.messages.requests import NOW, WRITES_MAX, WatchOptions, Write
+from twisted_kvs.core.messages.results import Entry, Watched
+from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
+from twisted_kvs.links.calls import (
+    Apply,
+    Change,
+    FindMissing,
+    ListNames,
+    Names,
+    Page,
+    Part,
+    Progress,
+    Publish,
+    ReadPart,
+    Stored,
+)
+from twisted_kvs.links.transfer import ROLES
+from twisted_kvs.requests.feed.watching import Watch
+from twisted_kvs.web.messages.batches import (
+    KeyWrite,
+    count_items,
+    expiring,
+    parse_value,
+)
+from twisted_kvs.web.messages.bodies import value_fields
+from twisted_kvs.web.messages.kinds import kind_named
+from twisted_kvs.web.messages.parsing import check_nesting
+
+from .store import Command, Record, Store, record_key
+
+LARGE_BYTES = 16 * 1024
+"""A collection with more bytes is copied in parts, although the feed has it whole."""
+CHECKPOINT_S = 30.0
+"""The longest silence of a feed.  It keeps the entry in a NAT's table alive."""
+_READABLE = "!#$&'()*+,/:;=?@[]{|} "
+_encode = msgspec.json.encode
+
+
+class _Value(KeyWrite, frozen=True, forbid_unknown_fields=False):
+    """The content of ``Change.write``."""
+
+    offset: int = 0
+
+
+@dataclass(frozen=True)
+class MirrorEnd:
+    """The keys of one rule in this cluster."""
+
+    store: Store
+    shop: str
+    """The name of the shop if this cluster is its head office; else empty."""
+    rule: Rule
+
+    @property
+    def _prefix(self) -> bytes:
+        return self.rule.name_at(self.shop)
+
+    def _key(self, name: str) -> str:
+        return stored_key(self.rule.db, self._prefix + unquote_to_bytes(name))
+
+    def _fits(self, name: str) -> bool:
+        return len(self._prefix + unquote_to_bytes(name)) <= NAME_BYTES_MAX
+
+    def _name(self, key: str) -> str:
+        return quote(database_and_name(key)[1][len(self._prefix) :], _READABLE)
+
+    # The source.
+
+    async def watch(self, since: str, *, values: bool = True) -> Watch:
+        """Open the change feed; that of a list has only future changes, by name."""
+        is_mirror = self.rule.is_mirror
+        options = WatchOptions(
+            prefix=marked_key(self.rule.db, self._prefix),
+            since=since if is_mirror else NOW,
+            values=values and is_mirror,
+        )
+        try:
+            return await self.store.node.watch(
+                options, EMPTY_PAYLOAD, ends=False, checkpoint_s=CHECKPOINT_S
+            )
+        except BadCheckpoint:
+            raise self._missing("it has another secret now") from None
+
+    def _missing(self, otherwise: str) -> WritesMissing:
+        return WritesMissing(
+            f"{ROLES[not self.shop]} lacks writes that it has sent: it was restored or "
+            f"replaced, or {otherwise}"
+        )
+
+    def page_of(self, page: Watched) -> Page:
+        """Convert a page of the feed; raise ``WritesMissing`` if it would destroy."""
+        if not self.rule.is_mirror:
+            changes = [Change("") for one in page.entries if not self._name(one.key)]
+        elif page.lacks_writes:
+            raise self._missing("one of its nodes is away")
+        else:
+            changes = [*map(self._change, page.entries)]
+        return Page(changes, page.checkpoint, page.live, page.reset)
+
+    def _change(self, entry: Entry) -> Change:
+        name, part = self._name(entry.key), part_of(entry.value)
+        if not entry.value:
+            return Change(name)
+        fields = value_fields(entry.value, entry.expires)
+        is_large = part is not None and bool(
+            part.after or len(entry.value) > LARGE_BYTES
+        )
+        if is_large:
+            del fields["value"]
+        return Change(name, msgspec.Raw(_encode(fields)), is_large)
+
+    async def _payload(self, since: str) -> Payload:
+        """Return a payload for reads that show at least the state of a checkpoint."""
+        if not since:
+            return EMPTY_PAYLOAD
+        watch = await self.watch(since, values=False)
+        first = await watch.next()
+        watch.close()
+        assert first is not None, "a feed opens with its first page"
+        self.page_of(first)
+        return first.payload
+
+    async def find_missing(self, call: FindMissing) -> Names:
+        keys = {self._key(name): name for name in call.names}
+        present = await self.store.etags([*keys], await self._payload(call.since))
+        return Names([name for key, name in keys.items() if key not in present])
+
+    async def read_part(self, call: ReadPart) -> Part | None:
+        value, name = _decoded(call.change), call.change.name
+        if not value.kind:
+            raise BadRequest("a large value needs a kind")
+        kind, key = kind_named(value.kind), self._prefix + unquote_to_bytes(name)
+        word, past = kind.type.encode(), await self._payload(call.since)
+        before = await self.store.etags([self._key(name)], past)
+        found, (cursor, items) = await self.store.run(
+            (self.rule.db, [b"TYPE", key]),
+            (self.rule.db, [b"KVS.ELEMENTS", key, word, call.cursor.encode()]),
+            after=past,
+        )
+        if found != kind.type:
+            return None
+        changes, offset = [], call.offset
+        # The last id of a stream may be beyond its entries, so it comes last.
+        last_id = value.last_id if cursor == b"0" else None
+        if last_id and kind is not ValueKind.STREAM:
+            raise BadRequest("only a stream has a last_id")
+        for start in range(0, len(items) or bool(last_id), ELEMENTS_MAX):
+            some = items[start : start + ELEMENTS_MAX]
+            fields: dict[str, Any] = {**value_fields(_pack(kind, some), 0)}
+            fields.pop("length", None)
+            if last_id:
+                ids = [parse_id(one.encode()) for one in (last_id, fields["last_id"])]
+                fields["last_id"] = id_text(max(ids)).decode()
+            if value.expires:
+                fields["expires"] = value.expires
+            changes.append(
+                Change(name, msgspec.Raw(_encode(fields | {"offset": offset})))
+            )
+            offset += len(some)
+        is_same = before == await self.store.etags([self._key(name)], past)
+        return Part(
+            changes, cursor.decode(), offset, "".join(before.values()) * is_same
+        )
+
+    # The target.
+
+    @property
+    def _record_key(self) -> str:
+        return record_key("mirror", self.shop, self.rule)
+
+    @property
+    def _hidden(self) -> bytes:
+        """The name under which a large value is built."""
+        return f"{PARTS}{self.shop}:{self.rule}".encode()
+
+    async def list_names(self, call: ListNames) -> Names:
+        page = await self.store.page(marked_key(self.rule.db, self._prefix), call.after)
+        return Names([self._name(one.key) for one in page.entries], page.next)
+
+    async def load(self) -> Stored:
+        record = await self.store.load(self._record_key, Progress)
+        return Stored(record.values, record.etag)
+
+    async def apply(self, call: Apply) -> Stored:
+        hidden = stored_key(self.rule.db, self._hidden)
+        writes = [
+            _write_of(hidden if call.is_part else self._key(one.name), one)
+            for one in call.changes
+            # A key whose name is too long here has never arrived.
+            if one.write or call.is_part or self._fits(one.name)
+        ]
+        if call.only_new and not call.is_part:
+            present = await self.store.etags([one.key for one in writes])
+            new = [one for one in writes if one.value and one.key not in present]
+            writes = [msgspec.structs.replace(one, expects=()) for one in new]
+        if any(one.large for one in call.stored.records) and not call.record.large:
+            writes.append(Write(hidden))  # A copy may have been given up.
+        record = Record(self._record_key, call.stored.records, call.stored.etag)
+        *earlier, last = _batches(writes)
+        for batch in earlier:
+            # A new ETag, or a second link could write between these batches.
+            kept = record.replaced(record.values or [Progress()])
+            record = record._replace(etag=await self.store.write(kept, *batch))
+        etag = await self.store.write(record.replaced([call.record]), *last)
+        return Stored([call.record], etag)
+
+    async def publish(self, call: Publish) -> None:
+        db, key = self.rule.db, self._key(call.name)
+        name = database_and_name(key)[1]
+        only_if = [Record(self._record_key, [], call.etag).unchanged]
+        commands: list[Command] = [(db, [b"RENAME", self._hidden, name])]
+        if call.only_new and await self.store.etags([key]):
+            commands = [(db, [b"DEL", self._hidden])]
+        elif call.only_new:
+            only_if.append(Write(key, None, (), checks_only=True))
+        await self.store.run(*commands, only_if=tuple(only_if))
+
+
+def _pack(kind: ValueKind, items: list[Any]) -> bytes:
+    """Return a reply of ``KVS.ELEMENTS`` as a stored value."""
+    if kind is ValueKind.STREAM:
+        contents = [msgspec.msgpack.encode(words) for _, words in items]
+        return Excerpt(kind, contents, [parse_id(one) for one, _ in items]).pack()
+    if kind is ValueKind.LIST:
+        return Excerpt(kind, items, []).pack()
+    is_set = kind is ValueKind.SET
+    return Portion(kind, dict.fromkeys(items, b"") if is_set else dict(items)).pack()
+
+
+def _decoded(change: Change) -> _Value:
+    text = bytes(change.write)
+    list(check_nesting(text))
+    try:
+        # msgspec does not check the encoding of a raw value.
+        return msgspec.json.decode(text.decode(), type=_Value)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise BadRequest(f"the value of {change.name!r:.200}: {error}") from None
+
+
+def _write_of(key: str, change: Change) -> Write:
+    if not change.write:
+        return Write(key)
+    fields = _decoded(change)
+    value = parse_value(fields, None, offset=max(fields.offset, 0))
+    if isinstance(value, msgspec.UnsetType):
+        raise BadRequest(f"{change.name!r:.200} has no value")
+    return expiring(Write(key, value), fields)
+
+
+def _batches(writes: list[Write]) -> Iterator[list[Write]]:
+    """Split writes into batches with room for the record; there is at least one."""
+    batch, items = dict[str, Write](), 0
+    for write in writes:
+        items += (count := count_items(write.value))
+        is_full = len(batch) == WRITES_MAX - 1 or items > ITEMS_MAX
+        if batch and (is_full or write.key in batch):
+            yield [*batch.values()]
+            batch, items = {}, count
+        batch[write.key] = write
+    yield [*batch.values()]

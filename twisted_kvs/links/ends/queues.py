@@ -1,0 +1,161 @@
+"""
+Answers the calls of a queue at its source or its target.
+
+Elements enter a list on the left and leave it on the right, as with Celery.  The
+source's record has its last batch, and the *open* ones after it: those that it has
+offered, and whose elements it still has.  The target's record has its last batch.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections import Counter
+from dataclasses import dataclass
+from itertools import accumulate, chain
+
+from msgspec.structs import replace
+
+from twisted_kvs.core.errors import NotServing, TooLarge
+from twisted_kvs.core.keys.link_rules import Rule
+from twisted_kvs.links.calls import ELEMENTS_MAX, Accept, Batch, Offer, Offered
+from twisted_kvs.links.transfer import ROLES
+
+from .store import Command, Record, Store, fields_of, record_key
+
+BYTES_MAX = 256 * 1024
+"""A batch with more than one element has at most this many bytes."""
+OPEN_MAX = 8
+"""Limit for the open batches.  If an older one still arrives, the queue holds."""
+
+
+@dataclass(frozen=True)
+class QueueEnd:
+    """The list of one rule in this cluster."""
+
+    store: Store
+    shop: str
+    """The name of the shop if this cluster is its head office; else empty."""
+    rule: Rule
+
+    def _on_list(self, command: bytes, *words: bytes) -> Command:
+        return self.rule.db, [command, self.rule.name_at(self.shop), *words]
+
+    async def _load(self) -> Record[Batch]:
+        return await self.store.load(record_key("queue", self.shop, self.rule), Batch)
+
+    async def _save(
+        self, record: Record[Batch], batches: list[Batch], *commands: Command
+    ) -> None:
+        """Replace the record and run commands, unless the record has changed."""
+        key, fields = record.key.encode(), chain(*fields_of(batches).items())
+        await self.store.run(
+            *commands,
+            (0, [b"DEL", key]),
+            (0, [b"HSET", key, *fields]),
+            only_if=(record.unchanged,),
+        )
+
+    # The source.
+
+    async def offer(self, call: Offer) -> Offered:
+        received = _latest(call.received)
+        ids = {one.id for one in received}
+        while True:
+            record = await self._load()
+            sent = _latest([one for one in record.values if not one.digests])
+            opened = [one for one in record.values if one.number > sent[0].number]
+            if arrived := next((one for one in opened if one.id in ids), None):
+                removals = [
+                    self._on_list(b"LREM", b"-1", element)
+                    for element in await self._find(record, arrived)
+                ]
+                await self._save(record, [replace(arrived, digests=[])], *removals)
+            elif last := next((one for one in sent if one.id in ids), None):
+                return await self._open(record, last, opened, call)
+            elif call.overrides == sent[0].id:
+                await self._save(record, [replace(received[0], digests=[])])
+            else:
+                waiting, _ = await self._peek(record, 0, 1)
+                return Offered(waiting, conflict=sent[0])
+
+    async def _open(
+        self, record: Record[Batch], last: Batch, opened: list[Batch], call: Offer
+    ) -> Offered:
+        """Offer the oldest elements: as an open batch if one has them, or a new one."""
+        waiting, elements = await self._peek(record, 0, call.count_max)
+        if not elements:
+            return Offered(0)
+        fitting = sum(size <= BYTES_MAX for size in accumulate(map(len, elements)))
+        digests = [*map(_digest, elements[: fitting or 1])]
+        for batch in opened:
+            count = len(batch.digests)
+            if batch.parent == last.id and batch.digests == digests[:count]:
+                break
+        else:
+            count = len(digests)
+            batch = Batch(
+                call.id, last.number + 1, last.total + count, last.id, digests
+            )
+            await self._save(record, [last, *opened[1 - OPEN_MAX :], batch])
+        batch = replace(batch, digests=[])
+        return Offered(waiting, batch, elements[:count], is_repeat=bool(opened))
+
+    async def _peek(
+        self, record: Record[Batch], skip: int, count: int
+    ) -> tuple[int, list[bytes]]:
+        """Return the length of the list, and some elements from its right end."""
+        places = b"%d" % -(skip + count), b"%d" % -(skip + 1)
+        try:
+            length, elements = await self.store.run(
+                self._on_list(b"LLEN"),
+                self._on_list(b"LRANGE", *places),
+                only_if=(record.unchanged,),
+            )
+        except TooLarge:
+            if count == 1:
+                raise
+            return await self._peek(record, skip, max(count // 10, 1))
+        return length, elements[::-1] if skip < length else []
+
+    async def _find(self, record: Record[Batch], batch: Batch) -> list[bytes]:
+        """Return the elements of a batch; clients may have pushed others past them."""
+        wanted, found, skip = Counter(batch.digests), list[bytes](), 0
+        while len(found) < len(batch.digests):
+            count = ELEMENTS_MAX if skip else len(batch.digests)
+            _, elements = await self._peek(record, skip, count)
+            if not elements:
+                break
+            skip += len(elements)
+            for element in elements:
+                if wanted[digest := _digest(element)]:
+                    wanted[digest] -= 1
+                    found.append(element)
+        return found
+
+    # The target.
+
+    async def last_received(self) -> list[Batch]:
+        return _latest((await self._load()).values)
+
+    async def accept(self, call: Accept) -> list[Batch]:
+        record, batch = await self._load(), replace(call.batch, digests=[])
+        received = _latest(record.values)
+        if all(one.id != batch.parent for one in received):
+            return received
+        if call.needs_all and not record.is_complete:
+            raise NotServing(
+                f"a member of {ROLES[not self.shop]} is away, and may have got the "
+                "next elements already"
+            )
+        await self._save(record, [batch], self._on_list(b"LPUSH", *call.elements))
+        return [batch]
+
+
+def _latest(batches: list[Batch]) -> list[Batch]:
+    """Return the batches with the highest number; before the first, an empty one."""
+    number = max((one.number for one in batches), default=0)
+    return [one for one in batches if one.number == number] or [Batch()]
+
+
+def _digest(element: bytes) -> bytes:
+    return hashlib.blake2b(element, digest_size=12).digest()

@@ -1,0 +1,212 @@
+"""
+The reads and writes of one end of a link, as ordinary requests to a node.
+
+A *record* is a hash with one JSON value in each field.  If both sides of a partition
+replace it, the merged hash has the fields of both, so that neither side's are lost.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Awaitable, Iterable, Sequence
+from functools import partial
+from typing import Any, Generic, NamedTuple, TypeVar, cast
+
+import msgspec
+from twisted.internet.defer import Deferred, ensureDeferred
+
+from twisted_kvs.commands.collection_chunks import Portion
+from twisted_kvs.commands.command import RedisCall
+from twisted_kvs.commands.list_chunks import part_of
+from twisted_kvs.commands.replies import Reply, unpack_reply
+from twisted_kvs.commands.steps import plan
+from twisted_kvs.commands.table import KEY_COMMANDS
+from twisted_kvs.core.crdt.contents import ValueKind
+from twisted_kvs.core.errors import BadRequest, KVSError, NotServing
+from twisted_kvs.core.formats.protocol import LINKS_PROTOCOL
+from twisted_kvs.core.keys.link_rules import RECORDS
+from twisted_kvs.core.messages.requests import (
+    KEYS_MAX,
+    LISTED_MAX,
+    Operation,
+    RequestOptions,
+    Selection,
+    StepKind,
+    Write,
+)
+from twisted_kvs.core.messages.results import (
+    Entry,
+    Listed,
+    Read,
+    Rejected,
+    Replied,
+    Result,
+    WriteOutcome,
+)
+from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
+from twisted_kvs.core.versions import etag_of_name
+from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.web.messages.database_lists import list_database
+from twisted_kvs.web.messages.names import after_cursor
+
+_T = TypeVar("_T")
+_Kind = TypeVar("_Kind", bound=Result)
+Command = tuple[int, Sequence[bytes]]
+"""A database, and the words of a Redis command."""
+_OWNER = RequestOptions(is_owner=True)
+
+
+class Record(NamedTuple, Generic[_T]):
+    """The values in a record, and its ETag."""
+
+    key: str
+    values: list[_T]
+    etag: str
+    is_complete: bool = True
+    """Whether all members have answered, so that none has a newer one."""
+
+    @property
+    def unchanged(self) -> Write:
+        """The condition that the record is still this one."""
+        return Write(
+            self.key, None, (self.etag,) if self.etag else (), checks_only=True
+        )
+
+    def replaced(self, values: Iterable[object]) -> Write:
+        """Return the write that replaces the record, on that condition."""
+        items = fields_of(values)
+        value = Portion(ValueKind.HASH, items).pack() if items else None
+        return Write(self.key, value, self.unchanged.expects)
+
+
+def fields_of(values: Iterable[object]) -> dict[bytes, bytes]:
+    """Return the fields of a record; each is named by a hash of its content."""
+    texts = map(msgspec.json.encode, values)
+    return {hashlib.sha256(text).hexdigest()[:16].encode(): text for text in texts}
+
+
+def record_key(what: str, shop: str, *more: object) -> str:
+    """Return the key of a record; ``shop`` is empty in the shop itself."""
+    return ":".join([f"{RECORDS}{what}", shop, *map(str, more)])
+
+
+def shielded(work: Awaitable[_T]) -> Deferred[_T]:
+    """Return a Deferred that can be cancelled without cancelling the work."""
+
+    async def finish() -> _T:
+        return await work
+
+    result: Deferred[_T] = Deferred()
+    ensureDeferred(finish()).chainDeferred(result)
+    return result
+
+
+def _checked(result: Result, kind: type[_Kind]) -> _Kind:
+    if isinstance(result, Rejected):
+        raise result.error
+    assert isinstance(result, kind), result
+    return result
+
+
+class Store:
+    """The keys of a cluster, for a link.  Its methods fail only with a ``KVSError``."""
+
+    def __init__(self, node: NodeApi) -> None:
+        self.node = node
+
+    def check_members(self) -> None:
+        """Raise ``NotServing`` until all members know links."""
+        if self.node.protocol.version < LINKS_PROTOCOL:
+            raise NotServing("links need 0.8.0 or later on all members; see kvs status")
+
+    async def read(self, key: str, *, asks_all: bool = False) -> Read:
+        options = RequestOptions(max_staleness_s=0 if asks_all else None)
+        found = self.node.reads.get(key, EMPTY_PAYLOAD, options)
+        return _checked(found if isinstance(found, Read) else await found, Read)
+
+    async def load(self, key: str, kind: type[_T]) -> Record[_T]:
+        """Return a record as new as any member that answers has it."""
+        read = await self.read(key, asks_all=True)
+        part = part_of(read.version.value if read.version else None)
+        texts = part.items.values() if isinstance(part, Portion) else ()
+        try:
+            values = [msgspec.json.decode(text, type=kind) for text in sorted(texts)]
+        except msgspec.DecodeError as error:
+            raise BadRequest(f"{key!r} is no record of a link: {error}") from None
+        return Record(key, values, read.etag, read.fresh)
+
+    async def write(self, *writes: Write) -> str:
+        """Write keys, all or none; return the new ETag of the first."""
+        result = await self.node.writes.change(
+            Operation.BATCH, writes, EMPTY_PAYLOAD, _OWNER, waits=True
+        )
+        done = _checked(result, WriteOutcome).executed
+        return etag_of_name("{}:{}".format(*done.first)) if done else ""
+
+    async def run(
+        self,
+        *commands: Command,
+        only_if: tuple[Write, ...] = (),
+        after: Payload = EMPTY_PAYLOAD,
+    ) -> list[Any]:
+        """Run Redis commands, all or none; with conditions, at the primary."""
+        limit = self.node.settings.value_bytes_max
+        calls = [
+            RedisCall(KEY_COMMANDS[name], [*words], limit, db)
+            for db, (name, *words) in commands
+        ]
+        planned = plan(calls, {}, None)
+        planned = msgspec.structs.replace(
+            planned,
+            step=msgspec.structs.replace(planned.step, whole=True),
+            needs=StepKind.DECISION if only_if else planned.needs,
+        )
+        result, _ = await self.node.steps.run_one(planned, only_if, after, _OWNER)
+        done = result if isinstance(result, Replied) else _checked(result, WriteOutcome)
+        # A repeated request may have forgotten its replies; only those of reads count.
+        replies: Reply = unpack_reply(done.replies[0]) if done.replies[0] else []
+        for reply in replies if isinstance(replies, list) else [replies]:
+            if isinstance(reply, KVSError):
+                is_redis = reply.code == "redis"
+                raise BadRequest(str(reply)) if is_redis else reply
+        if isinstance(done, Replied):
+            _check_fresh(done)
+        return cast(list[Any], replies)
+
+    async def page(self, prefix: str, after: str, *, values: bool = False) -> Listed:
+        """Return a page of the keys with a stored prefix; its ``next`` is a cursor."""
+        selection = Selection(
+            prefix=prefix, after=after_cursor(after), limit=LISTED_MAX, values=values
+        )
+        look = partial(self.node.reads.look, Operation.KEYS, "")
+        options = RequestOptions(selection=selection)
+        found = await list_database(look, EMPTY_PAYLOAD, options)
+        listed = _checked(found, Listed)
+        return listed if values else _check_fresh(listed)
+
+    async def entries(self, prefix: str) -> list[Entry]:
+        """Return all keys with a stored prefix, with values; they may be stale."""
+        found, after = list[Entry](), cast(str | None, "")
+        while after is not None:
+            page = await self.page(prefix, after, values=True)
+            found, after = found + page.entries, page.next
+        return found
+
+    async def etags(
+        self, keys: list[str], after: Payload = EMPTY_PAYLOAD
+    ) -> dict[str, str]:
+        """Return the ETags of those keys that have a value."""
+        found: dict[str, str] = {}
+        for at in range(0, len(keys), KEYS_MAX):
+            selection = Selection(keys=tuple(keys[at : at + KEYS_MAX]), values=False)
+            options = RequestOptions(selection=selection)
+            page = await self.node.reads.look(Operation.KEYS, "", after, options)
+            listed = _check_fresh(_checked(page, Listed))
+            found |= {one.key: one.etag for one in listed.entries if one.etag}
+        return found
+
+
+def _check_fresh(result: _Kind) -> _Kind:
+    if not result.fresh:
+        raise NotServing("a node has not caught up with the other members")
+    return result

@@ -1,0 +1,1 @@
+"""Addresses, TLS and sending, for the connections of peers and of clients."""

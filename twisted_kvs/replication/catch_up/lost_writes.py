@@ -1,0 +1,245 @@
+"""
+Lost writes: writes that later writes or clients depend on, and that no member has any
+more (R28).
+
+Their node has lost its disk, or was removed while it was partitioned.  A replica gives
+them up, so that reads and compaction do not wait for them forever.  It records a *cut*
+for each actor: the last counter before the lost writes.  If a node returns with writes
+above a cut, it writes *copies* of them under new dots.
+
+Rule: R28, lost writes.
+"""
+
+from __future__ import annotations
+
+from dataclasses import KW_ONLY, dataclass
+from typing import NamedTuple
+
+from twisted.internet.defer import ensureDeferred
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import EMPTY, Name, VersionVector, all_actors, join, leq
+from twisted_kvs.core.errors import DiskFull
+from twisted_kvs.core.messages.peer import Standing
+from twisted_kvs.core.names import name_order
+from twisted_kvs.core.queries.feed import until
+from twisted_kvs.core.replica.operations.returned_writes import ReturnedWrites
+from twisted_kvs.core.replica.records.lost_ranges import below
+from twisted_kvs.replication.catch_up_state import OwnStanding
+from twisted_kvs.replication.replica_set import ReplicaSet
+
+EXAMINED_MAX = 100
+"""How many versions a node examines in one turn while it writes copies."""
+BYTES_MAX = 2**20
+"""A node that writes copies waits for the disk when more than this is uncommitted."""
+
+
+class _Copied(NamedTuple):
+    cuts: VersionVector
+    """The cuts above which this node has copied its versions."""
+    returned: ReturnedWrites
+    at: float
+
+
+@dataclass(eq=False, repr=False)
+class LostWrites:
+    """Gives up lost writes, and copies those that this node still has (R28)."""
+
+    _log = Logger()
+
+    runtime: Runtime
+    members: Members
+    replica_set: ReplicaSet
+    _: KW_ONLY
+    standing: OwnStanding
+
+    def __post_init__(self) -> None:
+        self._read: VersionVector = EMPTY
+        """The writes that reads have waited for in vain, as the join of their causal
+        payloads.  They are declared lost if no member has them."""
+        self._named: tuple[float, VersionVector] | None = None
+        """A time, and the vector of all writes that members and clients had heard of by
+        then; None unless this node lacks one of those writes."""
+        self._writing = False
+        """Whether this node is writing copies."""
+        self._copied: _Copied | None = None
+        """The finished copies, while this node waits for other replicas to get them."""
+        self.given_up = 0
+
+    def wanted(self, vector: VersionVector) -> None:
+        """
+        Record the causal payload of a read that waited in vain, so that its missing
+        writes can be given up as lost.  The vector must be causally closed.
+        """
+        self._read = join(self._read, vector)
+
+    def learn(self, peer: Name, cuts: VersionVector) -> bool:
+        """
+        Record a peer's cuts; call this before anything else of its message is used.
+
+        :returns: whether the rest of the message may be used: both nodes know the same
+            cuts.
+        """
+        known = self.replica_set.replica.cuts
+        self.replica_set.of(peer).cuts = cuts
+        known.hear(cuts)
+        self._take_over()
+        return known.known == cuts
+
+    def _take_over(self) -> None:
+        """Adopt the cuts of peers, after copying the versions above them, if any."""
+        replica = self.replica_set.replica
+        cuts, vv = replica.cuts, replica.applied.vv
+        if cuts.settled or self._writing:
+            return
+        self._write_below_cuts()
+        if leq(vv, below(vv, cuts.new)):
+            cuts.take_over()
+            self.replica_set.committer.kick()
+        elif self._copied is not None and self._copied.cuts is cuts.heard:
+            self._finish(self._copied)
+        elif self._leads():
+            self._writing = True
+            ensureDeferred(self._write_again()).addBoth(self._ended)
+
+    def _write_below_cuts(self) -> None:
+        """
+        Take a new incarnation if the present one has a cut: peers would ignore it.
+        """
+        replica = self.replica_set.replica
+        if any(actor in replica.cuts.heard for actor in all_actors(replica.actor)):
+            replica.take_incarnation(self.runtime.rng)
+
+    def _leads(self) -> bool:
+        """
+        Return whether this node is the one that copies writes which several replicas
+        still have.  If each of them did, there would be as many copies.
+        """
+        replica_set, members = self.replica_set, self.members
+        known = replica_set.replica.cuts.known
+        if replica_set.clashed or not members.is_replica or members.removed:
+            return True
+        alike = [
+            name
+            for name in members.replicas()
+            if name == members.me or replica_set.of(name).cuts == known
+        ]
+        return min(alike, key=name_order) == members.me
+
+    async def _write_again(self) -> None:
+        """Copy all versions above the new cuts; ``_finish`` then adopts the cuts."""
+        replica, committer = self.replica_set.replica, self.replica_set.committer
+        if committer.full or committer.result.unfolded or replica.antichains.validating:
+            return  # The next beat tries again.
+        await committer.durable(replica.last_commit)
+        heard, upto = replica.cuts.heard, replica.durable.vv
+        done = below(upto, replica.cuts.new)
+        returned = ReturnedWrites(replica, self.runtime.rng)
+        self._log.info("writing again what other nodes have given up")
+        while True:
+            changes, last = replica.antichains.changed(
+                done, upto, examined_max=EXAMINED_MAX
+            )
+            for _, key in changes:
+                if committer.waiting_bytes > BYTES_MAX:
+                    await committer.durable(replica.last_commit)
+                committer.expect(returned.write(key))
+            await committer.durable(replica.last_commit)
+            if last is None:
+                break
+            done = join(done, until(upto, last))
+        self._copied = _Copied(heard, returned, self.runtime.now())
+
+    def _finish(self, copied: _Copied) -> None:
+        """
+        Adopt the cuts once the other replicas that hold writes above them have the
+        copies, or after ``dead_after_s``.
+        """
+        replica_set, members, runtime = self.replica_set, self.members, self.runtime
+        late = runtime.now() >= copied.at + runtime.settings.dead_after_s
+        cuts, copies = replica_set.replica.cuts, copied.returned.dots
+        if late or all(
+            leq(copies, replica_set.of(name).vv)
+            for name in members.replicas()
+            if name != members.me and replica_set.of(name).cuts == cuts.known
+        ):
+            self._copied = None
+            copied.returned.end()
+            cuts.take_over()
+            replica_set.clashed = False
+            replica_set.committer.kick()
+
+    def _ended(self, result: Failure | None) -> None:
+        self._writing = False
+        if isinstance(result, Failure) and result.check(DiskFull) is None:
+            self._log.failure(
+                "internal error while writing again; trying once more", failure=result
+            )
+
+    def beat(self) -> None:
+        """Give up the writes that no member has; call in every round of gossip."""
+        self._take_over()
+        replica, now = self.replica_set.replica, self.runtime.now()
+        if not (
+            self.standing.level is Standing.SERVING
+            and replica.compactable
+            and replica.cuts.settled
+            # A new, empty node may yet be added to the cluster that has the writes.
+            and (self.members.view or replica.durable.vv)
+        ):
+            self._named = None
+            return
+        if self._named is None or leq(self._named[1], replica.durable.vv):
+            # Fix the set of writes now: later ones may be on their way, and must wait.
+            named = self._all_named()
+            self._named = None if leq(named, replica.durable.vv) else (now, named)
+            return
+        if not self._is_lost(self._named[0]):
+            return
+        vv = replica.applied.vv
+        lost = replica.give_up(self._named[1])
+        self._write_below_cuts()
+        self.given_up += sum(n - vv.get(actor, 0) for actor, n in lost.items())
+        stored = self.replica_set.committer.durable(replica.last_commit)
+        stored.addCallbacks(lambda _: self.standing.announce(), lambda _: None)
+        self._log.error(
+            "gave up {writes}: no member has these writes any more; their node has "
+            "lost its disk, or was removed before it had sent them",
+            writes=", ".join(f"{actor}:{n}" for actor, n in sorted(lost.items())),
+        )
+
+    def _all_named(self) -> VersionVector:
+        """
+        Return the causally closed vector of all writes that a member, or a client of
+        this node, has heard of.
+        """
+        peers = sorted(self.members.peers)
+        named = [self.replica_set.of(peer).named for peer in peers]
+        return join(self.replica_set.replica.durable.clock, self._read, *named)
+
+    def _is_lost(self, since: float) -> bool:
+        """
+        Return whether the missing writes are lost: this node has waited long enough,
+        and no member has them.
+
+        :param since: when this node noted that they are missing.
+        """
+        replica_set, members, mine = (
+            self.replica_set,
+            self.members,
+            self.replica_set.replica.durable,
+        )
+        if any(replica_set.of(peer).hears_double for peer in members.peers):
+            return False  # This node cannot ask the other process under its name.
+        # The last messages of a node that is gone may still be on their way.
+        due = max(since, members.last_loss) + self.runtime.settings.lost_after_s
+        return (
+            self.runtime.now() >= due
+            and all(
+                replica_set.of(p).stored.until(mine.vv)[0] >= due for p in members.peers
+            )
+            and all(leq(replica_set.of(name).vv, mine.vv) for name in members.leavers())
+        )

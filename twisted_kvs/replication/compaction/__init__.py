@@ -1,0 +1,1 @@
+"""Garbage collection of tombstones, causal history and rows."""

@@ -1,0 +1,415 @@
+"""
+Compaction: garbage collection of tombstones and of the pasts of stable versions
+(R9 to R12).
+
+A write is stable when every member has reported that it has it.
+
+A pass starts every few seconds; see ``compaction_pass.py``.  A member that is away
+blocks compaction, on purpose: it must still learn what was deleted.  ``absences.py``
+has what goes on without it.
+
+Rules: R9, delete; R12, stable; R20, retired actors; R27, expiry; R28, lost writes;
+R34, garbage collection in CRDTs.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache, partial
+
+from attrs import define
+from twisted.internet.defer import ensureDeferred
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import (
+    COUNTER_MAX,
+    EMPTY,
+    Actor,
+    Name,
+    VersionVector,
+    actor_name,
+    all_actors,
+    join,
+    leq,
+    meet,
+)
+from twisted_kvs.core.errors import DiskFull
+from twisted_kvs.core.gc.compaction import stable
+from twisted_kvs.core.gc.retired_actors import may_retire
+from twisted_kvs.core.messages.peer import Standing
+from twisted_kvs.core.names import name_order
+from twisted_kvs.core.replica.crdt_editor import Forgettable, process_of, writer_of
+from twisted_kvs.core.replica.state import Commit
+from twisted_kvs.replication.catch_up_state import OwnStanding
+from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.storage.api import START, Expiry
+
+from .during_outage import Absence, AbsenceCompaction
+from .row_sweeper import RowSweeper
+from .store_pass import CompactionGoal, CompactionPasses, Interrupted
+
+USEFUL_SHARE = 10
+"""A pass is wasted if it changes fewer than one in this many of the keys it reads."""
+VAIN_REST = 9
+"""Backoff after a wasted pass, as a multiple of its duration."""
+
+
+@define(eq=False, repr=False, slots=False)
+class Compactor:
+    """Compacts the store of one node, and finds out what blocks compaction."""
+
+    _log = Logger()
+
+    _runtime: Runtime
+    _members: Members
+    _replica_set: ReplicaSet
+    _standing: OwnStanding
+
+    def __attrs_post_init__(self) -> None:
+        """Do nothing before the first ``beat``."""
+        self._next = self._next_retiring = self._backoff_ends = 0.0
+        self._backoff_seals = 0
+        """The backoff ends early when this many seals of other nodes have arrived."""
+        self._running = False
+        self.absences = AbsenceCompaction(
+            self._runtime, self._members, self._replica_set
+        )
+        self._passes = CompactionPasses(self._runtime, self._replica_set, self.absences)
+        self.rows = RowSweeper(
+            self._runtime,
+            self._replica_set,
+            lambda: self._passes.able and self._seals(),
+        )
+        self.keep_pace = self._passes.keep_pace
+        self._unreported: dict[Name, tuple[VersionVector, float]] = {}
+        """For each member that is behind: a vector of this node that the member has not
+        reported, and since when this node has that vector."""
+        self._blocking_logged: set[Name] = set()
+        self._missing: dict[Actor, tuple[int, float]] = {}
+        """For each actor with missing writes: up to which counter, and since when."""
+        self._missing_logged: set[Actor] = set()
+        self.passes = 0
+        self.doubted = 0
+        """How many CRDT versions may have had increments or members ignored in a merge,
+        because they were older than the history that their keys still had (R34)."""
+        self._holds = False
+
+    @property
+    def compacted(self) -> int:
+        """Pasts dropped, plus keys whose seal was written or dropped."""
+        return self._passes.compacted
+
+    @property
+    def seals(self) -> int:
+        return self._passes.seals
+
+    @property
+    def stable(self) -> VersionVector:
+        """
+        The writes that every member has reported; compaction stays below it (R12).
+        """
+        return self._stable_without(frozenset())
+
+    def _stable_without(self, absent: frozenset[Name]) -> VersionVector:
+        members, of = self._members, self._replica_set.of
+        if (vv := self._replica_set.replica.held_back) is None:
+            vv = self._replica_set.replica.durable.vv
+        peers = [of(peer) for peer in sorted(members.peers - absent)]
+        # A member may have fetched a removed node's writes after its last report.
+        reported_at = min((peer.reported_at for peer in peers), default=None)
+        # Even if that node knows of its removal: with an old disk it would write again.
+        if members.leaving(reported_at):
+            return EMPTY
+        return stable(vv, [peer.report for peer in peers])
+
+    def blocked_by(self) -> dict[Name, float]:
+        """
+        Return the members that block compaction, and for how many seconds.
+
+        Such a member has not reported writes that have been durable here for that long.
+        """
+        now = self._runtime.now()
+        return {
+            name: now - since
+            for name, (_, since) in sorted(self._unreported.items())
+            if now - since >= self._runtime.settings.compact_held_s
+        }
+
+    def missing(self) -> dict[Actor, int]:
+        """
+        Return writes that this node has not received although later writes name them.
+
+        The node that made them is partitioned or has lost its disk.  Until they arrive,
+        or are given up (R28), no node compacts what was written after them (H12).
+
+        :returns: for each actor the counter up to which writes are missing.
+        """
+        return self._missing_for(self._runtime.settings.compact_held_s)
+
+    def _missing_for(self, seconds: float) -> dict[Actor, int]:
+        now = self._runtime.now()
+        return {
+            actor: counter
+            for actor, (counter, since) in sorted(self._missing.items())
+            if now - since >= seconds
+        }
+
+    def committed(self, commit: Commit) -> None:
+        """Note the changes of a durable commit."""
+        self.rows.committed(commit)
+        self.absences.committed(commit)
+        self._passes.committed(commit)
+
+    def beat(self) -> None:
+        """
+        Start a compaction pass if one is due and useful; call in every round of gossip.
+        """
+        if not self._runtime.settings.compacts:
+            return
+        self._note_blocking_members()
+        self._note_missing_writes()
+        self._replica_set.share_generation()
+        self._tell_editor()
+        self.absences.note(dead := self._members.peers - self._members.alive())
+        now = self._runtime.now()
+        if self._running or self._passes.stopped or now < self._next:
+            return
+        self._next = now + self._runtime.settings.compact_interval_s
+        if not self._passes.able:
+            return
+        seals, passed_us, absence = self._seals(), self._passed_us(), None
+        self.absences.prepare()
+        if not dead.isdisjoint(self.blocked_by()):
+            absence = Absence(dead, self._stable_without(dead), self._passed_us(dead))
+        if self._passes.received_seals > self._backoff_seals:
+            self._backoff_ends = 0.0
+        # An absent member keeps the stable vector still, so no key is read again.
+        if absence is None and now < self._backoff_ends:
+            return
+        last = self._replica_set.storage.expiring(
+            Expiry(passed_us + 1, START), versions_max=1
+        )
+        goal = CompactionGoal(
+            self.stable, seals, last[0][0] if last and seals else None, absence
+        )
+        if seals:
+            # Retire also under constant writes: each restart leaves an actor behind.
+            self._retire(goal.stable)
+            self.rows.start(goal.stable, absence)
+        if goal == self._passes.done:
+            return
+        self._running = True
+        ensureDeferred(self._pass(goal, passed_us)).addBoth(self._ended)
+
+    def _tell_editor(self) -> None:
+        """
+        Tell the CRDT editor which metadata it may garbage-collect, and log the CRDT
+        versions whose changes a merge may have ignored (R34).
+        """
+        editor, stable_vv = self._replica_set.replica.editor, self.stable
+        ended = lru_cache(maxsize=1)(partial(self._ended_writers, stable_vv))
+        kept_from_us = self._kept_from_us()
+        passed_us, kept = self._passed_us(), self._runtime.settings.writers_kept
+        editor.learn(Forgettable(stable_vv, passed_us, kept_from_us, ended, kept))
+        if self._holds != (holds := kept_from_us < COUNTER_MAX):
+            self._holds, self._passes.done = holds, None
+        if dots := editor.take_doubted():
+            self.doubted += len(dots)
+            self._log.warn(
+                "increments or members in {count} versions may have been ignored, the "
+                "first one {actor}:{counter}: they are older than the history that "
+                "their keys still have; a node has returned after a long removal, "
+                "with an old disk, or with a clock that was set back",
+                count=len(dots),
+                actor=dots[0][0],
+                counter=dots[0][1],
+            )
+
+    def _kept_from_us(self) -> int:
+        """
+        Return the time since which removals in CRDTs are kept, because a removed node
+        may still return; ``COUNTER_MAX`` if no such node exists.
+        """
+        if not (self._members.unaware() or self._lacks_last_writes()):
+            return COUNTER_MAX
+        return self._passed_us() - int(self._runtime.settings.removed_dial_s * 1e6)
+
+    def _lacks_last_writes(self) -> bool:
+        """
+        Whether a node removed in the last day has writes that this replica lacks; CRDTs
+        then keep the history needed to merge those.
+        """
+        members, replica = self._members, self._replica_set.replica
+        since = self._runtime.now() - self._runtime.settings.removed_dial_s
+        return replica.holds_all and any(
+            not leq(self._replica_set.of(name).vv, replica.durable.vv)
+            for name in members.removed_since(since)
+        )
+
+    def _ended_writers(self, stable_vv: VersionVector) -> set[bytes]:
+        """
+        Return the processes that have ended, and whose writes every member has
+        confirmed, as CRDTs name them.
+        """
+        applied = self._replica_set.replica.applied
+        done = meet(applied.retired.entries(applied.retired.head), stable_vv)
+        ended = [actor for actor in done if not self._may_run(actor)]
+        writing = [a for a, n in applied.vv.items() if done.get(a, 0) < n]
+        return _processes(ended) - _processes(writing)
+
+    def _may_run(self, actor: Actor) -> bool:
+        """Whether a retired actor may still write, as that of a removed node can."""
+        name, members = actor_name(actor), self._members
+        if name == members.me:
+            return actor in all_actors(self._replica_set.replica.actor)
+        if name not in members.peers and name not in members.unaware():
+            return False
+        present = self._replica_set.of(name).actor
+        return present is None or actor in all_actors(present)
+
+    def _retire(self, stable_vv: VersionVector) -> None:
+        """
+        Retire the actors of processes that have ended (R20).
+
+        One node does this, the one that writes seals; a second one would do no harm.
+        Actors are collected for ``retire_interval_s``, because each generation is
+        stored forever.
+        """
+        replica, now = self._replica_set.replica, self._runtime.now()
+        peers = [self._replica_set.of(peer) for peer in sorted(self._members.peers)]
+        actors = [replica.actor, *(peer.actor for peer in peers if peer.actor)]
+        if now < self._next_retiring or len(actors) <= len(peers):
+            return
+        applied, durable = replica.applied, replica.durable
+        writing = {one for actor in actors for one in all_actors(actor)}
+        over = may_retire(
+            durable.vv, clock=applied.clock, stable=stable_vv, writing=writing
+        )
+        retired = applied.retired.retire(over)
+        if retired is not applied.retired:
+            self._next_retiring = now + self._runtime.settings.retire_interval_s
+            replica.retire(retired)
+            self._replica_set.committer.kick()
+
+    def _seals(self) -> bool:
+        """
+        Whether this node writes the seals: the replica with the lowest name does, once
+        it has caught up (R9).
+        """
+        members = self._members
+        return (
+            self._standing.level is Standing.SERVING
+            and self._replica_set.replica.may_seal
+            and min(members.replicas(), key=name_order, default=None) == members.me
+        )
+
+    def _passed_us(self, absent: frozenset[Name] = frozenset()) -> int:
+        """
+        Return a time that the wall clocks of all but ``absent`` have passed (R27).
+        """
+        told = [
+            self._replica_set.of(peer).wall_us
+            for peer in sorted(self._members.peers - absent)
+        ]
+        return min([self._runtime.wall_us(), *told])
+
+    async def _pass(self, goal: CompactionGoal, passed_us: int) -> None:
+        runtime, passes = self._runtime, self._passes
+        self.passes += 1
+        examined, compacted = passes.examined, passes.compacted
+        received = passes.received_seals
+        view, kept_us = self._members.view, self._kept_from_us()
+
+        def valid() -> bool:
+            # The goal and the times do not account for a node that is new or back.
+            return (
+                self._members.view == view
+                and self._kept_from_us() >= kept_us
+                and not (goal.absence and goal.absence.members & self._members.alive())
+            )
+
+        await passes.run(goal, passed_us=passed_us, kept_from_us=kept_us, valid=valid)
+        if (passes.compacted - compacted) * USEFUL_SHARE < passes.examined - examined:
+            # Most keys are blocked by something else; reading them again is useless.
+            self._backoff_ends = runtime.now() + VAIN_REST * passes.took_s
+            worth = (passes.examined - examined) // USEFUL_SHARE
+            self._backoff_seals = received + worth
+
+    def _ended(self, result: Failure | None) -> None:
+        self._running = False
+        if isinstance(result, Failure) and result.check(DiskFull, Interrupted) is None:
+            self._log.failure(
+                "internal error in compaction; retrying with the next pass",
+                failure=result,
+            )
+
+    def _note_blocking_members(self) -> None:
+        peers, now = self._members.peers, self._runtime.now()
+        mine = self._replica_set.replica.durable.vv
+        for name in [n for n in self._unreported if n not in peers]:
+            del self._unreported[name]
+        for name in sorted(peers):
+            report = self._replica_set.of(name).report
+            wanted = self._unreported.get(name)
+            if leq(mine, report or EMPTY):
+                self._unreported.pop(name, None)
+            elif wanted is None or leq(wanted[0], report or EMPTY):
+                self._unreported[name] = mine, now
+        self._log_blocking_members()
+
+    def _note_missing_writes(self) -> None:
+        replica, now = self._replica_set.replica, self._runtime.now()
+        vv, clock = replica.durable.vv, replica.durable.clock
+        # Only on replicas: a proxy has always heard of more writes than it stores.
+        behind = replica.holds_all and not leq(clock, vv)
+        missing = {a for a, n in clock.items() if vv.get(a, 0) < n} if behind else set()
+        for actor in self._missing.keys() - missing:
+            del self._missing[actor]
+        for actor in sorted(missing):
+            wanted = self._missing.get(actor)
+            if wanted is None or vv.get(actor, 0) >= wanted[0]:
+                self._missing[actor] = clock[actor], now
+        long = self._missing_for(self._runtime.settings.compact_held_told_s)
+        # A large batch may take that long to arrive.
+        had = join(*[self._replica_set.of(name).vv for name in self._members.alive()])
+        long = {actor: n for actor, n in long.items() if had.get(actor, 0) < n}
+        for actor in sorted(long.keys() - self._missing_logged):
+            self._log.warn(
+                "compaction has been blocked for {seconds:.0f} s: writes of {actor} up "
+                "to {counter} are missing on every reachable member; start the members "
+                "that are down, with an empty disk if the old one is lost, or remove "
+                "them",
+                actor=actor,
+                counter=long[actor],
+                seconds=now - self._missing[actor][1],
+            )
+        for actor in sorted(self._missing_logged - long.keys()):
+            self._log.info(
+                "writes of {actor} no longer block compaction",
+                actor=actor,
+            )
+        self._missing_logged = set(long)
+
+    def _log_blocking_members(self) -> None:
+        now, limit = self._runtime.now(), self._runtime.settings.compact_held_told_s
+        long = {n for n, (_, since) in self._unreported.items() if now - since >= limit}
+        for name in sorted(long - self._blocking_logged):
+            self._log.warn(
+                "{peer} has blocked compaction for {seconds:.0f} s: it has not "
+                "confirmed the writes of that time; deleted keys keep using space "
+                "until it does; if it is gone for good, remove it from the view",
+                peer=name,
+                seconds=now - self._unreported[name][1],
+            )
+        for name in sorted(self._blocking_logged - long):
+            self._log.info("{peer} no longer blocks compaction", peer=name)
+        self._blocking_logged = long
+
+    def stop(self) -> None:
+        self._passes.stop()
+
+
+def _processes(actors: list[Actor]) -> set[bytes]:
+    return {process_of(writer_of(actor)) for actor in actors}

@@ -1,0 +1,258 @@
+"""
+The compaction that goes on while members are away, without them (R46).
+
+An absent member may have any version, so all that a join can need stays.  Seals go, and
+the bytes of expired plain values.  The tombstones of evicted plain values stay until
+they exceed their budget; then a filter of their keys takes their place.
+
+Rules: R6, knowledge, applied and durable; R9, delete; R12, stable; R46, absent members.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from math import inf
+from typing import NamedTuple
+
+from twisted.logger import Logger
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import EMPTY, Name, VersionVector, actor_name, join, leq
+from twisted_kvs.core.freed import FREED_BYTES_MIN
+from twisted_kvs.core.gc.key_filter import add_key
+from twisted_kvs.core.gc.usage import usage_of
+from twisted_kvs.core.keys.rows import is_internal
+from twisted_kvs.core.messages.peer import DroppedEvictions
+from twisted_kvs.core.replica.operations.eviction import (
+    free_expired,
+    is_evicting,
+    seal,
+    winning_eviction,
+)
+from twisted_kvs.core.replica.state import Commit
+from twisted_kvs.core.values import EMPTIED, merges
+from twisted_kvs.core.versions import SEAL_TS, Version, has_eviction, is_freed_early
+from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.storage.api import END, Expiry, VersionSummary, outlines_between
+
+EVICTIONS_SHARE, FILTER_SHARE = 4, 64
+"""The cap divided by these numbers: the budget for the tombstones of evictions, and the
+size of the filter."""
+FILTER_BYTES_MIN, FILTER_BYTES_MAX = 4096, 16 * 2**20
+"""A byte holds about one key with 2 % of false positives."""
+
+
+class Absence(NamedTuple):
+    """The members that are away, and what the others have reported."""
+
+    members: frozenset[Name]
+    stable: VersionVector
+    """What all other members have reported (R12)."""
+    passed_us: int
+    """A time that the clocks of the other members have passed."""
+
+
+class AbsenceCompaction:
+    """Removes what no join with the versions of absent members can need."""
+
+    _log = Logger()
+
+    def __init__(
+        self, runtime: Runtime, members: Members, replica_set: ReplicaSet
+    ) -> None:
+        self._runtime, self._members, self._replica_set = runtime, members, replica_set
+        settings = runtime.settings
+        self._cap = (settings.data_bytes_max or 0) if settings.evicts else 0
+        self.freed_early = 0
+        """How many keys this node would have shown if their values were not freed."""
+        self._dead: frozenset[Name] = frozenset()
+        self._bypassed_at: dict[Name, float] = {}
+        """When this process last forgot evictions without each member."""
+        self._begin()
+
+    def _begin(self) -> None:
+        self._actor = self._replica_set.replica.actor
+        self._freed = Expiry(EMPTIED, END)
+        self._walked: VersionVector = EMPTY
+        self._forgotten: VersionVector = EMPTY
+        self._filter: bytearray | None = None
+        self._were_sealed = False
+        self._evicted_bytes = self._evicted_us = 0
+        """The size of the tombstones of evictions between ``_forgotten`` and
+        ``_walked``, and their latest timestamp."""
+
+    def note(self, dead: frozenset[Name]) -> None:
+        """Note the members that are believed dead; call it in every round of gossip."""
+        self._dead = dead
+
+    def prepare(self) -> None:
+        """Drop the progress that a new pass cannot build on."""
+        # Under a new actor, earlier slices may have been rolled back (R6).
+        if not self._dead or self._actor != self._replica_set.replica.actor:
+            self._begin()
+
+    def slices(self, absence: Absence, *, seals: bool) -> Iterator[int]:
+        """
+        Do the work of one pass in slices; yield how many versions each has read.
+
+        :param seals: whether this node is the one that writes seals (R9).
+        """
+        if seals:
+            yield from self._free_expired(absence)
+        settings, storage = self._runtime.settings, self._replica_set.storage
+        budget = self._cap // EVICTIONS_SHARE or settings.tombstone_bytes_min
+        # Not for a few: each dropped seal makes the members return by a full join.
+        are_many = storage.usage.tombstones > min(budget, settings.tombstone_bytes_min)
+        wanted = absence.stable if are_many else EMPTY
+        for upto, found in outlines_between(storage.by_counter, self._walked, wanted):
+            self._drop_seals(found, absence.stable)
+            if self._cap:
+                self._remember(evictions := self._evictions(found, absence.stable))
+                self._evicted_bytes += usage_of(evictions).tombstones
+            self._walked = join(self._walked, upto)
+            yield len(found)
+        is_over = min(self._evicted_bytes, storage.usage.tombstones) > budget
+        peers = map(self._replica_set.of, self._members.peers - absence.members)
+        if seals and is_over:
+            self._record(absence, budget)
+            for _, found in outlines_between(
+                storage.by_counter, self._forgotten, self._walked
+            ):
+                evictions = self._evictions(found, self._walked)
+                seal(self._replica_set.replica, [one.key for one in evictions])
+                yield len(found)
+            self._forgotten, self._evicted_bytes = self._walked, 0
+        elif self._were_sealed and not seals and any(one.bypass for one in peers):
+            # A returning member may meet this replica first.
+            self._record(absence, budget)
+
+    def committed(self, commit: Commit) -> None:
+        """Note the changes of a durable commit."""
+        if not commit.lone or has_eviction(commit.insert):
+            self._count_freed_early(commit)
+        if self._dead:
+            self._rewind(commit)
+        # Another replica may have forgotten evictions.
+        if self._dead and self._cap and (gone := commit.removed):
+            sealed = {one.key for one in commit.insert if one.is_seal}
+            evictions = [v for v in gone if v.key in sealed and is_evicting(v)]
+            self._remember(evictions)
+            self._were_sealed |= bool(evictions)
+
+    def _count_freed_early(self, commit: Commit) -> None:
+        durable = self._replica_set.replica.antichains.durable
+        keys = {
+            one.key: None for one in commit.insert if one.is_freed or merges(one.value)
+        }
+        for key in keys:
+            self.freed_early += is_freed_early(durable(key), self._runtime.wall_us())
+
+    def _rewind(self, commit: Commit) -> None:
+        """Let the scan return to the values that arrive after their expiry."""
+        if commit.validate is not None:
+            self._freed = Expiry(EMPTIED, END)
+        for one in commit.insert:
+            is_late = EMPTIED < one.expires <= self._freed.expires
+            if is_late and len(one.value or b"") >= FREED_BYTES_MIN:
+                self._freed = Expiry(one.expires - 1, END)
+
+    def _free_expired(self, absence: Absence) -> Iterator[int]:
+        replica, storage = self._replica_set.replica, self._replica_set.storage
+        passed_us = int(min(absence.passed_us, *map(self._clock_us, absence.members)))
+        while replica.may_seal and (
+            due := [v for v in storage.by_expiry(self._freed) if v.expires <= passed_us]
+        ):
+            self._freed = Expiry(due[-1].expires, due[-1].cursor)
+            large = {one.key: None for one in due if one.length >= FREED_BYTES_MIN}
+            self.free(list(large), passed_us)
+            yield len(due)
+
+    def _clock_us(self, name: Name) -> float:
+        """Return a member's last known clock plus the time since; infinite if none."""
+        silent_s = self._runtime.now() - self._members.peer(name).heard_at
+        return (self._replica_set.of(name).wall_us or inf) + silent_s * 1e6
+
+    def free(self, keys: list[str], passed_us: int) -> list[Version]:
+        """Free the space of the expired values among ``keys``; return the writes."""
+        # With a clock that is ahead, this would evict them without a vote.
+        if majority := self._replica_set.replica.majority_writes:
+            keys = [key for key in keys if key not in majority.keys]
+        made = free_expired(self._replica_set.replica, keys, passed_us)
+        self._replica_set.committer.expect(made)
+        return made
+
+    def _drop_seals(self, found: list[VersionSummary], stable: VersionVector) -> None:
+        keys = {one.key: None for one in found if one.ts == SEAL_TS}
+        self._replica_set.replica.drop_seals(list(keys), stable)
+
+    def _evictions(
+        self, found: list[VersionSummary], upto: VersionVector
+    ) -> list[Version]:
+        """Return the winners of the keys that have only evictions below ``upto``."""
+        antichains = self._replica_set.replica.antichains
+        keys = {
+            one.key: None
+            for one in found
+            if one.ts != SEAL_TS and not is_internal(one.key) and not one.length
+        }
+        antichains.prepare(keys)
+        return [
+            won
+            for siblings in map(antichains.applied, keys)
+            if (won := winning_eviction(siblings))
+            if all(leq(one.upto, upto) for one in siblings)
+        ]
+
+    def _remember(self, evictions: list[Version]) -> None:
+        """Add the keys of evictions to the filter in memory."""
+        if evictions and self._filter is None:
+            size = max(
+                min(self._cap // FILTER_SHARE, FILTER_BYTES_MAX), FILTER_BYTES_MIN
+            )
+            self._filter = bytearray(self._replica_set.replica.forgotten or size)
+        for one in evictions:
+            # That of a CRDT hides no write.
+            if one.evicted and self._filter is not None:
+                add_key(self._filter, one.key)
+                self._evicted_us = max(self._evicted_us, one.ts)
+
+    def _record(self, absence: Absence, budget: int) -> None:
+        """Store the filter and the absent members, before the tombstones go."""
+        replica = self._replica_set.replica
+        last = replica.bypass or DroppedEvictions(members=[], had={}, until_us=0)
+        new = sorted(absence.members.difference(last.members))
+        for name in new:
+            self._log.warn(
+                "the tombstones of evictions take more than {budget} bytes, so they no "
+                "longer wait for {peer}; when it returns, its writes of the evicted "
+                "keys are dropped",
+                budget=budget,
+                peer=name,
+            )
+        had = {a: n for a, n in replica.durable.vv.items() if actor_name(a) in new}
+        until_us = max(last.until_us, self._evicted_us)
+        replica.set_bypass(
+            DroppedEvictions(
+                members=last.members + new, had=last.had | had, until_us=until_us
+            ),
+            bytes(self._filter or b""),
+        )
+        self._bypassed_at |= dict.fromkeys(absence.members, self._runtime.now())
+        self._were_sealed = False
+
+    def unheard(self, bypass: DroppedEvictions) -> DroppedEvictions | None:
+        """
+        Return the record without the members that have reported since they were
+        bypassed: this node has all that those wrote meanwhile.  None if none is left.
+        """
+        names = [
+            name
+            for name in bypass.members
+            if name in self._members.peers
+            if self._replica_set.of(name).reported_at
+            <= self._bypassed_at.get(name, -inf)
+        ]
+        had = {a: n for a, n in bypass.had.items() if actor_name(a) in names}
+        rest = DroppedEvictions(members=names, had=had, until_us=bypass.until_us)
+        return rest if names else None

@@ -1,0 +1,474 @@
+"""
+Garbage collection of the rows that no value refers to any more (R42, R47).
+
+A pop removes its own rows.  DEL, an expiry or a large trim change only the key's value,
+and leave the rows to this sweeper, at the replica that writes seals (R9).  A node at
+its cap cannot wait for that, and sweeps for itself (R45).
+
+A lane is *orphaned* if reads do not reach it although no client has removed its
+elements: its list was evicted, or has expired.  A concurrent write or renewal brings
+the list back, so these rows stay until no such write can be on its way.  They do not
+count for the cap.  A tree of pages and a consumer group are orphaned in the same way,
+and also by a delete.
+
+Rules: R9, delete; R28, lost writes; R42, sequences and rows; R45, eviction; R47, pages;
+R50, consumer groups.
+"""
+
+from __future__ import annotations
+
+import math
+from bisect import bisect_right
+from collections.abc import Callable
+from contextlib import suppress
+from itertools import groupby
+from operator import attrgetter
+from typing import NamedTuple
+
+from twisted.internet.defer import ensureDeferred
+from twisted.internet.task import deferLater
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import EMPTY, VersionVector, join, leq
+from twisted_kvs.core.crdt.contents import ValueKind, content_of, is_paged, kind_of
+from twisted_kvs.core.crdt.heads import trees_of
+from twisted_kvs.core.crdt.join import spare_stale_pushes
+from twisted_kvs.core.crdt.sequences.consumer_groups import (
+    GROUP_ROW,
+    incarnations_of,
+    parse_group_row,
+)
+from twisted_kvs.core.crdt.sequences.lanes import (
+    Lane,
+    join_lanes,
+    overlaps,
+    parse_row_name,
+    row_name,
+    row_numbers,
+)
+from twisted_kvs.core.crdt.state import State
+from twisted_kvs.core.errors import DiskFull, ValueDamaged
+from twisted_kvs.core.gc.usage import readable_bytes, value_bytes
+from twisted_kvs.core.keys.rows import ROWS, head_of, rows_of
+from twisted_kvs.core.pages.paths import PAGE, is_empty_page, pages_of, parse_page_name
+from twisted_kvs.core.pages.tree import NotReady, PageTree
+from twisted_kvs.core.replica.operations.eviction import empty_head, seal
+from twisted_kvs.core.replica.state import Commit
+from twisted_kvs.core.values import CRDT, DAMAGED, merges
+from twisted_kvs.core.versions import Version, has_any_value, lost_to_eviction, visible
+from twisted_kvs.replication.replica_set import ReplicaSet
+
+from .during_outage import Absence
+from .orphans import Orphan, Orphans
+
+SLICE_ROWS, SEEK_ROWS = 200, 4
+"""Limit for the rows that one slice examines, and how many a seek counts as.  Each page
+that is in use takes a seek."""
+ROW_BYTES = 20_000
+"""This many bytes count as one more row, which limits the memory of a slice."""
+_NO_LANE = PAGE, GROUP_ROW
+NOTED_MAX = 50_000
+"""With more changed lists than this, the sweeper goes through all rows instead."""
+WAITING_MAX = 1000
+"""The same for the lists that wait for an absent member, when that has returned."""
+
+
+class _Head(NamedTuple):
+    """What the siblings of a list's key say about its rows."""
+
+    lanes: dict[bytes, Lane]
+    states: list[State]
+    expires: int
+    pages: PageTree | None
+    """Those of the value that the key shows, even if it has expired."""
+    groups: set[bytes]
+    """The incarnations of the consumer groups in any sibling (R50)."""
+
+    def names(self, tree: bytes) -> bool:
+        paged = [one.items for one in self.states if one.history.paging]
+        return tree in self.groups or any(tree in items for items in paged)
+
+
+class RowSweeper:
+    """
+    Seals the rows of removed elements, in slices; it skips the rows that are in use.
+    """
+
+    def __init__(
+        self, runtime: Runtime, replica_set: ReplicaSet, able: Callable[[], bool]
+    ) -> None:
+        """
+        The first sweep goes through all rows.
+
+        :param able: returns whether this node may write seals now.
+        """
+        self._runtime, self._replica_set, self._able = runtime, replica_set, able
+        self._running = False
+        self._stable: VersionVector = EMPTY
+        self._absence: Absence | None = None
+        self.sealed = 0
+        self._restart(EMPTY)
+
+    def _restart(self, vv: VersionVector) -> None:
+        self._due: dict[str, tuple[VersionVector, str]] = {ROWS: (vv, ROWS)}
+        """For each prefix of rows to sweep: the writes that the present members must
+        have first, and the key at which the sweep goes on."""
+        self._waiting: dict[str, VersionVector] = {}
+        """The same for the rows that wait for all members."""
+        self._hurried = {ROWS: ROWS}
+        """The same for ``hurry``, which waits for no member."""
+        self._orphans = Orphans()
+        self._expiring: dict[str, int] = {}
+        """When the lists expire that ``hurry`` has examined, by their prefixes."""
+        self._next_expiry = math.inf
+
+    @property
+    def orphaned_bytes(self) -> int:
+        """The size of the orphaned rows that were found so far."""
+        return self._orphans.size
+
+    def committed(self, commit: Commit) -> None:
+        """Note the lists whose rows a durable commit may have left unused."""
+        vv = commit.state.vv
+        if commit.validate is not None or commit.forget_all:
+            self._restart(vv)
+        elif len(self._due) > NOTED_MAX:
+            self._due = {ROWS: (vv, ROWS)}
+        # A concurrent delete is a new sibling, and removes no version.
+        for sign, versions in (-1, commit.removed), (1, commit.insert):
+            for version in versions:
+                is_crdt = (value := version.value or b"")[:1] == CRDT
+                if is_crdt and kind_of(value).is_sequence:
+                    self._note(rows_of(version.key), vv)
+                    self.changed(version.key)
+                elif version.value and version.key[0] == ROWS:
+                    self._row_changed(version, sign, commit)
+                elif (is_crdt and is_paged(value)) or not (commit.lone or sign < 0):
+                    self._head_changed(version, vv)
+
+    def rolled_back(self) -> None:
+        """Go through all rows again: a failed commit may have had their seals."""
+        self._restart(self._replica_set.replica.durable.vv)
+
+    def _head_changed(self, version: Version, vv: VersionVector) -> None:
+        """Note a collection unless all siblings of its key have the same trees."""
+        siblings = self._replica_set.replica.antichains.durable(version.key)
+        values = [one.value for one in (version, *siblings)]
+        if any(map(is_paged, values)):
+            self.changed(version.key)
+            if not siblings or len(set(map(_trees, values))) > 1:
+                self._note(rows_of(version.key), vv)
+
+    def _row_changed(self, row: Version, sign: int, commit: Commit) -> None:
+        prefix = rows_of(head_of(row.key))
+        is_page = row.key[len(prefix)] == PAGE
+        if sign > 0 and not (is_page and self._is_named(row.key)):
+            self._note(prefix, commit.state.vv)
+        elif sign > 0 and (not commit.lone or is_empty_page(row.value or b"")):
+            self._note(row.key, commit.state.vv)
+        if self._orphans.may_have(prefix):
+            if sign > 0:
+                self._orphans.row_added(prefix, row.key)
+            name, _ = _parse(row.key[len(prefix) :])
+            orphan = self._orphans.get(prefix, name)
+            if orphan and row.key <= orphan.counted:
+                size = orphan.size + sign * value_bytes(row.key, len(row.value or b""))
+                if size > 0:
+                    self._orphans.put(prefix, name, orphan._replace(size=size))
+                else:
+                    self._orphans.discard(prefix, name)
+
+    def _is_named(self, page: str) -> bool:
+        """Return whether a head names a page's tree; that may have ended on its way."""
+        key = head_of(page)
+        tree, _ = parse_page_name(page[len(rows_of(key)) :])
+        values = [v.value for v in self._replica_set.replica.antichains.durable(key)]
+        return any(value and is_paged(value) and tree in value for value in values)
+
+    def _note(self, prefix: str, vv: VersionVector) -> None:
+        self._due[prefix] = self._due.get(prefix, (vv,))[0], prefix
+
+    def changed(self, head: str) -> None:
+        """Note for ``hurry`` that a list may have lost or regained elements."""
+        # Going through all rows takes a seek for each orphan.
+        if len(self._hurried) > max(NOTED_MAX, len(self._orphans)):
+            self._hurried = {ROWS: ROWS}
+        elif self._runtime.settings.data_bytes_max:
+            self._hurried.setdefault(rows_of(head), rows_of(head))
+        self._expiring.pop(rows_of(head), None)
+        if self._orphans.may_have(rows_of(head)):
+            self._read_head(rows_of(head))
+
+    def hurry(self) -> bool:
+        """
+        Sweep one slice without waiting for other members: the node is at its cap.
+
+        :returns: whether more is to be examined.
+        """
+        if self._next_expiry <= (wall_us := self._runtime.wall_us()):
+            for prefix in [p for p, at in self._expiring.items() if at <= wall_us]:
+                self._hurried.setdefault(prefix, prefix)
+                del self._expiring[prefix]
+            self._next_expiry = min(self._expiring.values(), default=math.inf)
+        room = SLICE_ROWS
+        while self._hurried and room > 0:
+            prefix, first = self._hurried.popitem()
+            first = max(first, self._orphans.shortcut(prefix))
+            rest, examined = self._examine(prefix, first, hurries=True)
+            room -= examined
+            if rest is not None:
+                self._hurried[prefix] = rest
+        return bool(self._hurried)
+
+    def start(self, stable: VersionVector, absence: Absence | None) -> None:
+        """Sweep the lists whose changes the members have, unless a sweep is running."""
+        if stable != self._stable:
+            for prefix in [p for p, vv in self._waiting.items() if leq(vv, stable)]:
+                self._note(prefix, self._waiting.pop(prefix))
+        self._stable, self._absence = stable, absence
+        present = absence.stable if absence else stable
+        due = [prefix for prefix, (vv, _) in self._due.items() if leq(vv, present)]
+        if due and not self._running:
+            self._running = True
+            ensureDeferred(self._sweep(due))
+
+    async def _sweep(self, prefixes: list[str]) -> None:
+        replica_set, runtime = self._replica_set, self._runtime
+        prefix, first, room = "", None, SLICE_ROWS
+        try:
+            while self._able() and (first or prefixes):
+                if first is None:
+                    prefix = prefixes.pop()
+                    first = self._due.pop(prefix, (EMPTY, prefix))[1]
+                    if self._absence and first < self._orphans.shortcut(prefix):
+                        first = self._orphans.shortcut(prefix)
+                        self._defer(prefix)
+                first, examined = self._examine(prefix, first, hurries=False)
+                replica_set.committer.kick()
+                if (room := room - examined) <= 0:
+                    room, commit = SLICE_ROWS, replica_set.replica.last_commit
+                    await replica_set.committer.durable(commit, with_others=True)
+                    await deferLater(runtime.clock, runtime.settings.compact_pause_s)
+        except DiskFull:
+            pass  # See ``rolled_back``.
+        finally:
+            self._running = False
+            if first is not None:
+                self._due.setdefault(prefix, (EMPTY, first))
+
+    def _examine(
+        self, prefix: str, first: str, *, hurries: bool
+    ) -> tuple[str | None, int]:
+        """
+        Seal the unused rows of one list from ``first`` on, until a long run of rows
+        that stay or the work limit.
+
+        :returns: where to go on, None at the end; and the work done, in rows.
+        """
+        unused, own, head, rest, count = list[str](), "", None, None, SEEK_ROWS
+        rows, has_expired = self._replica_set.storage.by_key(first), False
+        for key, siblings in groupby(rows, attrgetter("key")):
+            if not key.startswith(prefix):
+                break
+            if count >= SLICE_ROWS or not key.startswith(own):
+                rest = key
+                break
+            if not own:
+                head, first_row = self._read_head(own := rows_of(head_of(key))), key
+                has_expired = self._note_expiry(own, head, hurries=hurries)
+            size = value_bytes(key, max([one.length for one in siblings]))
+            count += 1 + size // ROW_BYTES
+            if head is None:
+                continue
+            name, number = _parse(key[len(own) :])
+            runs = head.lanes[name].runs if name in head.lanes else []
+            numbers = None if key[len(own)] in _NO_LANE else row_numbers(name, number)
+            is_named = overlaps(runs, numbers) if numbers else head.names(name)
+            is_tree = head.pages is not None and name in head.pages.trees
+            if not has_expired and (name in head.groups or (is_tree and hurries)):
+                rest = f"{key[: len(own) + 1]}{name.hex()}~"
+                break
+            if head.pages and is_tree and not has_expired:
+                self._sweep_page(key, head.pages, unused)
+                count += SEEK_ROWS
+            elif numbers and is_named and not has_expired:
+                stop = runs[bisect_right(runs, number) | 1]
+                if stop - number > SLICE_ROWS // 10 * len(numbers):
+                    rest, count = own + row_name(name, stop), count + len(runs) // 20
+                    break
+            elif not is_named and any(
+                one.history.lanes.get(name, 0) > number for one in head.states
+            ):
+                unused.append(key)  # The list has had this row, and has emptied it.
+            elif runs and not has_expired:
+                # A row that returns (R28) may arrive before the value that names it.
+                # After an eviction, a version that names it may also be on its way.
+                heads = self._replica_set.replica.antichains.applied(head_of(key))
+                self._end_wait(key, own, join(*[one.upto for one in heads]), unused)
+            elif not numbers and first > (uncounted := self._uncounted(key, name)):
+                # This slice began inside the tree, whose rows are counted in order.
+                rest = uncounted
+                break
+            elif rest := self._sweep_orphan(
+                key, name, size, unused, may_go=not (hurries or is_named)
+            ):
+                if key == first_row:
+                    self._orphans.passed(own, first, rest)
+                break
+        del rows
+        self._seal(unused, head)
+        return rest, count
+
+    def _seal(self, unused: list[str], head: _Head | None) -> None:
+        replica = self._replica_set.replica
+        applied = replica.antichains.applied
+        unused = [key for key in dict.fromkeys(unused) if has_any_value(applied(key))]
+        self.sealed += len(seal(replica, unused))
+        if unused and head and head.pages and head.pages.paging.may_be_empty:
+            self._end_head(head.pages.key)
+
+    def _uncounted(self, key: str, name: bytes) -> str:
+        """Return where the rows of a tree or group begin that its size lacks."""
+        own = rows_of(head_of(key))
+        orphan = self._orphans.get(own, name)
+        return orphan.counted + "\0" if orphan else key[: len(own) + 1] + name.hex()
+
+    def _sweep_orphan(
+        self, key: str, name: bytes, size: int, gone: list[str], *, may_go: bool
+    ) -> str | None:
+        """
+        Count an orphaned row, and add it to ``gone`` if its time has come.
+
+        :returns: where to go on, if the rows that were counted before need no look.
+        """
+        own, vv = rows_of(head_of(key)), self._replica_set.replica.applied.vv
+        orphan = self._orphans.get(own, name) or Orphan(vv)
+        if not (was_counted := key <= orphan.counted):
+            size = orphan.size + self._durable_bytes(key, size)
+            self._orphans.put(own, name, Orphan(orphan.found_at, size, key))
+        goes = may_go and self._end_wait(key, own, orphan.found_at, gone)
+        return orphan.counted + "\0" if was_counted and not goes else None
+
+    def _sweep_page(self, key: str, pages: PageTree, gone: list[str]) -> None:
+        """
+        Add a page to ``gone`` if it shows no item, and hides none of a page over it.
+
+        The pages of all trees at its path go together: one may hide another's items.
+        """
+        replica, (_, path) = (
+            self._replica_set.replica,
+            parse_page_name(key[len(rows_of(pages.key)) :]),
+        )
+        with suppress(ValueDamaged, NotReady):
+            own = pages.at(path)
+            if not own:
+                return
+            over = pages.over(path)
+            if pages.join(own + over).items or pages.join(over).items:
+                return
+            if not pages.is_leaf(path):
+                return
+            rows = [pages_of(pages.key, tree) + path for tree in pages.trees]
+            versions = [one for row in rows for one in replica.antichains.applied(row)]
+            written_us = max([one.ts for one in versions])
+            if written_us >= replica.editor.kept_from_us or not replica.may_seal:
+                self._note(key, replica.durable.vv)
+            elif self._end_wait(key, key, join(*[v.upto for v in versions]), gone):
+                gone += rows
+                if over:
+                    # The pages over it may be leaves now.
+                    self._note(rows_of(pages.key), replica.durable.vv)
+
+    def _end_head(self, key: str) -> None:
+        """Empty a head whose items were all removed, but not all at one node."""
+        replica, head = self._replica_set.replica, self._read_head(rows_of(key))
+        with suppress(ValueDamaged, NotReady):
+            if not (head and (pages := head.pages)) or any(True for _ in pages.paths()):
+                return
+            is_named = not pages.paging.is_partial or replica.is_stable(key)
+            if is_named and replica.has_all() and not pages.join(pages.over("")).items:
+                self._replica_set.committer.expect(empty_head(replica, key))
+
+    def _note_expiry(self, prefix: str, head: _Head | None, *, hurries: bool) -> bool:
+        """Return whether a list has expired; else let ``hurry`` return when it does."""
+        if not (head and head.expires):
+            return False
+        if head.expires <= self._runtime.wall_us():
+            return True
+        if hurries:
+            self._expiring[prefix] = head.expires
+            self._next_expiry = min(self._next_expiry, head.expires)
+        return False
+
+    def _durable_bytes(self, row: str, stored_bytes: int) -> int:
+        # The store may already show a commit that ``committed`` has yet to count.
+        antichains = self._replica_set.replica.antichains
+        if not antichains.is_in_memory(row):
+            return stored_bytes
+        return readable_bytes(antichains.durable(row), 0)
+
+    def _end_wait(
+        self, key: str, prefix: str, found_at: VersionVector, gone: list[str]
+    ) -> bool:
+        """
+        Add a row that no sibling names to ``gone`` if none can come that does, and
+        return whether; otherwise look at its list again later.
+        """
+        replica, stable = self._replica_set.replica, self._stable
+        if leq(found_at, stable) and all(
+            leq(one.upto, stable) for one in replica.antichains.applied(key)
+        ):
+            gone.append(key)
+            return True
+        self._defer(prefix)
+        return False
+
+    def _defer(self, prefix: str) -> None:
+        """Look at rows again when all members have what this node has now."""
+        vv = self._replica_set.replica.durable.vv
+        if not self._absence:
+            self._note(prefix, vv)
+        elif len(self._waiting) >= WAITING_MAX:
+            self._waiting = {ROWS: vv}
+        elif ROWS not in self._waiting:
+            self._waiting.setdefault(prefix, vv)
+
+    def _read_head(self, prefix: str) -> _Head | None:
+        """Read a list's key, and adopt the lanes that it shows; None if unreadable."""
+        antichains = self._replica_set.replica.antichains
+        siblings = antichains.applied(head_of(prefix))
+        lost = lost_to_eviction(siblings)
+        values = [one.value for one in siblings if one.dot not in lost]
+        try:
+            states = [State.of(value) for value in values if merges(value)]
+        except ValueDamaged:
+            return None
+        spare_stale_pushes(states)
+        lanes, shown = join_lanes(states), visible(siblings)
+        expires = shown.expires if shown else 0
+        streams = [one.items for one in states if one.kind is ValueKind.STREAM]
+        pages, groups = None, set[bytes]().union(*map(incarnations_of, streams))
+        if shown and is_paged(shown.value):
+            state, rows = State.of(shown.value), antichains.applied_rows
+            pages = PageTree(shown.key, state, antichains.applied, rows)
+        if (
+            self._orphans.may_have(prefix)
+            and not 0 < expires <= self._runtime.wall_us()
+        ):
+            for name in (*lanes, *groups, *(pages.trees if pages else ())):
+                self._orphans.discard(prefix, name)
+        if DAMAGED in values:
+            return None
+        return _Head(lanes, states, expires, pages, groups)
+
+
+def _parse(text: str) -> tuple[bytes, int]:
+    """Return the lane, tree or group of a row, and its first number in a lane."""
+    if text[0] not in _NO_LANE:
+        return parse_row_name(text)
+    tree = parse_page_name(text)[0] if text[0] == PAGE else parse_group_row(text)
+    return tree, 0
+
+
+def _trees(value: bytes | None) -> tuple[bytes, ...]:
+    return tuple(trees_of(content_of(value).items)) if value and is_paged(value) else ()

@@ -1,0 +1,351 @@
+"""
+One pass of compaction over the store, in slices: it garbage-collects tombstones,
+expired values and causal history (R9, R11, R27).
+
+Each slice reads some versions, changes them in one commit and pauses, so that clients
+are served in between.  But a pass must be faster than the writes that come meanwhile,
+or a store of expiring values would grow without limit.  So new writes end the pause,
+and the pass continues in their reactor turn until it is ahead of them.
+
+Rules: R9, delete; R11, forget pasts; R12, stable; R27, expiry;
+R34, garbage collection in CRDTs; R46, absent members.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall
+from twisted.python.failure import Failure
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import VersionVector, count_writes, leq
+from twisted_kvs.core.keys.rows import BULK_SEALS
+from twisted_kvs.core.replica.state import Commit, Pasts
+from twisted_kvs.core.settings import LARGE_BYTES
+from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.storage.api import START, Cursor, Expiry
+
+from .during_outage import Absence, AbsenceCompaction
+
+VISITS_PER_WRITE = 4
+"""How many keys a pass must read for each new write in order to keep up.  A value with
+a TTL is read up to three times until it is gone."""
+RANGE_SHARE = 10
+"""Dropping the pasts of this many versions as one range counts as reading one key; it
+takes less time than that."""
+RANGE_MAX = 1000
+"""Limit for the versions of one range; commits wait while the store rewrites them."""
+BULK_MAX = 8
+"""Limit for the bulk seals that one slice drops; each leaves many graves."""
+BEHIND_TURN_S = 0.25
+"""How long a pass that has fallen behind the writes may keep the event loop: enough for
+a batch of 500 writes on a slow machine."""
+SLICE_S_MAX = 0.5
+"""The most that one slice adds to the measured duration of a pass.  A longer time means
+that the machine was suspended."""
+PEERS_WAIT_S = 0.5
+"""How long a slice of seals waits for slower replicas at most."""
+
+
+class CompactionGoal(NamedTuple):
+    """The inputs that decide what one compaction pass may remove."""
+
+    stable: VersionVector
+    """The writes that every member has reported (R12)."""
+    seal: bool
+    """Whether this node is the one that writes seals (R9)."""
+    due: Expiry | None
+    """The expiry of the most recently expired version, up to which the pass removes
+    values.  None: the pass does not look for expired values."""
+    absence: Absence | None = None
+
+
+class Interrupted(Exception):
+    """A pass must end early: its goal is outdated, or the node cannot compact now."""
+
+
+class CompactionPasses:
+    """Runs the compaction passes of one node, one at a time."""
+
+    def __init__(
+        self, runtime: Runtime, replica_set: ReplicaSet, absences: AbsenceCompaction
+    ) -> None:
+        self._absences = absences
+        self._runtime = runtime
+        self._replica_set = replica_set
+        self._versions = runtime.settings.compact_versions
+        """Limit for the versions of the next slice; adapts to how long slices take."""
+        self._resting: Deferred[None] | None = None
+        self._pause: IDelayedCall | None = None
+        self._writes = 0
+        """``_count_writes`` when the pass began; it paces itself by the writes
+        since."""
+        self._visits = 0.0
+        self._valid: Callable[[], bool] = lambda: True
+        self._turn_ends = self._slice_began = self._counted_at = 0.0
+        self.took_s = 0.0
+        """The duration of the last compaction pass, without its work for R46."""
+        self.stopped = False
+        self.done: CompactionGoal | None = None
+        """The goal of the last compaction pass that ran to its end; None if there is
+        none to build on."""
+        self.examined = 0
+        self.compacted = 0
+        """Pasts dropped, plus keys whose seal was written or dropped; for the
+        metrics."""
+        self.seals = 0
+        self.received_seals = 0
+
+    def committed(self, commit: Commit) -> None:
+        """Count the seals of other nodes in a durable commit."""
+        if len(commit.insert) > len(commit.minted):
+            own = {one.actor for one in commit.minted}
+            seals = [v for v in commit.insert if v.is_seal and v.actor not in own]
+            self.received_seals += len(seals) + sum(
+                len(b.keys) for b in commit.bulk_seals if b.version.actor not in own
+            )
+
+    @property
+    def able(self) -> bool:
+        """
+        Whether compaction may run now: commits succeed, no stage is being folded, and
+        replicas with a full disk keep up.
+        """
+        committer = self._replica_set.committer
+        return (
+            self._replica_set.replica.compactable
+            and not committer.result.unfolded
+            and not committer.full
+            and not self.stopped
+            and not self._replica_set.outruns_full_disk()
+        )
+
+    async def run(
+        self,
+        goal: CompactionGoal,
+        *,
+        passed_us: int,
+        kept_from_us: int,
+        valid: Callable[[], bool],
+    ) -> None:
+        """
+        Run one pass.
+
+        :param passed_us: a time that the wall clocks of all members have passed.
+        :param kept_from_us: CRDTs that were emptied since this time are kept (R34).
+        :param valid: returns whether the other arguments still hold.
+        :raises Interrupted: if ``valid`` returns False, or compaction is not ``able``
+            any more.
+        :raises DiskFull: if a commit of the pass fails.
+        """
+        replica, self._valid = self._replica_set.replica, valid
+        self._writes, self._visits = self._count_writes(), 0
+        self._turn_ends = self._slice_began = self._counted_at = self._runtime.now()
+        self.took_s = 0.0
+        # If only time has passed, what the last pass could not remove stays.
+        done = self.done
+        is_same = done and done.stable == goal.stable and done.seal >= goal.seal
+        before = done if is_same else None
+        if before is None:
+            await self._forget_pasts(goal.stable)
+        commit = 0
+        for keys in self._slices(goal, before):
+            compacted = replica.compact(
+                keys,
+                goal.stable,
+                seal=goal.seal,
+                passed_us=passed_us,
+                kept_from_us=kept_from_us,
+                in_bulk=self._may_seal_in_bulk(),
+            )
+            self.examined += len(keys)
+            self.compacted += compacted.changed
+            self.seals += compacted.seals
+            commit = compacted.commit if compacted.changed else commit
+            if not self._hurries(len(keys)):
+                await self._rest(commit)
+                if compacted.seals:
+                    await self._wait_for_peers()
+        await self._replica_set.committer.durable(commit, with_others=True)
+        # A moment in which this node may not seal must not cost a scan of all keys.
+        self.done = before if before and not goal.seal else goal._replace(absence=None)
+        if goal.absence:
+            took_s = self.took_s
+            await self._compact_without(goal.absence, seals=goal.seal)
+            self.took_s = took_s
+
+    def _may_seal_in_bulk(self) -> bool:
+        """Not if a replica is far behind: it would apply them all in one turn."""
+        replica_set, settings = self._replica_set, self._runtime.settings
+        return all(
+            lag <= settings.push_queue_versions_max
+            for lag in replica_set.lacked_writes().values()
+        )
+
+    async def _compact_without(self, absence: Absence, *, seals: bool) -> None:
+        self._go_on()
+        writes = self._count_writes()
+        for visits in self._absences.slices(absence, seals=seals):
+            # The slice's own writes need no visit in this pass.
+            self._writes += self._count_writes() - writes
+            if not self._hurries(visits):
+                await self._rest(self._replica_set.replica.last_commit)
+            writes = self._count_writes()
+        self._replica_set.committer.kick()
+
+    async def _forget_pasts(self, stable: VersionVector) -> None:
+        """
+        Drop stable seals, and pasts of small plain values, a range at a time (R9, R11).
+        """
+        replica, after = self._replica_set.replica, START
+        covered: list[Pasts] = []
+        while found := self._replica_set.storage.pasts(
+            stable, after, versions_max=min(RANGE_SHARE * self._versions, RANGE_MAX)
+        ):
+            pasts, after = found
+            if pasts is not None and leq(pasts.upto, stable):
+                replica.raise_floor(pasts.upto)
+                covered.append(pasts)
+            visits = max(pasts.count / RANGE_SHARE, len(pasts.seals)) if pasts else 0
+            if not self._hurries(visits):
+                await self._forget(covered)
+        await self._forget(covered)
+        # Wait for the commit, or the next slices would find these versions again.
+        await self._replica_set.committer.durable(replica.last_commit, with_others=True)
+        self._go_on()
+
+    async def _forget(self, covered: list[Pasts]) -> None:
+        """
+        Wait until the raised floor is durable, pause, and drop the ``covered`` pasts.
+        """
+        replica = self._replica_set.replica
+        if covered:
+            await self._replica_set.committer.durable(
+                replica.last_commit, with_others=True
+            )
+        await self._rest(0)
+        for pasts in covered:
+            replica.forget_pasts(pasts)
+            self.examined += pasts.count
+            self.compacted += pasts.count
+        covered.clear()
+
+    def _slices(
+        self, goal: CompactionGoal, before: CompactionGoal | None
+    ) -> Iterator[list[str]]:
+        """
+        Yield the keys that may have something to compact, a slice at a time.
+
+        :param before: the goal of an earlier pass; if given, yield only keys whose
+            values have expired since that pass.
+        """
+        storage, settings = self._replica_set.storage, self._runtime.settings
+        after = START if before is None else None
+        while after is not None:
+            keys, after = storage.uncompacted(
+                goal.stable,
+                after,
+                versions_max=self._versions,
+                bytes_max=settings.compact_bytes,
+            )
+            bulk = [key for key in keys if key[0] == BULK_SEALS]
+            yield [key for key in keys if key[0] != BULK_SEALS] + bulk[:BULK_MAX]
+            for at in range(BULK_MAX, len(bulk), BULK_MAX):
+                yield bulk[at : at + BULK_MAX]
+        seen = (before and before.due) or Expiry(0, START)
+        below = goal.due and goal.due._replace(dot=Cursor(goal.due.dot + 1))
+        while below is not None:
+            expired = storage.expiring(
+                below, versions_max=self._versions, bytes_max=LARGE_BYTES
+            )
+            found = [one for one in expired if one[0] > seen]
+            below = found[-1][0] if found else None
+            yield list(dict.fromkeys(key for _, key in found))
+
+    def _count_writes(self) -> int:
+        """Return how many writes this node has applied, without most seals."""
+        writes = count_writes(self._replica_set.replica.applied.vv)
+        # A seal adds no key.  After a heal there are many, and clients would wait while
+        # the pass hurries over the tombstones that are not sealed yet.
+        return writes - self.seals - self.received_seals
+
+    @property
+    def _is_behind(self) -> bool:
+        return self._visits < VISITS_PER_WRITE * (self._count_writes() - self._writes)
+
+    def _hurries(self, visits: float) -> bool:
+        """
+        Count a finished slice; return whether the pass is too far behind to pause.
+        """
+        now = self._runtime.now()
+        self._fit(now - self._slice_began)
+        self._visits += visits
+        self.took_s += min(now - self._counted_at, SLICE_S_MAX)
+        self._counted_at = now
+        self._slice_began = now
+        return now < self._turn_ends and self._is_behind
+
+    def _fit(self, took_s: float) -> None:
+        """Adapt the next slice to the duration of the last: long pasts take longer."""
+        settings = self._runtime.settings
+        if took_s > settings.compact_turn_s:
+            self._versions = max(1, self._versions // 2)
+        elif took_s < settings.compact_turn_s / 2:
+            grown = self._versions + 1 + self._versions // 4
+            self._versions = min(grown, settings.compact_versions)
+
+    async def _rest(self, commit: int) -> None:
+        """
+        Wait for a commit, and pause between two slices.  New writes end the wait if the
+        pass falls behind.
+        """
+        self._resting = resting = Deferred[None]()
+
+        def stored(failure: Failure | None) -> None:
+            if self._resting is not resting:
+                return
+            if failure is None and not self.stopped:
+                pause_s = self._runtime.settings.compact_pause_s
+                self._pause = self._runtime.clock.callLater(pause_s, self._wake)
+            else:
+                self._resting = None
+                resting.errback(failure or Interrupted())
+
+        self._replica_set.committer.durable(commit, with_others=True).addBoth(stored)
+        await resting
+        self._go_on()
+
+    async def _wait_for_peers(self) -> None:
+        """Let other replicas store the last seals, unless the pass falls behind."""
+        until = self._runtime.now() + PEERS_WAIT_S
+        while self._replica_set.outruns_pushes():
+            if self._is_behind or self._runtime.now() >= until:
+                return
+            await self._rest(0)
+
+    def _go_on(self) -> None:
+        if not (self.able and self._valid()):
+            raise Interrupted
+        self._slice_began = self._runtime.now()
+        self._turn_ends = self._slice_began + BEHIND_TURN_S
+
+    def keep_pace(self) -> None:
+        """
+        Resume a paused pass if it has fallen behind; call after writes were applied.
+        """
+        if self._resting is not None and self._is_behind:
+            self._wake()
+
+    def _wake(self) -> None:
+        if self._pause is not None and self._pause.active():
+            self._pause.cancel()
+        resting, self._resting, self._pause = self._resting, None, None
+        if resting is not None:
+            resting.callback(None)
+
+    def stop(self) -> None:
+        self.stopped = True
+        self._wake()

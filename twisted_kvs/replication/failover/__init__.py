@@ -1,0 +1,1 @@
+"""Moves the role of the primary to another replica."""

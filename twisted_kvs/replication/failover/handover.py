@@ -1,0 +1,266 @@
+"""
+The handover by a node that stops, or that should not be the primary (R38).
+
+A primary keeps its role until its *successor*, the next replica in the failover order,
+has nearly all writes.  So clients do not wait for a large transfer.  Then it resigns,
+and passes on the rest.
+
+A primary that keeps running moves to the back of the failover order instead.  It does
+so for a healthy replica of the first site (R39), and if a second primary cannot connect
+to it (R23).
+
+A primary whose disk stalls cannot pass on its last writes.  It *gives way* without
+them, as if it had crashed, but only to a successor that shows that its own disk works.
+
+Invariant: the handover of a primary that stops ends only when its successor has all
+that clients may have seen, when there is no successor, or after ``STALLED_S`` without
+progress.
+
+Rules: R23, the primary; R38, failover and handover; R39, sites.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import KW_ONLY, dataclass
+
+from twisted.internet.defer import CancelledError, Deferred, ensureDeferred, succeed
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import Name, VersionVector, leq, meet
+from twisted_kvs.core.errors import PeerError
+from twisted_kvs.core.messages.peer import Committed, Hello, HelloAnswer, TryCommit
+from twisted_kvs.replication.gossip.exchange import Exchanges
+from twisted_kvs.replication.primary import BACK, BAND, NEXT, PrimaryOrder
+from twisted_kvs.replication.replica_set import TIER, ReplicaSet
+
+from .takeover import Takeover
+
+STALLED_S = 20.0
+"""A handover fails if it makes no progress for this long."""
+GIVE_WAY_PROTOCOL = 10
+"""What a successor must speak, to show that its disk works."""
+QUICK_S = 0.1
+"""A successor that catches up within this time and two round trips is close enough."""
+RETURN_S, RETURN_MAX_S = 15.0, 960.0
+"""How long a replica of the first site must be healthy before it gets the role.  Each
+handover doubles this time, so that the role does not flap with a node that keeps
+crashing.  Twice the longest time without a handover resets it."""
+_LOOK_S = 0.005, 0.1
+"""The shortest and the longest pause between two looks at the successor."""
+
+
+@dataclass(eq=False, repr=False)
+class Handover:
+    """Passes this node's writes and its role of primary on, before it stops."""
+
+    _log = Logger()
+
+    runtime: Runtime
+    members: Members
+    replica_set: ReplicaSet
+    _: KW_ONLY
+    takeover: Takeover
+    exchanges: Exchanges
+
+    def __post_init__(self) -> None:
+        self._order = self.takeover.primary_order
+        self._during_drain: Deferred[None] = succeed(None)
+        self._led: dict[PrimaryOrder, None] = {}
+        """The failover orders whose next primary needs this node's writes."""
+        self._successors: dict[PrimaryOrder, Name] = {}
+        self._yielding: Deferred[None] = succeed(None)
+        self._giving_way: Deferred[None] = succeed(None)
+        self._is_stopping = False
+        self._heir: tuple[object, float] = None, 0.0
+        """The state of the replica that is to get the role, and since when it holds."""
+        self._wait_s, self._yielded_at = RETURN_S, -math.inf
+        self._started_at = self.runtime.now()
+
+    def beat(self) -> None:
+        """Hand over if another replica should be the primary; call it in each round."""
+        if self.replica_set.committer.is_stalled and self._giving_way.called:
+            self._giving_way = ensureDeferred(self._give_way())
+        order, now, heir = self._order, self.runtime.now(), None
+        for name in order.queue()[1:2] if order.is_primary else ():
+            peer, place = self.members.peer(name), self.replica_set.of(name).place
+            is_due = place // BAND == NEXT and not order.is_preferred()
+            if peer.failed_since is None and (is_due or order.undiallable_by()):
+                heir = name, peer.boot_id, place
+        if heir != self._heir[0]:
+            self._heir = heir, now
+        if now - self._yielded_at > 2 * RETURN_MAX_S:
+            self._wait_s = RETURN_S
+        # A cluster that has just started need not wait long; two primaries not at all.
+        wait_s = min(self._wait_s, self._heir[1] - self._started_at)
+        wait_s = 0.0 if order.undiallable_by() else wait_s
+        is_busy = self._is_stopping or order.is_handing_over
+        if heir and not is_busy and now - self._heir[1] >= wait_s:
+            self._wait_s = min(max(RETURN_S, 2 * wait_s), RETURN_MAX_S)
+            self._yielding = ensureDeferred(self._yield(heir[0]))
+            self._yielding.addErrback(lambda end: end.trap(CancelledError))
+
+    async def _yield(self, heir: Name) -> None:
+        order, state = self._order, self._heir
+        obstacle = await self._close_gap([order])
+        if not obstacle and order.is_primary and self._heir is state:
+            self._log.info("handing the role of primary over to {heir}", heir=heir)
+            order.move(BACK)
+            self._tell_members()
+        self._heir, self._yielded_at = (None, 0.0), self.runtime.now()
+
+    async def _give_way(self) -> None:
+        me, order = self.members.me, self._order
+        durable = self.replica_set.replica.durable_commit
+        led = [
+            o for o in order.with_sites() if o.first == me or o.last_decision > durable
+        ]
+        heirs = sorted({n for o in led for n in [n for n in o.queue() if n != me][:1]})
+        is_sound = heirs and all([await self._can_commit(name) for name in heirs])
+        if is_sound and self.replica_set.replica.durable_commit == durable:
+            self._log.warn(
+                "node failure: this node's disk stalls, so {heir} takes over without "
+                "its last writes; check the disk",
+                heir=heirs[0],
+            )
+            order.give_way()
+            self._tell_members()
+
+    async def _can_commit(self, name: Name) -> bool:
+        settings = self.runtime.settings
+        # Not the cluster's version: that may still wait for the stalled disk.
+        if self.members.peer(name).speaks < GIVE_WAY_PROTOCOL:
+            return False
+        try:
+            answer = await self.takeover.messenger.ask(
+                name,
+                TryCommit(),
+                connect_s=settings.gossip_connect_s,
+                total_s=settings.gossip_progress_s,
+            )
+        except PeerError:
+            return False
+        has_room = self.replica_set.of(name).place < 2 * TIER
+        return has_room and isinstance(answer, Committed)
+
+    def _tell_members(self) -> list[Deferred[HelloAnswer | None]]:
+        hello = Hello(self.takeover.messenger.header())
+        names = sorted(filter(self.takeover.must_ask, self.members.peers))
+        return [ensureDeferred(self.takeover.probes.ask(n, hello)) for n in names]
+
+    def begin(self) -> None:
+        """Hand over during the drain, if another replica of this site can take over."""
+        self._is_stopping = True
+        self._yielding.cancel()
+        self._successors.clear()
+        others = set(self._order.queue()) - {self.members.me}
+        if not all(map(self.members.sites.is_remote, others)):
+            self._during_drain = ensureDeferred(self._hand_over(may_return=True))
+            self._during_drain.addErrback(lambda end: end.trap(CancelledError))
+
+    async def finish(self) -> None:
+        """Hand over for good; peers must reach this node until that has ended."""
+        self._during_drain.cancel()
+        if not self.members.alone:
+            try:
+                await self._hand_over(may_return=False)
+            except CancelledError:
+                self._order.resign()
+                raise
+
+    async def _hand_over(self, *, may_return: bool) -> None:
+        order, takeover, runtime = self._order, self.takeover, self.runtime
+        orders = order.with_sites()
+        runs_commands = self.members.sites.is_solitary and self.members.is_replica
+        for one in orders:
+            if one.is_first() or one.last_decision or runs_commands:
+                self._led[one] = None
+        obstacle = await self._close_gap([one for one in orders if one.is_primary])
+        order.resign(may_return=may_return)
+        told = self._tell_members()
+        obstacle = obstacle or await self._pass_writes(list(self._led))
+        if obstacle and not may_return:
+            self._log.warn(
+                "the handover has failed, so this stop is a node failure: {obstacle}; "
+                "start this node again",
+                obstacle=obstacle,
+            )
+        until = runtime.now() + takeover.probe_s()
+        await self._pass_writes(orders, until)
+        # A member that missed the resignation would send requests to a closed port.
+        while order.has_unconfirmed() or (
+            runtime.now() < until and not all(one.called for one in told)
+        ):
+            await deferLater(runtime.clock, _LOOK_S[0])
+
+    async def _close_gap(self, orders: list[PrimaryOrder]) -> str | None:
+        """Pass on writes until that is quick, or until it gets no quicker."""
+        quick_s, before_s = QUICK_S + 2 * self.members.longest_delay_s(), math.inf
+        self._order.is_handing_over = True
+        try:
+            while True:
+                began = self.runtime.now()
+                obstacle = await self._pass_writes(orders)
+                took_s = self.runtime.now() - began
+                if obstacle or not quick_s < took_s < 0.9 * before_s:
+                    return obstacle
+                before_s = took_s
+        finally:
+            self._order.is_handing_over = False
+
+    async def _pass_writes(
+        self, orders: list[PrimaryOrder], until: float = math.inf
+    ) -> str | None:
+        """Gossip until the successors have all writes so far; else return why not."""
+        runtime, committer = self.runtime, self.replica_set.committer
+        replica, of = self.replica_set.replica, self.replica_set.of
+        commit, began = replica.last_commit, runtime.now()
+        written: VersionVector | None = None
+        progress: tuple[object, float] = None, began
+        committer.kick()
+        while names := self._find_successors(orders):
+            # After a failed commit, the earlier writes must still be passed on.
+            is_stored = replica.durable_commit >= commit
+            if written is None and (is_stored or committer.full):
+                written = replica.durable.vv
+            cause, state = "its disk", list[object]([replica.durable_commit])
+            if written is not None:
+                if not (names := [n for n in names if not leq(written, of(n).vv)]):
+                    return None
+                if all(of(name).place >= 2 * TIER for name in names):
+                    return f"the disk of {names[0]} is full"
+                cause = names[0]
+                state = [(of(n).parts_stored, meet(written, of(n).vv)) for n in names]
+                for name in names:
+                    self.exchanges.start(name)
+            now = runtime.now()
+            if state != progress[0]:
+                progress = state, now
+            if now >= min(progress[1] + STALLED_S, until):
+                return f"{cause} has made no progress for {STALLED_S:.0f} s"
+            pause_s = min(_LOOK_S[0] + (now - began) / 10, _LOOK_S[1])
+            await deferLater(runtime.clock, pause_s)
+        # Nodes that are stopped together resign within moments.
+        is_deserted = runtime.now() - began > self.takeover.probe_s()
+        return "no other replica takes its writes" if is_deserted else None
+
+    def _find_successors(self, orders: list[PrimaryOrder]) -> list[Name]:
+        """List the next primaries.  The last one stays even if it is out of reach."""
+        me, known = self.members.me, self._successors
+        for order in orders:
+            # An undiallable replica fetches the writes itself.
+            others = [name for name in order.queue() if name != me] or [
+                n for n in self.members.undiallable() if n in order.unreachable()
+            ]
+            known[order] = others[0] if others else known.get(order, me)
+        names = sorted({known[order] for order in orders} - {me})
+        return [name for name in names if not self._has_stopped(name)]
+
+    def _has_stopped(self, name: Name) -> bool:
+        peer = self.members.peer(name)
+        return not self.replica_set.of(name).place or (
+            peer.unreachable and peer.refused and not peer.undiallable
+        )

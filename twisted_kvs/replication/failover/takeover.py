@@ -1,0 +1,259 @@
+"""
+Failover of the primary: the takeover by the next replica (R38).
+
+Invariant: while all nodes reach each other, at most one is the primary, and it has all
+writes of its predecessors.  A replica takes over only when no live member objects, and
+after it has fetched the writes of those members.  A member objects if it is the
+primary, or wants to be.  The same holds for the primary of each site (R39).
+
+Rules: R38, failover and handover; R39, sites; R55, early answers.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass, replace
+
+from twisted.internet.defer import (
+    CancelledError,
+    Deferred,
+    ensureDeferred,
+    gatherResults,
+)
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.cluster.sites import ANSWER_TRIPS
+from twisted_kvs.core.causality import Name, VersionVector, covers, leq, own_writes
+from twisted_kvs.core.messages.peer import Hello
+from twisted_kvs.replication.catch_up.deltas import Pulls
+from twisted_kvs.replication.messaging.messenger import Messenger
+from twisted_kvs.replication.messaging.probes import Probes
+from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.replication.replica_set import TIER, ReplicaSet
+
+
+@dataclass(eq=False, repr=False)
+class Takeover:
+    """Makes this node the primary when it is first."""
+
+    _log = Logger()
+
+    runtime: Runtime
+    members: Members
+    replica_set: ReplicaSet
+    _: KW_ONLY
+    primary_order: PrimaryOrder
+    messenger: Messenger
+    probes: Probes
+    pulls: Pulls
+
+    def __post_init__(self) -> None:
+        self._asking: dict[Name, Deferred[bool]] | None = None
+        """The members that the running takeover has asked; None if none is running."""
+        self._next_at = 0.0
+        """The earliest time for the next takeover."""
+        self.objector: Name | None = None
+        """A member that objected to this node's last attempt to become the primary."""
+        self._vacant_since: float | None = None
+        self._is_first = False
+        self._of_sites: dict[str, Takeover] = {}
+        self._placed = 0, self.runtime.now()
+        """This node's place in the failover order, and since when it has had it."""
+
+    def of(self, site: str) -> Takeover:
+        """Return the failover of a site's primary; the cluster's for no name."""
+        if not site:
+            return self
+        if site not in self._of_sites:
+            order = self.primary_order.of(site)
+            self._of_sites[site] = replace(self, primary_order=order)
+        return self._of_sites[site]
+
+    def beat(self) -> None:
+        """Take over or step down where that is due, in the cluster and in the sites."""
+        self.advance()
+        if own := self.members.sites.own:
+            self.of(own).advance()
+        # This node stands in for another site only when a request comes from there.
+        for takeover in self._of_sites.values():
+            takeover.primary_order.is_first()
+
+    @property
+    def vacant_s(self) -> float:
+        """For how many seconds this node has known of no primary."""
+        since = self._vacant_since
+        return 0.0 if since is None else self.runtime.now() - since
+
+    def advance(self) -> None:
+        """Begin a takeover if one is due, or stop waiting for members that are gone."""
+        self.primary_order.return_if_needed()
+        first = next(iter(self.primary_order.queue()), self.members.me)
+        if self.primary_order.site and self.primary_order.place != self._placed[0]:
+            self._placed = self.primary_order.place, self.runtime.now()
+        if self.primary_order.is_primary or first != self.members.me:
+            self._vacant_since = self.objector = None
+            return
+        # Restart the timer for a takeover, however long no replica was available.
+        is_first, was_first = self.primary_order.is_first(), self._is_first
+        self._is_first = is_first
+        if self._vacant_since is None or self.objector or is_first > was_first:
+            self._vacant_since = self.runtime.now()
+        if self._asking is not None:
+            for name, asking in list(self._asking.items()):
+                if not self.must_ask(name):
+                    asking.cancel()
+        elif is_first and self.runtime.now() >= self._next_at:
+            ensureDeferred(self._take_over()).addErrback(
+                lambda failure: self._log.failure(
+                    "internal error while taking over as the primary; trying again",
+                    failure,
+                )
+            )
+
+    def must_ask(self, name: Name) -> bool:
+        """
+        Whether a node must be asked before a failover: it may be the primary, or may
+        have the primary's last writes.
+        """
+        members = self.members
+        if name == members.me or members.peer(name).unreachable:
+            return False
+        if name in members.peers:
+            return name in members.alive()
+        # A removed primary continues until it hears of its removal, and has its writes.
+        may_run = self.replica_set.of(name).place or members.heard_lately(name)
+        return bool(may_run) and name in members.leaving()
+
+    def _is_within_site(self) -> bool:
+        """
+        Whether this node can become its site's primary without asking other sites.
+
+        Its place must have been unchanged for ``dead_after_s``, so that they know it
+        and none of their replicas stands in.  It must also reach all live replicas of
+        its site: other sites might still reach one that it does not.
+        """
+        order, sites = self.primary_order, self.members.sites
+        placed_s = self.runtime.now() - self._placed[1]
+        return (
+            bool(order.site)
+            and order.site == sites.own
+            # Else a replica of another site may have stood in until now.
+            and order.place < TIER
+            and placed_s >= self.runtime.settings.dead_after_s
+            and not any(map(sites.is_local, order.unreachable()))
+        )
+
+    async def _take_over(self) -> None:
+        term, settings = self.primary_order.term, self.runtime.settings
+        names = sorted(filter(self.must_ask, self.members.view.entries))
+        if self._is_within_site():
+            names = list(filter(self.members.sites.is_local, names))
+        self._asking = asking = {}
+        try:
+            for name in names:
+                asking[name] = ensureDeferred(self._consents(name))
+            consents = await gatherResults(list(asking.values()), consumeErrors=True)
+        finally:
+            self._asking = None
+            self._next_at = self.runtime.now() + settings.busy_wait_s
+        objectors = [n for n, one in zip(names, consents, strict=True) if not one]
+        self.objector = objectors[0] if objectors else None
+        if not (objectors or self.replica_set.awaited_speculation()):
+            self.primary_order.take_over(term)
+        if self.primary_order.is_primary:
+            self._vacant_since = None
+            self._warn_of_missing()
+        if self.primary_order.is_primary and names:
+            site = self.primary_order.site
+            where = f" of site {site}" if site else ""
+            self._log.info("{me} is now the primary{of}", me=self.members.me, of=where)
+
+    def _warn_of_missing(self) -> None:
+        """Say what a node that was killed during its handover could not log itself."""
+        of, vv = self.replica_set.of, self.replica_set.replica.applied_vv
+        for name in sorted(self.members.peers):
+            if not (self.must_ask(name) or leq(own_writes(of(name).vv, name), vv)):
+                self._log.warn(
+                    "node failure: {peer} is gone before it has passed on its last "
+                    "writes; clients miss them until it returns",
+                    peer=name,
+                )
+
+    async def _consents(self, peer: Name) -> bool:
+        """
+        Ask a member whether this node may become the primary, and fetch its writes;
+        return False if it objects.
+        """
+        runtime, settings = self.runtime, self.runtime.settings
+        receiver, received = self.pulls.receiver, 0
+        until = runtime.now() + 2 * settings.dead_after_s
+        with suppress(CancelledError):
+            while self.must_ask(peer):
+                if receiver.receiving and receiver.received > received:
+                    received = receiver.received
+                    until = runtime.now() + 2 * settings.dead_after_s
+                # A member that never sends its writes must not block all decisions.
+                if runtime.now() >= until:
+                    break
+                site = self.primary_order.site
+                hello = Hello(self.messenger.header(), takes_over=True, site=site)
+                answer = await self.probes.ask(peer, hello)
+                if answer is not None:
+                    if answer.objects:
+                        return False
+                    # No vectors: both nodes have the same writes.
+                    if not answer.vectors or await self._fetch(peer, answer.vectors.vv):
+                        break
+                elif not self.must_ask(peer):
+                    break
+                await deferLater(runtime.clock, settings.busy_wait_s)
+        return True
+
+    async def _fetch(self, peer: Name, vv: VersionVector) -> bool:
+        """Pull from a peer; return whether this node then has all of ``vv`` on disk."""
+        if not leq(vv, self.replica_set.replica.durable.vv):
+            connect_s = self.runtime.settings.gossip_connect_s
+            await self.pulls.pull(peer, connect_s=connect_s)
+        return leq(vv, self.replica_set.replica.durable.vv)
+
+    async def objects(self, asker: Name) -> bool:
+        """Return whether this node objects to ``asker`` becoming the primary now."""
+        primary_order = self.primary_order
+        before = self._before(asker)
+        if before is not None and before != self.members.me:
+            # The asker has lost contact with that replica.  This node may have, too.
+            await self.probes.answers(before, self.probe_s())
+        if (dot := self.replica_set.awaited_speculation()) is not None:
+            answer = await self.probes.ask(asker, Hello(self.messenger.header()))
+            if not (answer and answer.vectors and covers(answer.vectors.vv, dot)):
+                return True
+        if primary_order.is_first() or self._before(asker) is not None:
+            return True
+        if primary_order.has_unconfirmed():
+            return True
+        replica, committer = self.replica_set.replica, self.replica_set.committer
+        if committer.early.owed:
+            if committer.full:
+                return False  # They may wait for room for a long time (R55).
+            committer.kick()
+            if replica.is_replaying and not committer.is_stalled:
+                return True
+        return replica.durable_commit < min(
+            primary_order.last_decision, replica.last_commit
+        )
+
+    def probe_s(self) -> float:
+        """Return the time in which every live member can answer a message."""
+        delay_s = self.members.longest_delay_s()
+        return self.runtime.settings.probe_s + ANSWER_TRIPS * delay_s
+
+    def _before(self, asker: Name) -> Name | None:
+        """
+        Return the first replica in the failover order, if ``asker`` has a later place
+        in it.
+        """
+        queue = self.primary_order.queue()
+        return queue[0] if asker in queue[1:] else None

@@ -1,0 +1,1 @@
+"""Anti-entropy: rounds with random peers, which compare version vectors."""

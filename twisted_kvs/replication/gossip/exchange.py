@@ -1,0 +1,603 @@
+"""
+Anti-entropy by gossip: exchanges that bring this node and one peer up to date with each
+other (R19).
+
+An exchange begins with a hash.  Only if the hashes differ, the nodes send their version
+vectors and the versions that the other one lacks.  One exchange is under way per peer.
+The caller starts exchanges and does not wait for them.
+
+Rules: R8, eager push; R12, stable; R15, roles; R16, view; R19, gossip;
+R28, lost writes; R34, garbage collection in CRDTs; R39, sites;
+R41, links between sites.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass
+
+from twisted.internet.defer import Deferred, ensureDeferred, gatherResults
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.cluster.view_changes import ViewChanges
+from twisted_kvs.core.causality import (
+    EMPTY,
+    Name,
+    VersionVector,
+    covers,
+    join,
+    leq,
+    restrict,
+)
+from twisted_kvs.core.cluster.gossip import PeerShuffle
+from twisted_kvs.core.cluster.view import View
+from twisted_kvs.core.errors import (
+    DiskFull,
+    KVSError,
+    PeerError,
+    PeerTimedOut,
+    PeerUnreachable,
+    ValueDamaged,
+)
+from twisted_kvs.core.gc.retired_actors import Retired
+from twisted_kvs.core.messages.peer import (
+    Delta,
+    Exchange,
+    ExchangeAnswer,
+    Header,
+    Hello,
+    HelloAnswer,
+    PeerAnswer,
+    PreloadedPush,
+    Pull,
+    PullAnswer,
+    Push,
+    PushAnswer,
+    Refused,
+    SpeculativePush,
+    Standing,
+    Vectors,
+)
+from twisted_kvs.core.replica.records.lost_ranges import cuts_id
+from twisted_kvs.core.versions import Version
+from twisted_kvs.metrics import Outcome
+from twisted_kvs.replication.catch_up.deltas import DeltaReceiver, DeltaSender, Pulls
+from twisted_kvs.replication.catch_up.lost_writes import LostWrites
+from twisted_kvs.replication.catch_up_state import ExchangeWanted, OwnStanding
+from twisted_kvs.replication.messaging.messenger import Messenger
+from twisted_kvs.replication.messaging.polls import Polls
+from twisted_kvs.replication.messaging.site_routes import (
+    PART_SCALE,
+    IdleLinks,
+    crosses_sites,
+    detours,
+    is_small,
+)
+from twisted_kvs.replication.pushes.causal_delivery import in_causal_order
+from twisted_kvs.replication.pushes.large_values import LargeValues
+from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.replication.speculation import Taken, may_take
+
+
+@dataclass(eq=False, repr=False)
+class Exchanges:
+    """Starts and answers exchanges, and answers the pulls and pushes of peers."""
+
+    _log = Logger()
+
+    runtime: Runtime
+    members: Members
+    replica_set: ReplicaSet
+    _: KW_ONLY
+    standing: OwnStanding
+    views: ViewChanges
+    messenger: Messenger
+    sender: DeltaSender
+    receiver: DeltaReceiver
+    pulls: Pulls
+    polls: Polls
+    lost_writes: LostWrites
+    large_values: LargeValues
+
+    def __post_init__(self) -> None:
+        self._shuffle = PeerShuffle()
+        self._unaware = PeerShuffle()
+        """Picks the next removed member to contact, among those that may not know of
+        their removal."""
+        self._next_unaware = 0.0
+        self._idle = IdleLinks(
+            self.runtime, self.members, self.replica_set, self.messenger
+        )
+        self._dialled: dict[Name, float] = {}
+        """When this node last started an exchange with each peer."""
+        self.under_way: dict[Name, list[Deferred[bool]]] = {}
+        """For each exchange that this node runs: the Deferreds to fire at its end."""
+        self._logged: dict[tuple[str, Name], float] = {}
+        """When each repeated problem of a peer was last logged."""
+        self.exchanges = 0
+        self.outcomes = dict.fromkeys(Outcome, 0)
+        self.pushed = 0
+        """How many versions this node has applied from the eager pushes of peers."""
+        self.standing.wanted.get().addCallback(self._start_wanted)
+
+    def _start_wanted(self, wanted: ExchangeWanted) -> None:
+        self.standing.wanted.get().addCallback(self._start_wanted)
+        started = gatherResults([self.start(peer) for peer in wanted.peers])
+        started.addCallback(lambda _: wanted.ended.callback(None))
+
+    def round(self) -> None:
+        """
+        Start the exchanges of one gossip round: with the next member in a shuffled
+        order, and with members that have been silent.
+        """
+        members, settings = self.members, self.runtime.settings
+        if members.removed and self._offered():
+            return
+        now = self.runtime.now()
+        targets = []
+        drawn = self._shuffle.draw(members.peers, self.runtime.rng)
+        if drawn is not None:
+            targets.append(drawn)
+        suspects = set(members.liveness.suspects(now))
+        for name in members.liveness.quiet(now):
+            suspect = name in suspects
+            wait = settings.suspect_dial_s if suspect else settings.probe_after_s / 2
+            if name in members.peers and now - self._dialled.get(name, -1e9) >= wait:
+                targets.append(name)
+        # Time limits are too short for a far peer until it has answered a few times.
+        targets += filter(members.sites.may_be_far, sorted(members.peers - suspects))
+        if now >= self._next_unaware:
+            unaware = self._unaware.draw(members.unaware(), self.runtime.rng)
+            if unaware is not None:
+                self._next_unaware = now + settings.suspect_dial_s
+                targets.append(unaware)
+        for name in self._idle.thin_out(targets) + detours(members):
+            self.start(name)
+
+    def _offered(self) -> bool:
+        """
+        Whether this node, after its removal, may stop gossiping: a member has all of
+        its data and knows its view (R16).
+        """
+        mine, members = self.replica_set.replica.applied.vv, self.members
+        return any(
+            leq(mine, self.replica_set.of(peer).vv) and members.knows_view(peer)
+            for peer in members.peers
+        )
+
+    def start(self, peer: Name) -> Deferred[bool]:
+        """
+        Start a gossip exchange with a peer, or join one that is under way.
+
+        :returns: fires with whether the exchange succeeded; never fails.
+        """
+        ended: Deferred[bool] = Deferred()
+        if peer in self.under_way:
+            self.under_way[peer].append(ended)
+            return ended
+        self.under_way[peer] = [ended]
+        self._dialled[peer] = self.runtime.now()
+        self.exchanges += 1
+
+        def done(result: bool | Failure) -> None:
+            if isinstance(result, Failure):
+                self.outcomes[Outcome.FAILED] += 1
+                self._log.failure(
+                    "internal error during gossip with {peer}; trying again",
+                    failure=result,
+                    peer=peer,
+                )
+            for waiting in self.under_way.pop(peer):
+                waiting.callback(result is True)
+
+        ensureDeferred(self._exchange(peer)).addBoth(done)
+        return ended
+
+    async def _exchange(self, peer: Name) -> bool:
+        try:
+            outcome = await self._exchange_with(peer)
+        except PeerUnreachable:
+            # Not logged here, but once, when the peer is believed dead.
+            outcome = Outcome.UNREACHABLE
+        except DiskFull:
+            outcome = Outcome.DISK_FULL
+            self._log.debug("no disk space for the data that {peer} sent", peer=peer)
+        except PeerError as error:
+            timed_out = isinstance(error, PeerTimedOut)
+            outcome = Outcome.TIMED_OUT if timed_out else Outcome.BAD
+            if peer in self.members.peers:
+                self.warn(peer, error)
+        self.outcomes[outcome] += 1
+        self._pass_on_signs_of_life(peer)
+        return outcome in (Outcome.EQUAL, Outcome.EXCHANGED)
+
+    def _pass_on_signs_of_life(self, peer: Name) -> None:
+        for name in self._idle.to_tell(peer):
+            self.start(name)
+
+    async def _exchange_with(self, peer: Name) -> Outcome:
+        messenger, replica = self.messenger, self.replica_set.replica
+        mine, vv = messenger.header(), replica.durable.vv
+        view = self.members.reported_view
+        asked_at = self.runtime.moment()
+        hello = await self._ask(peer, Hello(mine))
+        if not isinstance(hello, HelloAnswer):
+            return Outcome.REFUSED
+        if hello.poll_me:
+            ensureDeferred(self.polls.poll(peer))
+        if hello.vectors is None:
+            self._equal(peer, mine, hello.header, vv, view, asked_s=asked_at.steady_s)
+            whole = join(vv, hello.early or EMPTY) if hello.header.whole else None
+            self.replica_set.told(peer, asked_at, vv, whole)
+            self._idle.exchanged(peer, self._dialled[peer], hello.header.digest)
+            return Outcome.EQUAL
+        if self._is_stranger(peer, View(hello.vectors.view)):
+            return Outcome.REFUSED
+        if self._learn(peer, hello.vectors):
+            had = hello.vectors.vv
+            whole = join(had, hello.vectors.dropped, hello.early or EMPTY)
+            self.replica_set.told(peer, asked_at, had, whole)
+        # The digests of a proxy and a replica differ even if both are idle.  A peer
+        # that cannot dial this node learns only from an exchange what it lacks.
+        if self._idle.has_no_news(peer, hello.header.digest) and not hello.poll_me:
+            outcome = Outcome.EQUAL
+        else:
+            outcome = await self._swap_deltas(peer, hello.header, hello.vectors)
+        if outcome is not Outcome.REFUSED:
+            self._idle.exchanged(peer, self._dialled[peer], hello.header.digest)
+        return outcome
+
+    async def _swap_deltas(
+        self, peer: Name, header: Header, vectors: Vectors
+    ) -> Outcome:
+        """Send a peer the writes that it lacks, and take those that this node lacks."""
+        messenger, replica = self.messenger, self.replica_set.replica
+        crosses = crosses_sites(self.members, peer)
+        delta, more = self._give(peer, header, vectors)
+        asked_s = self.runtime.now()
+        answer = await self._ask(
+            peer,
+            Exchange(
+                header=messenger.header(),
+                vectors=messenger.vectors(peer),
+                delta=delta,
+                pull_me=more,
+                one_part=crosses or not self.receiver.takes_parts,
+                wants=replica.holds_all and self.standing.pulling,
+            ),
+        )
+        if not isinstance(answer, ExchangeAnswer):
+            return Outcome.REFUSED
+        self._learn(peer, answer.vectors)
+        if answer.delta is not None:
+            await self._take(peer, answer.delta, answer.vectors, asked_s)
+        elif crosses:
+            self._pull_large(peer, answer.vectors)
+        return Outcome.EXCHANGED
+
+    def _pull_large(self, peer: Name, vectors: Vectors) -> None:
+        """
+        Pull a delta that a peer at another site has withheld, and then take the peer's
+        vectors as its report (R12).  Gossip with the peer goes on meanwhile (R41).
+        """
+        members, replica_set = self.members, self.replica_set
+        if not (replica_set.replica.holds_all and self.standing.pulling):
+            return
+        state = replica_set.of(peer)
+        before = members.last_loss, state.reported_at
+
+        def pulled(_: bool) -> None:
+            if (members.last_loss, state.reported_at) == before:
+                replica_set.learn_report(peer, vectors)
+
+        connect_s = self.runtime.settings.gossip_connect_s
+        self.pulls.pull(peer, connect_s=connect_s, large=True).addCallback(pulled)
+
+    def _is_stranger(self, peer: Name, theirs: View) -> bool:
+        """
+        Whether a peer is a removed member that has restarted with an empty store.
+
+        Such a peer must not get this node's view, or it would take part in the cluster
+        again.
+        """
+        members = self.members
+        if peer in members.peers or theirs.shares_name(members.view):
+            return False
+        members.peer(peer).view = theirs
+        return True
+
+    async def _ask(self, peer: Name, request: Hello | Exchange) -> PeerAnswer:
+        settings = self.runtime.settings
+        return await self.messenger.ask(
+            peer,
+            request,
+            connect_s=settings.gossip_connect_s,
+            total_s=settings.gossip_total_s,
+        )
+
+    def _give(
+        self, peer: Name, header: Header, vectors: Vectors
+    ) -> tuple[Delta | None, bool]:
+        """
+        Make the delta that a peer lacks, if it fits into one part.
+
+        :returns: the delta, and whether the peer should pull instead: it is too large.
+        """
+        if not header.holds_all or self._awaits_push(header, vectors):
+            return None, False
+        try:
+            delta = self._make(peer, vectors.vv, one_part=True)
+        except ValueDamaged as error:
+            self.warn(peer, error)
+            return None, False
+        return delta, delta is None
+
+    def _awaits_push(self, header: Header, vectors: Vectors) -> bool:
+        """Whether a delta would repeat a large value that is being pushed to a peer."""
+        serves = header.standing is Standing.SERVING
+        return serves and self.large_values.is_under_way(vectors.vv)
+
+    def _make(
+        self,
+        peer: Name,
+        base: VersionVector,
+        *,
+        one_part: bool,
+        staged: VersionVector = EMPTY,
+    ) -> Delta | None:
+        """Make a delta; between sites, ``one_part`` allows only a small one (R41)."""
+        if self.replica_set.bypassed_by():
+            return None
+        crosses = crosses_sites(self.members, peer)
+        scale = PART_SCALE if crosses and not one_part else 1
+        delta = self.sender.make(
+            peer, base, one_part=one_part, staged=staged, scale=scale
+        )
+        if delta is not None and crosses and one_part:
+            return delta if is_small(delta) else None
+        return delta
+
+    def answer_hello(self, peer: Name, request: Hello) -> HelloAnswer:
+        """Compare the digests, and send the vectors only if they differ."""
+        header = self.messenger.header()
+        equal = request.header.digest == header.digest
+        vectors = None if equal else self.messenger.vectors(peer)
+        # A node with a full disk fetches in vain, and must not hold up its site.
+        competes = request.fetches and not self.replica_set.committer.falls_behind
+        objects = competes and self.pulls.turn.objects(peer)
+        return HelloAnswer(header, vectors, objects, poll_me=self.polls.expects(peer))
+
+    def heard_hello(self, peer: Name, request: Hello) -> None:
+        """
+        Record that the sender of a ``Hello`` has the same data as this node, if their
+        digests are equal, and whether it announces work that blocks it.
+        """
+        if request.blocks:
+            self.members.expect_silence(peer)
+        if not request.awaits:
+            self._pass_on_signs_of_life(peer)
+        mine = self.messenger.header()
+        if request.header.digest == mine.digest:
+            vv, view = self.replica_set.replica.durable.vv, self.members.reported_view
+            self._equal(peer, mine, request.header, vv, view, asked_s=None)
+
+    async def answer_exchange(self, peer: Name, request: Exchange) -> ExchangeAnswer:
+        """Apply the writes that the peer has sent, and return those that it lacks."""
+        messenger = self.messenger
+        self._learn(peer, request.vectors)
+        if request.delta is not None:
+            try:
+                await self._take(peer, request.delta, request.vectors, asked_s=None)
+            except KVSError as error:
+                self.warn(peer, error)
+        if request.pull_me and crosses_sites(self.members, peer):
+            self._pull_large(peer, request.vectors)
+        elif request.pull_me:
+            self.pull(peer)
+        delta = None
+        if request.wants and not self._awaits_push(request.header, request.vectors):
+            delta = self._make(peer, request.vectors.vv, one_part=request.one_part)
+        return ExchangeAnswer(
+            header=messenger.header(), vectors=messenger.vectors(peer), delta=delta
+        )
+
+    async def _take(
+        self, peer: Name, delta: Delta, vectors: Vectors, asked_s: float | None
+    ) -> None:
+        """Apply a peer's delta, then take its vectors as its report (R12)."""
+        boot_id = self.members.peer(peer).boot_id
+        await self.receiver.take(peer, delta, asked_s)
+        # After a restart of the peer the report is void: it may have lost its data.
+        if self.members.peer(peer).boot_id == boot_id:
+            self.replica_set.learn_report(peer, vectors)
+
+    def answer_pull(self, peer: Name, request: Pull) -> PullAnswer:
+        self.replica_set.notice_clash(peer, request.base)
+        delta = self._make(
+            peer, request.base, one_part=request.one_part, staged=request.staged
+        )
+        header, durable = self.messenger.header(), self.replica_set.replica.durable
+        return PullAnswer(header, delta, {} if header.whole else dict(durable.dropped))
+
+    async def answer_push(
+        self, peer: Name, request: Push, on_applied: Callable[[], None] = lambda: None
+    ) -> PushAnswer | Refused:
+        """
+        Apply the fresh writes that a peer has pushed, and acknowledge them when they
+        are durable.  Pull from the peer if earlier writes are missing (R8).
+        """
+        replica = self.replica_set.replica
+        if replica.holds_all and self.members.sites.is_remote(peer):
+            is_taken = await self._apply_in_causal_order(peer, request)
+        else:
+            is_taken = self._apply_pushed(peer, request, request.versions)
+        if not is_taken:
+            self.pull(peer)
+            return PushAnswer({})
+        stored = self.replica_set.committer.durable(replica.last_commit)
+        on_applied()
+        try:
+            await stored
+        except DiskFull as error:
+            return Refused(error.status, str(error))
+        actors = {version.actor for version in request.versions}
+        return PushAnswer(dict(restrict(replica.durable.vv, sorted(actors))))
+
+    async def answer_speculative(
+        self, peer: Name, request: SpeculativePush, *, is_welcome: bool
+    ) -> PushAnswer:
+        """
+        Apply a speculative push, or decline it: it then comes again after its commit.
+
+        The answer names its writes unless this node certainly lacks them.
+        """
+        replica_set, versions = self.replica_set, request.versions
+        replica, before = replica_set.replica, replica_set.replica.applied_vv
+        if is_welcome and may_take(replica, versions):
+            self._apply_pushed(peer, request, versions)
+            after, last, now = replica.applied_vv, versions[-1].dot, self.runtime.now()
+            replica_set.taken = Taken(
+                peer, replica.last_commit, before, after, last, now
+            )
+        if not (versions and covers(replica.applied_vv, dot := versions[-1].dot)):
+            return PushAnswer({})
+        with suppress(DiskFull):
+            await replica_set.committer.durable(replica.last_commit)
+        return PushAnswer(restrict(replica.durable.vv, dot[:1]))
+
+    async def answer_preloaded(
+        self, peer: Name, request: PreloadedPush
+    ) -> PushAnswer | Refused:
+        """Answer a push that refers to preloaded values; pull if they are gone."""
+        try:
+            if push := self.large_values.completed(peer, request):
+                return await self.answer_push(peer, push)
+        finally:
+            self.large_values.forget(peer, request.tickets.values())
+        self.pull(peer)
+        return PushAnswer({})
+
+    def _apply_pushed(self, peer: Name, request: Push, versions: list[Version]) -> bool:
+        """Apply versions of a push; False, and none, if its sender has other cuts."""
+        replica = self.replica_set.replica
+        if request.cuts != cuts_id(replica.cuts.known):
+            return False
+        taken = replica.apply_push(versions, request.lamport, request.executed)
+        self.pushed += taken.taken
+        if taken.gap:
+            self.pull(peer)
+        return True
+
+    async def _apply_in_causal_order(self, peer: Name, request: Push) -> bool:
+        """
+        Apply a push from another site after the writes that it comes after; return
+        False if those do not arrive in time (R39).
+        """
+        replica, left = self.replica_set.replica, len(request.versions)
+        # The push of a missing write may wait for the answer to the push before it.
+        limit_s = self.runtime.settings.put_wait_s + 2 * self.members.longest_delay_s()
+        async for versions in in_causal_order(
+            self.runtime, replica, request.versions, limit_s=limit_s
+        ):
+            if self._apply_pushed(peer, request, versions):
+                self.replica_set.committer.kick()
+                left -= len(versions)
+        return not left
+
+    def pull(self, peer: Name) -> None:
+        """Pull from a peer soon, unless this node is receiving a large delta."""
+        if self.standing.pulling and self.receiver.receiving is None:
+            self.pulls.pull(peer, connect_s=self.runtime.settings.gossip_connect_s)
+
+    def _learn(self, peer: Name, vectors: Vectors) -> bool:
+        """
+        Record the view, the retired actors and the vectors that a peer has sent.
+
+        :returns: whether the vectors say what the peer has: both nodes have the same
+            cuts (R28).
+        """
+        replica_set, replica, view = (
+            self.replica_set,
+            self.replica_set.replica,
+            View(vectors.view),
+        )
+        known_view, self.members.peer(peer).view = self.members.peer(peer).view, view
+        if vectors.retired:
+            known = replica.applied.retired
+            replica.retire(Retired.decode(vectors.retired, known=known))
+            replica_set.committer.kick()
+        self.standing.view_changed(self.views.adopt(view, vectors.replica_count))
+        if not self.lost_writes.learn(peer, vectors.cuts):
+            if self.members.view.removed(peer):
+                # The peer has not confirmed its removal until its last version vector
+                # is known (R34).
+                self.members.peer(peer).view = known_view
+            return False
+        replica_set.of(peer).named = join(vectors.clock, vectors.dropped)
+        self.standing.heard_dropped(peer, vectors.dropped)
+        self.messenger.learn_vv(peer, vectors.vv)
+        replica_set.learn_report(peer, vectors)
+        if not replica.holds_all:
+            # Both are needed: the peer's version vector may cover a write without the
+            # writes that it depends on (H7).
+            replica.hear_clock(vectors.clock)
+            replica.hear_clock(vectors.vv)
+        return True
+
+    def _equal(
+        self,
+        peer: Name,
+        mine: Header,
+        theirs: Header,
+        vv: VersionVector,
+        view: View,
+        *,
+        asked_s: float | None,
+    ) -> None:
+        """
+        Record that a peer's digest equals this node's: the peer has exactly the writes
+        ``vv``, which counts as an empty delta.
+
+        :param view: the view that went into the digest; the peer may not know a later
+            one (R15).
+        :param asked_s: when this node asked for the peer's digest, if it did.
+        """
+        replica_set = self.replica_set
+        self.members.peer(peer).view = view
+        self.messenger.learn_vv(peer, vv)
+        # This node may have just begun to drop its data.
+        if theirs.whole and replica_set.keeps(vv):
+            state = replica_set.of(peer)
+            state.report, state.reported_at = vv, self.runtime.now()
+        checkable = mine.live_hash is not None and theirs.live_hash is not None
+        if checkable and mine.live_hash != theirs.live_hash:
+            replica_set.hash_mismatches += 1
+            if self._may_log("data differs", peer, every_s=60):
+                self._log.error(
+                    "{peer} has received the same writes, but its data differs: this "
+                    "is a bug; find out which node is wrong, stop it, empty its data "
+                    "directory and start it again",
+                    peer=peer,
+                )
+        # With K=1 no other member stores the data, but all know which one is first.
+        if replica_set.replica.holds_all and (theirs.holds_all or self.members.k == 1):
+            self.standing.completed(peer, theirs.standing, asked_s)
+
+    def warn(self, peer: Name, error: KVSError) -> None:
+        """Log a problem with a peer, at most every ten seconds."""
+        if self._may_log("failed", peer, every_s=10):
+            self._log.warn(
+                "message to or from {peer} failed: {error}", peer=peer, error=error
+            )
+
+    def _may_log(self, what: str, peer: Name, *, every_s: float) -> bool:
+        now = self.runtime.now()
+        if now - self._logged.get((what, peer), -math.inf) < every_s:
+            return False
+        self._logged[what, peer] = now
+        return True

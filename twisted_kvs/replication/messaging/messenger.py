@@ -1,0 +1,285 @@
+"""
+The only place that sends requests to peers.
+
+Every message between nodes carries a header with the state of its sender.  This module
+writes these headers, and passes on what it learns from those that come in: which peers
+are alive, what they have, and whether they serve.
+
+Rules: R1, identity; R20, retired actors; R23, the primary; R29, protocol version.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TypeVar
+
+from attrs import define
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.protocol import CommonProtocol
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.cluster.sites import CONNECT_TRIPS
+from twisted_kvs.core.causality import Name, VersionVector, leq
+from twisted_kvs.core.errors import PeerError, PeerRefused
+from twisted_kvs.core.gc.retired_actors import NOTHING
+from twisted_kvs.core.messages.peer import (
+    AnnounceView,
+    Cap,
+    Exchange,
+    Header,
+    Hello,
+    Join,
+    NextPart,
+    PeerAnswer,
+    PeerRequest,
+    Pull,
+    Push,
+    PushAnswer,
+    RedisAddress,
+    Vectors,
+)
+from twisted_kvs.core.messages.retired_markers import convert_pasts, grow, shrink
+from twisted_kvs.core.release import RELEASE
+from twisted_kvs.core.versions import Version
+from twisted_kvs.peers.api import PeerTransport, Reply
+from twisted_kvs.replication.catch_up_state import OwnStanding
+from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.replication.replica_set import ReplicaSet
+
+_Message = TypeVar("_Message", bound=PeerRequest | PeerAnswer)
+_WITHOUT_MARKERS = PushAnswer
+"""Its vector has only the actors of one push (R20)."""
+UNDIALLABLE_PROTOCOL = 10
+"""From this version on, headers name undiallable members, and these poll."""
+AGREED_ONLY = Hello, Exchange, Pull, NextPart, Push, AnnounceView, Join
+"""Requests that are always sent in the protocol version that all members have agreed
+on, never in a newer, assumed one.  They must reach members of an older release, or this
+node would not learn of those (R29)."""
+
+
+@define(eq=False, repr=False, slots=False)
+class Messenger:
+    """Sends requests to peers, with this node's state in each."""
+
+    _log = Logger()
+
+    _runtime: Runtime
+    _members: Members
+    _replica_set: ReplicaSet
+    _standing: OwnStanding
+    _primary_order: PrimaryOrder
+    _protocol: CommonProtocol
+    _transport: PeerTransport
+
+    def __attrs_post_init__(self) -> None:
+        self.keys_at_risk: list[str] = []
+        """Sent in each header; ``PatternAdvice`` adds to it."""
+        self._redis: Callable[[], RedisAddress | None] = lambda: None
+
+    def announce(self, redis: Callable[[], RedisAddress | None]) -> None:
+        """Set the function that gives the Redis address for this node's headers."""
+        self._redis = redis
+
+    async def ask(
+        self, peer: Name, request: PeerRequest, *, connect_s: float, total_s: float
+    ) -> PeerAnswer:
+        """
+        Send a request to a peer, and learn from the header of its answer.
+
+        :raises PeerError: as ``PeerTransport.ask`` does.
+        """
+        return await self.send(peer, request, connect_s=connect_s, total_s=total_s)
+
+    def send(
+        self, peer: Name, request: PeerRequest, *, connect_s: float, total_s: float
+    ) -> Deferred[PeerAnswer]:
+        """Do the same as ``ask``, without the cost of a coroutine."""
+        protocol, for_all = self._protocol, isinstance(request, AGREED_ONLY)
+        asked_at = self._runtime.now()
+        return self._transport.ask(
+            peer,
+            self.written_for(peer, request),
+            connect_s=connect_s + CONNECT_TRIPS * self._members.sites.delay_s(peer),
+            total_s=total_s,
+            version=protocol.agreed if for_all else protocol.version,
+        ).addBoth(self._learn, peer, asked_at)
+
+    def _learn(self, reply: Reply | Failure, peer: Name, asked_at: float) -> PeerAnswer:
+        if isinstance(reply, Failure):
+            if isinstance(reply.value, PeerError):
+                refused = isinstance(reply.value, PeerRefused)
+                self._members.failed(peer, asked_at=asked_at, refused=refused)
+            reply.raiseException()
+        self._members.sites.measured(peer, asked_at, self._replica_set.of(peer).lag_s)
+        self.heard(peer, reply.boot_id)
+        self._members.answered(peer)
+        header = getattr(reply.answer, "header", None)
+        if header is not None:
+            self.learn_header(peer, reply.boot_id, header)
+        return self.read(reply.answer)
+
+    def try_once(
+        self, peer: Name, ask: PeerRequest, limit_s: float, total_s: float = 0.0
+    ) -> Deferred[Reply]:
+        """
+        Send a request without learning from the outcome: a busy peer may miss the short
+        limit, and a poll is answered late.  The vectors of the answer may have markers.
+
+        :param total_s: if given, ``limit_s`` applies only to connecting.
+        """
+        return self._transport.ask(
+            peer,
+            self.written_for(peer, ask),
+            connect_s=limit_s,
+            total_s=total_s or limit_s,
+            version=self._protocol.version,
+        )
+
+    def read(self, message: _Message) -> _Message:
+        """
+        Return a received message with its markers expanded (R20).
+
+        :raises BadPeerMessage: if this node does not know one of the markers.
+        """
+        if isinstance(message, _WITHOUT_MARKERS):
+            return message
+        return grow(message, self._replica_set.replica.durable.retired)
+
+    def written_for(self, peer: Name, message: _Message) -> _Message:
+        """Shorten the vectors of a message by a marker, if the peer knows that."""
+        retired = self._replica_set.replica.durable.retired
+        if not retired.head or isinstance(message, _WITHOUT_MARKERS):
+            return message
+        known = self._replica_set.of(peer).retired == retired.head
+        generation = retired.head if known else NOTHING
+        if isinstance(message, Push):
+            # The same for all peers, so that its size is known when it is queued.
+            generation = self._replica_set.replica.shared_generation
+        return shrink(message, retired, generation)
+
+    def as_pushed(self, versions: Sequence[Version]) -> Sequence[Version]:
+        """Return versions with the markers that a push gives them, to measure them."""
+        replica = self._replica_set.replica
+        retired, shared = replica.durable.retired, replica.shared_generation
+        if not shared:
+            return versions
+        return convert_pasts(versions, lambda past: retired.pack(past, shared))
+
+    def close(self) -> None:
+        self._transport.close()
+
+    def header(self) -> Header:
+        """Return the header for a message to a peer, with this node's present state."""
+        replica, result = self._replica_set.replica, self._replica_set.committer.result
+        durable = replica.durable
+        checkable = replica.holds_all and not result.unfolded
+        may_tell = self._protocol.version >= UNDIALLABLE_PROTOCOL
+        return Header(
+            actor=replica.actor,
+            lamport=durable.lamport,
+            standing=self._standing.level,
+            holds_all=replica.holds_all,
+            digest=self._replica_set.digest(),
+            live_hash=result.live_hash if checkable else None,
+            ages_ms=self._members.liveness.ages_ms(self._runtime.now()),
+            retired=durable.retired.head,
+            whole=leq(durable.dropped, durable.vv),
+            log=durable.retired.log,
+            wall_us=self._runtime.wall_us(),
+            speaks=self._protocol.speaks,
+            protocol=self._protocol.agreed,
+            place=self._primary_order.place,
+            uses=self._protocol.version,
+            redis=self._redis(),
+            release=RELEASE,
+            auth=self._runtime.auth_marks()[0],
+            site=self._runtime.settings.site,
+            cap=Cap.of(self._runtime.settings),
+            bypass=replica.bypass,
+            lag_ms=round(self._runtime.turn.lag_s * 1000),
+            doubled=self._members.doubled(),
+            patterns_mark=self._runtime.settings.patterns_mark,
+            held_back=tuple(sorted(self._primary_order.held_back)),
+            keys_at_risk=tuple(self.keys_at_risk),
+            parts_stored=replica.staging.parts_stored,
+            undiallable=self._primary_order.undiallable() if may_tell else (),
+        )
+
+    def vectors(self, peer: Name) -> Vectors:
+        """
+        Return this node's durable vectors, view, K and retired actors, for a peer.
+        """
+        replica = self._replica_set.replica
+        durable, entries = replica.durable, self._members.reported_view.entries
+        same = self._replica_set.of(peer).log == durable.retired.log
+        held_back = replica.held_back
+        return Vectors(
+            vv=durable.vv,
+            clock=replica.reported_clock,
+            view=dict(entries),
+            replica_count=replica.membership.replica_count if entries else None,
+            retired=b"" if same else durable.retired.encode(),
+            dropped=dict(durable.dropped),
+            cuts=dict(durable.cuts),
+            held_back=None if held_back is None else dict(held_back),
+        )
+
+    def heard(self, peer: Name, boot_id: int) -> None:
+        """Record a verified message of a peer: it is alive, and may have restarted."""
+        self._primary_order.reconsider()
+        if self._members.heard(peer, boot_id):
+            self._replica_set.restarted(peer)
+            self._standing.restarted(peer)
+
+    def learn_header(self, peer: Name, boot_id: int, header: Header) -> None:
+        """Learn the state of a peer from the header of a message that was ``heard``."""
+        self._protocol.heard(peer, header)
+        self._members.heard_site(peer, header.site)
+        replica, state = self._replica_set.replica, self._replica_set.of(peer)
+        state.standing = header.standing
+        state.holds_all = header.holds_all
+        # A request and an answer may overtake each other.  A node that forgot a
+        # replica's place in the failover order could become a second primary (R23).
+        if header.place or header.wall_us > state.wall_us:
+            state.place, state.held_back = header.place, header.held_back
+        state.actor, state.redis = header.actor, header.redis
+        state.retired, state.log = header.retired, header.log
+        state.wall_us, state.release = header.wall_us, header.release
+        state.auth, state.cap, state.bypass = header.auth, header.cap, header.bypass
+        state.lag_s, state.patterns_mark = header.lag_ms / 1000, header.patterns_mark
+        state.keys_at_risk = header.keys_at_risk
+        state.parts_stored, state.undiallable = header.parts_stored, header.undiallable
+        state.clock_ahead_s = (header.wall_us - self._runtime.wall_us()) / 1e6
+        state.clock_ahead_s += self._members.sites.delay_s(peer) / 2
+        self._members.liveness.heard_of(header.ages_ms, self._runtime.now())
+        replica.hear_lamport(header.lamport)
+        self._replica_set.share_generation()
+        hears_double = self._runtime.me in header.doubled
+        if hears_double and not state.hears_double:
+            self._log.warn(
+                "{peer} hears two processes under this node's name; stop one of the "
+                "two, or give it a name of its own",
+                peer=peer,
+            )
+        state.hears_double = hears_double
+        if header.actor == replica.actor and boot_id != self._runtime.boot_id:
+            self._log.error(
+                "{peer} uses this node's identity {actor}; continuing under a new "
+                "identity",
+                peer=peer,
+                actor=header.actor,
+            )
+            replica.take_incarnation(self._runtime.rng)
+        self._standing.heard_header()
+
+    def learn_vv(self, peer: Name, vv: VersionVector) -> None:
+        """
+        Record a peer's version vector, and check it for writes under this node's
+        identity that this node never made, as after cloning a machine (R1).
+        """
+        self._replica_set.of(peer).vv = vv
+        self._replica_set.notice_clash(peer, vv)
+        self._standing.heard_vv(peer)

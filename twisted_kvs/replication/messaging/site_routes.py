@@ -1,0 +1,236 @@
+"""
+Saves bandwidth on the links between sites (R41).
+
+One node of a site at a time has the *turn* to fetch large deltas from other sites.  A
+peer at another site is *idle* while it knows this node's present state.  Idle sites
+gossip only as often as the failure detector needs, through one node each, their
+*gateways*.  Neither rule is needed for safety: if one fails, bytes cross a link twice.
+
+Rules: R12, stable; R41, links between sites.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import NamedTuple
+
+from attrs import define
+from msgspec.structs import replace
+from twisted.internet.defer import ensureDeferred, gatherResults
+from twisted.internet.task import deferLater
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import Name, join, leq
+from twisted_kvs.core.messages.peer import Delta, Hello, Standing
+from twisted_kvs.replication.replica_set import ReplicaSet
+
+from .messenger import Messenger
+from .probes import Probes
+
+SMALL_BYTES = 16 * 1024
+"""A larger delta crosses a link between sites only in its receiver's turn (R41)."""
+ENTRY_BYTES = 64
+"""The rough size of a version without key and value, or of a request's record."""
+PART_SCALE = 4
+"""The parts of a delta have this many times the bytes between sites, where the link is
+unused for a round trip after each part."""
+TURN_RETRY_S = 0.1
+"""How often a node asks its site again for the turn to fetch."""
+HEARTBEAT = 0.25
+"""The gateways of idle sites gossip in the first round after this share of
+``dead_after_s``."""
+SITE_SILENT, MEMBER_SILENT = 0.55, 0.7
+"""A node gossips with all members of an idle site at once if all of them, or any one,
+have been silent for this share of ``dead_after_s``.  The shares allow for the delay of
+signs of life, which two gateways relay."""
+REFRESH_S = 25.0
+"""An idle replica gossips with each member at another site this often: before
+their connection is closed as unused, since a TLS handshake costs more than gossip."""
+
+
+def crosses_sites(members: Members, peer: Name) -> bool:
+    """Whether this node and a peer both name a site, and not the same one."""
+    sites = members.sites
+    return bool(sites.own and sites.of(peer)) and sites.is_remote(peer)
+
+
+def is_small(delta: Delta) -> bool:
+    """Whether a delta may cross a link between sites without the turn."""
+    size = sum([len(v.key) + len(v.value or b"") for v in delta.versions])
+    entries = len(delta.versions) + len(delta.executed)
+    return size + entries * ENTRY_BYTES <= SMALL_BYTES
+
+
+def neighbours(members: Members) -> list[Name]:
+    """List the other live members of this node's site that answer it."""
+    return [
+        name
+        for name in sorted(members.alive() & members.peers)
+        if members.sites.is_local(name) and members.peer(name).failed_since is None
+    ]
+
+
+def detours(members: Members) -> list[Name]:
+    """
+    List the members to gossip with in every round, because the link to a live member
+    at another site fails: signs of life must pass up to two other nodes in time.
+    """
+    live = [name for name in sorted(members.alive()) if crosses_sites(members, name)]
+    working = [name for name in live if members.peer(name).failed_since is None]
+    if working == live:
+        return []
+    one_per_site = {members.sites.of(name): name for name in working}
+    return [*one_per_site.values(), *neighbours(members)]
+
+
+class FetchTurn:
+    """Mutual exclusion within a site for fetching a large delta from another site."""
+
+    def __init__(
+        self, runtime: Runtime, members: Members, messenger: Messenger
+    ) -> None:
+        self._runtime, self._members, self._messenger = runtime, members, messenger
+        self._probes = Probes(runtime, messenger)
+        self._asking = self._yielded = self._held = False
+
+    async def take(self) -> bool:
+        """Wait up to ``gossip_progress_s`` for the turn; return whether it came."""
+        runtime = self._runtime
+        until = runtime.now() + runtime.settings.gossip_progress_s
+        while self._asking or self._held or not await self._ask():
+            if runtime.now() >= until:
+                return False
+            await deferLater(runtime.clock, TURN_RETRY_S)
+        return True
+
+    async def _ask(self) -> bool:
+        hello = Hello(self._messenger.header(), fetches=True)
+        near = neighbours(self._members)
+        self._asking, self._yielded = True, False
+        try:
+            answers = await gatherResults(
+                [ensureDeferred(self._probes.ask(n, hello)) for n in near]
+            )
+        finally:
+            self._asking = False
+        self._held = not (self._yielded or any(a and a.objects for a in answers))
+        return self._held
+
+    def release(self) -> None:
+        self._held = False
+
+    def objects(self, asker: Name) -> bool:
+        """
+        Whether to refuse ``asker`` the turn: this node has it, or is asking for it too
+        and has not yielded to a node whose name sorts first.
+        """
+        self._yielded |= asker < self._members.me
+        return self._held or (self._asking and not self._yielded)
+
+
+class _Exchanged(NamedTuple):
+    """When a successful gossip exchange began, and the peer's digest in it."""
+
+    at: float = -math.inf
+    digest: bytes = b""
+
+
+@define(eq=False, repr=False, slots=False)
+class IdleLinks:
+    """Thins out gossip with other sites while there is nothing to exchange."""
+
+    _runtime: Runtime
+    _members: Members
+    _replica_set: ReplicaSet
+    _messenger: Messenger
+
+    def __attrs_post_init__(self) -> None:
+        self._state: object = None
+        self._changed_at = math.inf
+        self._exchanged: dict[Name, _Exchanged] = {}
+
+    def exchanged(self, peer: Name, began_at: float, digest: bytes) -> None:
+        """Record a successful exchange that this node has started."""
+        if crosses_sites(self._members, peer):
+            self._exchanged[peer] = _Exchanged(began_at, digest)
+
+    def has_no_news(self, peer: Name, digest: bytes) -> bool:
+        """
+        Whether neither an idle peer nor this node has changed since their exchange.
+        """
+        return peer in self._idle_peers() and self._exchanged[peer].digest == digest
+
+    def to_tell(self, peer: Name) -> list[Name]:
+        """
+        List the members of this site that get an idle peer's signs of life at once.
+
+        By the next round these may be so old that the members would probe the other
+        site themselves.
+        """
+        is_idle = peer in self._exchanged and peer in self._idle_peers()
+        return neighbours(self._members) if is_idle else []
+
+    def thin_out(self, targets: list[Name]) -> list[Name]:
+        """
+        Return the peers to gossip with in this round: the targets that are not idle,
+        and the idle peers that the failure detector needs to hear from now.
+        """
+        idle, sites = self._idle_peers(), self._members.sites
+        chosen = [name for name in targets if name not in idle]
+        for site in sorted({sites.of(name) or "" for name in idle}):
+            chosen += self._due([n for n in idle if sites.of(n) == site])
+        return chosen
+
+    def _due(self, peers: list[Name]) -> list[Name]:
+        """
+        List the members to gossip with so that two idle sites hear of each other.
+
+        :param peers: the idle members of the other site, in view order.
+        """
+        members, now = self._members, self._runtime.now()
+        dead_after_s = self._runtime.settings.dead_after_s
+        silent_s = [members.liveness.last_heard_s(n, now) or 0.0 for n in peers]
+        site_is_silent = min(silent_s) >= dead_after_s * SITE_SILENT
+        if site_is_silent or max(silent_s) >= dead_after_s * MEMBER_SILENT:
+            return peers
+        ages_s = {name: now - self._exchanged[name].at for name in peers}
+        due = [n for n in peers if members.is_replica and ages_s[n] >= REFRESH_S]
+        near, rank = neighbours(members), members.view.order.index
+        if all(rank(members.me) < rank(name) for name in near):
+            # This node is its site's gateway, and passes on the signs of life.
+            calls = rank(members.me) < rank(peers[0]) and not due
+            if calls and min(ages_s.values()) >= dead_after_s * HEARTBEAT:
+                due.append(peers[0])
+            due += near
+        return due
+
+    def _idle_peers(self) -> list[Name]:
+        """List the live members at other sites that know this node's present state."""
+        members = self._members
+        if not self._exchanged or members.removed:
+            return []
+        self._note_changes()
+        # Give news the time to reach all members, and to change their reports (R12).
+        since = self._changed_at + self._runtime.settings.probe_after_s
+        return [
+            name
+            for name in members.view.order
+            if self._exchanged.get(name, _Exchanged()).at >= since
+        ]
+
+    def _note_changes(self) -> None:
+        members, replica = self._members, self._replica_set.replica
+        header = replace(self._messenger.header(), lamport=0, ages_ms={}, wall_us=0)
+        live = members.alive() & members.peers
+        state = header, replica.reported_clock, live, members.last_loss
+        known = join(replica.durable.clock, *[self._replica_set.of(n).vv for n in live])
+        is_behind = members.is_replica and not (
+            header.standing is Standing.SERVING and leq(known, replica.durable.vv)
+        )
+        # A member behind a broken link is heard of only through the gossip of others.
+        is_cut = any(members.peer(name).failed_since is not None for name in live)
+        is_cut |= any(members.me in self._replica_set.of(n).undiallable for n in live)
+        if state != self._state or is_behind or is_cut or members.leaving():
+            self._state, self._changed_at = state, self._runtime.now()
+            self._exchanged.clear()

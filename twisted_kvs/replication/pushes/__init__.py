@@ -1,0 +1,1 @@
+"""Sends fresh writes to the other replicas at once, and receives theirs."""

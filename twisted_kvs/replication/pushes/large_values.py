@@ -1,0 +1,248 @@
+"""
+Preloading: a large value reaches the disks of the replicas before its version exists.
+
+Commits and pushes keep their order, so each small write would wait for the large one
+before it.  A node therefore first writes a large value to its store, and sends it to
+the near replicas, both in pieces.  Commit and push then only refer to it (R8).
+
+Invariant: preloading changes no state of a replica.  Where it fails, the commit, the
+push or a pull carries the whole value.
+
+Rule: R8, eager push.
+"""
+
+from __future__ import annotations
+
+import io
+from collections import deque
+from collections.abc import AsyncIterator, Iterable
+from contextlib import ExitStack, asynccontextmanager
+from dataclasses import KW_ONLY, dataclass
+
+from msgspec.structs import asdict, replace
+from twisted.internet.defer import (
+    CancelledError,
+    Deferred,
+    DeferredLock,
+    ensureDeferred,
+)
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import Dot, Name, VersionVector, covers, leq
+from twisted_kvs.core.errors import Overloaded, PeerError
+from twisted_kvs.core.messages.peer import (
+    Preload,
+    PreloadAnswer,
+    PreloadedPush,
+    Push,
+    Refused,
+)
+from twisted_kvs.core.replica.state import Commit
+from twisted_kvs.core.settings import LARGE_BYTES, MIB, transfer_s
+from twisted_kvs.core.values import UNREAD
+from twisted_kvs.replication.messaging.messenger import Messenger
+from twisted_kvs.replication.replica_set import ReplicaSet
+
+PIECE_BYTES = MIB
+RECEIVED_BYTES_MAX = 65 * MIB
+"""Limit for the preloaded values of peers in memory: four of the largest."""
+KEPT_S = 5.0
+"""How long a preloaded value waits for its next piece or for its push."""
+PUSH_S = 2.0
+"""For this long after its commit, gossip leaves a large version to its push."""
+RECENT_MAX = 64
+
+
+@dataclass(slots=True)
+class _Received:
+    """A large value that a peer preloads at this node."""
+
+    length: int
+    until: float
+    pieces: io.BytesIO
+    value: bytes = b""
+    """The whole value; empty until its last piece has arrived."""
+
+
+@dataclass(eq=False, repr=False)
+class LargeValues:
+    """Preloads large values at this node and its peers, and takes those of peers."""
+
+    runtime: Runtime
+    members: Members
+    replica_set: ReplicaSet
+    _: KW_ONLY
+    messenger: Messenger
+
+    def __post_init__(self) -> None:
+        self._storage = self.replica_set.storage
+        self._one_at_a_time = DeferredLock()
+        self._stopped = False
+        self._sending: list[Deferred[None]] = []
+        """The transfers of the write that preloads now."""
+        self._sent: dict[int, dict[Name, int]] = {}
+        """For the ``id`` of each value: the peers that have it, with its ticket."""
+        self._received: dict[tuple[Name, int], _Received] = {}
+        self._vv = self.replica_set.replica.durable.vv
+        self._recent: deque[tuple[float, VersionVector, Dot]] = deque(maxlen=RECENT_MAX)
+        """For the latest large versions: the time of the commit, the version vector
+        before it, and the dot."""
+
+    def stop(self) -> None:
+        """Refuse the writes whose values are not preloaded yet."""
+        self._stopped = True
+        for sent in list(self._sending):
+            sent.cancel()  # Its peer may be silent for longer than a stop waits.
+
+    def _check_running(self) -> None:
+        if self._stopped:
+            raise Overloaded("this node is stopping")
+
+    async def _store(self, key: str, value: bytes) -> None:
+        await self._storage.preload(value)
+        # Cache the old value, which the write is going to read.
+        antichains = self.replica_set.replica.antichains
+        if not (self._stopped or antichains.is_in_memory(key)):
+            await self._storage.prefetch(key)
+        self._check_running()
+        antichains.applied(key)
+
+    # At the node that writes.
+
+    @asynccontextmanager
+    async def preloaded(
+        self, writes: AsyncIterator[tuple[str, bytes]]
+    ) -> AsyncIterator[None]:
+        """
+        Preload large values, for the commits and pushes within the context.
+
+        :param writes: keys with their new values.
+        :raises Overloaded: if the node stops meanwhile.
+        """
+        with ExitStack() as ending:
+            async with self._one_at_a_time:
+                self._sending = sending = []
+                async for key, value in writes:
+                    self._check_running()
+                    ending.callback(self._storage.end_preload, value)
+                    ending.callback(self._sent.pop, id(value), None)
+                    self._sent[id(value)] = {}
+                    for peer in self._near_replicas():
+                        sending.append(ensureDeferred(self._send(peer, key, value)))
+                        sending[-1].addErrback(lambda end: end.trap(CancelledError))
+                    await self._store(key, value)
+                for sent in sending:
+                    await sent
+                self._check_running()
+            yield
+
+    def _near_replicas(self) -> list[Name]:
+        members = self.members
+        return [
+            peer
+            for peer in members.replicas()
+            if peer != members.me
+            if not (members.skipped(peer) or members.sites.is_distant(peer))
+            if members.peer(peer).failed_since is None
+        ]
+
+    async def _send(self, peer: Name, key: str, value: bytes) -> None:
+        runtime, holders = self.runtime, self._sent[id(value)]
+        # Random, so that a process of the same name does not continue this value.
+        ticket, settings = runtime.rng.getrandbits(62), runtime.settings
+        until = runtime.now() + transfer_s(len(value))
+        for at in range(0, len(value), PIECE_BYTES):
+            if self._stopped or runtime.now() >= until:
+                return
+            piece = Preload(ticket, key, len(value), at, value[at : at + PIECE_BYTES])
+            try:
+                answer = await self.messenger.ask(
+                    peer,
+                    piece,
+                    connect_s=settings.connect_s,
+                    total_s=settings.gossip_progress_s,
+                )
+            except PeerError:
+                self.members.skip(peer)
+                return
+            if not isinstance(answer, PreloadAnswer):
+                return
+        holders[peer] = ticket
+
+    def shortened(self, peer: Name, push: Push) -> Push:
+        """Return a push without the values that are preloaded at a peer."""
+        versions, tickets = list(push.versions), {}
+        for at, version in enumerate(versions):
+            if peer in (holders := self._sent.get(id(version.value), {})):
+                tickets[at] = holders.pop(peer)
+                versions[at] = replace(version, value=UNREAD)
+        fields = asdict(push) | {"versions": versions, "tickets": tickets}
+        return PreloadedPush(**fields) if tickets else push
+
+    # At the other replicas.
+
+    async def answer(self, peer: Name, piece: Preload) -> PreloadAnswer | Refused:
+        """Take a piece of a peer's large value; after the last one, store the value."""
+        name, until = (peer, piece.ticket), self.runtime.now() + KEPT_S
+        held = sum([one.length for one in self._received.values()])
+        if not piece.position and held + piece.length <= RECEIVED_BYTES_MAX:
+            room = io.BytesIO(bytes(piece.length))
+            self._received.setdefault(name, _Received(piece.length, until, room))
+        found = self._received.get(name)
+        if found is None:
+            return Refused(Overloaded.status, "no room for this value; push it whole")
+        end = piece.position + len(piece.content)
+        if piece.position > found.pieces.tell() or end > found.length:
+            return Refused(400, "the piece does not continue its value")
+        if piece.position == found.pieces.tell():  # Else the message is a duplicate.
+            found.until = until
+            found.pieces.write(piece.content)
+            if end == found.length:
+                found.value = found.pieces.getvalue()
+                await self._store(piece.key, found.value)
+        return PreloadAnswer()
+
+    def completed(self, peer: Name, push: PreloadedPush) -> Push | None:
+        """Return a push with its preloaded values; None if one of them is missing."""
+        versions = list(push.versions)
+        for at, ticket in push.tickets.items():
+            found = self._received.get((peer, ticket))
+            if found is None or not found.value or at >= len(versions):
+                return None
+            if versions[at].value != UNREAD:
+                return None
+            versions[at] = replace(versions[at], value=found.value)
+        return replace(push, versions=versions, tickets={})
+
+    def forget(self, peer: Name, tickets: Iterable[int]) -> None:
+        """Drop preloaded values of a peer, except where a commit has used them."""
+        for ticket in tickets:
+            if (found := self._received.pop((peer, ticket), None)) and found.value:
+                self._storage.end_preload(found.value)
+
+    def forget_idle(self) -> None:
+        """Drop peers' preloaded values whose next piece or push is ``KEPT_S`` late."""
+        for (peer, ticket), found in list(self._received.items()):
+            if found.until < self.runtime.now():
+                self.forget(peer, [ticket])
+
+    # For gossip.
+
+    def committed(self, commit: Commit) -> None:
+        """Note the large versions of a durable commit, for ``is_under_way``."""
+        for version in commit.insert:
+            if len(version.value or b"") > LARGE_BYTES:
+                self._recent.append((self.runtime.now(), self._vv, version.dot))
+        self._vv = commit.state.vv
+
+    def is_under_way(self, vv: VersionVector) -> bool:
+        """
+        Whether a large version is probably being pushed to the peer with ``vv``: it is
+        recent, and the peer lacks it, but has all that this node had before it.
+        """
+        since = self.runtime.now() - PUSH_S
+        return any(
+            at > since and not covers(vv, dot) and leq(before, vv)
+            for at, before, dot in self._recent
+        )

@@ -1,0 +1,1 @@
+"""One connection of a Redis client: its input, its replies and its limits."""

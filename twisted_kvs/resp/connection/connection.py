@@ -1,0 +1,677 @@
+"""
+One connection of a Redis client: it reads commands, runs them, and sends the replies.
+
+Invariants: commands run in the order in which they came, and one that waits, as for the
+disk, blocks the next ones.  Many clients send a whole pipeline before they read, so
+input is kept, up to a limit, while replies are unread.  What has arrived runs even if
+the client closes the connection, however long it has waited.
+
+Most Redis clients do not repeat a command that was refused.  So they wait for a busy
+node, and for a while for one that is overloaded.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import Enum, auto
+from typing import Any
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import (
+    IHalfCloseableProtocol,
+    IPushProducer,
+)
+from twisted.internet.protocol import Protocol, connectionDone
+from twisted.python.failure import Failure
+from zope.interface import implementer
+
+from twisted_kvs.commands.replies import NoArray, RedisError, Reply
+from twisted_kvs.core.errors import (
+    KVSError,
+    Overloaded,
+    TooLarge,
+    Unanswered,
+    Unauthorized,
+)
+from twisted_kvs.core.messages.requests import WRITES_MAX
+from twisted_kvs.limits.admission import ANSWER_BYTES_MAX
+from twisted_kvs.limits.deliveries import Deliveries
+from twisted_kvs.limits.outbox import Outbox
+from twisted_kvs.limits.port import Port
+from twisted_kvs.peers.sockets.tls import HANDSHAKE
+from twisted_kvs.resp.client import RedisClient, RedisPortState
+from twisted_kvs.resp.commands.multi import BRACKETS
+from twisted_kvs.resp.commands.subscriptions import leave_all
+from twisted_kvs.resp.fast_path import FEW_WRITES, Answered, fits_fast_path
+from twisted_kvs.resp.reader import CommandReader, ProtocolFault, split_commands
+from twisted_kvs.resp.running.interpreter import Interpreter
+from twisted_kvs.resp.running.pipeline import PipelineBatch
+from twisted_kvs.resp.tracing import NOT_BEGUN
+from twisted_kvs.resp.wire import encode, encode_error
+
+from .closing import Closing
+from .overload import FREE_BYTES, InputMemory, OverloadWait
+from .request_log import RequestLog
+
+READ_AHEAD_BYTES = 64 * 1024
+"""A connection stops reading while more input than this waits to run, unless the client
+is blocked, waits long, or reads no replies."""
+UNREAD_BYTES_MAX = 64 * 1024
+"""While more bytes of replies are unread, the next command waits."""
+MESSAGES_BYTES_MAX = 8 * 1024 * 1024
+"""A subscriber that leaves more bytes unread is disconnected by the next message."""
+COMMAND_S = 30.0
+"""Time limit for a client to send the rest of a command."""
+CLOSE_S = 15.0
+"""Time limit for a client to read its last replies when the connection closes."""
+RETRY_S = 0.02
+REMOVED_S = 0.5
+"""A removed node closes older connections, so that their clients look for a master.
+Until then they can read why their commands are refused."""
+_GREETINGS = frozenset(b"AUTH CLIENT HELLO PING READONLY SELECT SENTINEL".split())
+"""Handshake commands.  A draining node stays connected for the command after them."""
+_CUT_OFF = "this node stops before the command has ended, so it may have been executed"
+_OF_HTTP = (b"POST", b"HOST:")
+"""Words that reveal HTTP and end a connection: a web form could smuggle in commands."""
+
+
+class RedisStage(Enum):
+    """The state of a connection."""
+
+    READING = auto()
+    """Commands run as they arrive."""
+    RUNNING = auto()
+    """A command has begun and waits, for example for the disk."""
+    DELAYED = auto()
+    """A command is held back by overload, or until other clients have had a turn."""
+    CLOSING = auto()
+    """The connection runs no more commands, or is closed."""
+
+
+READING, RUNNING, DELAYED, CLOSING = RedisStage
+
+
+@implementer(IHalfCloseableProtocol, IPushProducer)
+class RedisConnection(Protocol):
+    """One Redis connection: reads commands, runs them in order, sends the replies."""
+
+    transport: Any
+    outbox: Outbox
+    client: RedisClient
+    _interpreter: Interpreter
+    _batch_max = WRITES_MAX
+    """How many pipelined commands may share a request; lowered if not all could run."""
+    stage = READING
+    _begun = NOT_BEGUN
+    _reads = _paused = _outlived_pause = False
+    """Whether ``_read_on`` is on the stack; the transport is paused; the connection is
+    older than the last pause of this process."""
+    _is_ready = False
+    """Whether the connection is idle, so that a command may take the shortcut."""
+    _is_alone = False
+    """Whether the running command took the shortcut, and nothing has happened since."""
+    _began = 0.0
+    """When the connection began with the input of the running command."""
+    _greets = True
+    """Whether the last command was a handshake such as HELLO, or there was none."""
+    _since = 0.0
+    """When the incomplete command began to arrive, or the connection began to close."""
+    _closing: Closing | None = None
+    """Set when the node wants to close the connection."""
+    _holds_pops = False
+    """Whether the last reply waits in the outbox, and has pops."""
+
+    def __init__(
+        self, port: Port, shared: RedisPortState, log: RequestLog | None
+    ) -> None:
+        self._port, self._shared, self._log = port, shared, log
+        self._batches = log is None and shared.node.door.has_shortcuts
+        """Whether commands may run together; the log needs each by itself."""
+        self._state, self._now = port.state, port.reactor.seconds
+        self._reader = CommandReader(port.state.settings.body_bytes_max)
+        self._memory, self._overload_wait = InputMemory(port.state), OverloadWait()
+        self._kept: list[list[bytes] | KVSError] = []
+        """Parsed commands or parse errors that have yet to run, in reverse order."""
+
+    def connectionMade(self) -> None:
+        """Register the client; Redis clients speak first."""
+        transport, shared = self.transport, self._shared
+        self.outbox = Outbox(transport, self._state.answers, now=self._now)
+        transport.registerProducer(self, True)
+        # Pools keep idle connections for hours; nothing else shows a dead client.
+        self.outbox.socket.keep_alive()
+        shared.made += 1
+        peer, host = transport.getPeer(), transport.getHost()
+        self._deliveries = Deliveries(self.outbox, self._port.reactor)
+        self.client = RedisClient(
+            shared=shared,
+            number=shared.made,
+            address=f"{getattr(peer, 'host', 'unix')}:{getattr(peer, 'port', 0)}",
+            own_address=(getattr(host, "host", "unix"), getattr(host, "port", 0)),
+            began=self._now(),
+            deliver=self._deliver,
+            has_left=self._has_left,
+            disconnect=self.abort,
+            deliveries=self._deliveries,
+        )
+        shared.clients[self.client.number] = self.client
+        self._interpreter = Interpreter(self.client)
+        self._port.made(self)
+        if self in self._state.connection_limit.surplus:
+            self.turn_away()
+        else:
+            self._state.connection_limit.idles(self, True)
+
+    def readConnectionLost(self) -> None:
+        """Run the buffered commands, then close."""
+        self.client.input_ended = True
+        self._shared.clients.pop(self.client.number, None)
+        self.client.unblock()
+        self._read_on()
+
+    def writeConnectionLost(self) -> None:
+        """Do nothing: the node never closes only its own direction."""
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        """Run the buffered commands unanswered, then clean up."""
+        self.client.is_lost, self.outbox.full, self._holds_pops = True, False, False
+        self.outbox.forget()
+        self._deliveries.abandon()
+        if self.stage is CLOSING:
+            self._release()
+        else:
+            self.readConnectionLost()
+
+    def _release(self) -> None:
+        self._memory.reserve(0)
+        self.client.unblock()
+        leave_all(self.client)
+        self._shared.clients.pop(self.client.number, None)
+        self._shared.tracer.detach(self.client)
+        self._port.lost(self)
+
+    def _has_left(self) -> bool:
+        """Return whether this node has ended the connection, or was suspended."""
+        self._port.notice_pause()
+        return self._outlived_pause or self.stage is CLOSING
+
+    # Input.
+
+    def dataReceived(self, data: bytes) -> None:
+        """Buffer input, and run each complete command."""
+        if self.stage is CLOSING or (self._closing and self._closing.ignores_input):
+            return
+        if not self._reader.held_bytes:
+            if data[0] == HANDSHAKE:
+                self._end(RedisError("ERR this port does not speak TLS"))
+                return
+            self._since = self._now()
+        self._reader.feed(data)
+        self._read_on()
+
+    def _read_on(self) -> None:
+        """Run the client's buffered commands, until one has to wait."""
+        self._is_alone = False
+        if self._reads:
+            return
+        began, turn = self._now(), self._shared.turn
+        if (closing := self._closing) and closing.refusal:
+            if self.client.is_lost and self.stage is READING:
+                self._end()
+            elif not self._skip_input(closing, turn.has_time):
+                turn.enqueue(self._read_on)
+            self._after_reading(began)
+            return
+        self._reads = True
+        while not self._must_wait() and (self._kept or self._reader.held_bytes):
+            if not turn.has_time():
+                self.stage = DELAYED
+                turn.enqueue(self._go_on)
+            elif not self._take_next(began):
+                break
+        self._reads = False
+        self._after_reading(began)
+
+    def _take_next(self, began: float) -> bool:
+        """Run the next commands; return False if more input must arrive first."""
+        if self._holds_pops:
+            self._send()
+        if self._kept or self.client.queue or not self._take_fast_path(began):
+            command = self._next()
+            if not command:
+                return command is not None
+            if isinstance(command, KVSError):
+                self._refuse(command)
+            elif self._may_begin(command):
+                self._run(command, began)
+        self._since = began
+        return True
+
+    def _must_wait(self) -> bool:
+        outbox = self.outbox
+        return (
+            self.stage is not READING
+            or outbox.full
+            or outbox.is_held
+            or outbox.unread_bytes > UNREAD_BYTES_MAX
+        )
+
+    def _next(self) -> list[bytes] | KVSError | None:
+        """Return the next command or parse error; None if it is incomplete."""
+        if self._kept:
+            return self._kept.pop()
+        try:
+            args = self._reader.next()
+        except (TooLarge, ProtocolFault) as error:
+            return error
+        if args and args[0].upper() in _OF_HTTP:
+            return ProtocolFault("this port does not speak HTTP")
+        return args
+
+    def _refuse(self, error: KVSError, name: bytes = b"") -> None:
+        """Answer with an error in place of a command."""
+        if isinstance(error, ProtocolFault):
+            self._end(error)
+        else:
+            refused = Answered(self._interpreter.refuse(error, name), [])
+            self._put(self.client.output.replies(refused, None, self._has_input()))
+            self.client.track_reply(name)
+
+    def _may_begin(self, command: list[bytes]) -> bool:
+        """Return whether the node has room for a command; else delay or refuse it."""
+        state = self._state
+        try:
+            state.check_room(self, state.clients, 0)
+        except Overloaded as error:
+            if command[0].upper() in BRACKETS:
+                return True
+            if self._waits_for_room():
+                self._kept.append(command)
+            else:
+                self._refuse(error, command[0])
+            return False
+        self._overload_wait.since = None
+        return True
+
+    def _waits_for_room(self) -> bool:
+        """Delay a command under overload; return False if it must be refused now."""
+        if self._shared.node.writes.is_behind or self._overload_wait.lasts(self._now()):
+            self.stage = DELAYED
+            self._port.reactor.callLater(RETRY_S, self._go_on)
+        return self.stage is DELAYED
+
+    def _go_on(self) -> None:
+        """Resume running commands after one has waited."""
+        if self.stage is not CLOSING:
+            self.stage = READING
+            self._read_on()
+        elif self.client.is_lost:
+            # The command may have subscribed after the release.
+            leave_all(self.client)
+
+    def _take_fast_path(self, began: float) -> bool:
+        """Run buffered GETs and SETs on the local store; return False if it cannot."""
+        data, at = self._reader.rest()
+        if not (self._batches and fits_fast_path(data, at)):
+            return False
+        try:
+            self._state.check_room(self, self._state.clients, 0)
+        except Overloaded:
+            return self._waits_for_room()
+        self._overload_wait.since = None
+        run = self._interpreter.plain()
+        if run is None:
+            return False
+        now, end = self._now(), run.take(data, at)
+        writes = run.writes()
+        # In a pipeline batch, a few writes share a commit with the commands after them.
+        if end == at or (0 < len(writes) < FEW_WRITES and end < len(data)):
+            return False
+        self._reader.skip(end)
+        self._begun = now, data[at:end], None
+        if writes:
+            writing = self._interpreter.write(run, writes)
+            self._wait(writing.addCallback(self._keep_unwritten, data[at:end]), began)
+        else:
+            self._say(run.read(), began)
+        return True
+
+    def _keep_unwritten(self, answered: Answered, data: bytes) -> Answered:
+        """If GETs and SETs could not run locally, queue them as ordinary commands."""
+        if not answered.results:
+            self._kept += reversed(split_commands(data))
+        return answered
+
+    def _run(self, args: list[bytes], began: float) -> None:
+        """Run a command, with the next ones of its pipeline that fit into its batch."""
+        may_batch = self._batches and self.client.queue is None
+        if may_batch and (batch := PipelineBatch(self.client)).add(args):
+            while len(batch.commands) < self._batch_max and (command := self._next()):
+                if isinstance(command, KVSError) or not batch.add(command):
+                    self._kept.append(command)
+                    break
+            self._begun = self._now(), batch.commands, None
+            running = self._interpreter.run_batch(batch)
+            if len(batch.commands) > 1:
+                running.addCallback(self._keep_rest, batch)
+            self._wait(running, began)
+            return
+        self._begun = self._now(), [args], self.client.queue
+        answered = self._interpreter.run(args)
+        if isinstance(answered, Answered):
+            self._say(answered, began, args)
+        else:
+            self._wait(answered, began, args)
+
+    def _keep_rest(self, answered: Answered, batch: PipelineBatch) -> Answered:
+        """Requeue the unexecuted commands of a pipeline batch; adapt the batch size."""
+        count = len(answered.results)
+        rest = batch.commands[count:]
+        self._kept += reversed(rest)
+        self._batch_max = 2 * count if rest else min(2 * self._batch_max, WRITES_MAX)
+        return answered
+
+    def _wait(
+        self, running: Deferred[Answered], began: float, args: list[bytes] | None = None
+    ) -> None:
+        """Block the connection's next commands until the running one is answered."""
+        self.stage, self._began = RUNNING, began
+        self._state.clients.requests.used += 1
+        running.addCallback(self._finish, args)
+
+    def _finish(self, answered: Answered, args: list[bytes] | None = None) -> None:
+        """Send the replies of the running commands, and go on with the next ones."""
+        self._state.clients.requests.give_back(1)
+        self._say(answered, self._began, args)
+        self._go_on()
+
+    def _after_reading(self, now: float) -> None:
+        """After running commands: send replies, reserve memory, and throttle input."""
+        if self.stage is CLOSING:
+            return
+        closing = self._closing
+        if closing or (self._state.draining and self._rests() and not self._greets):
+            closing = self._wind_down()
+        if not (closing and self._rests()) or closing.ignores_input:
+            self._send()
+        waiting, waits = self._reader.held_bytes, self._must_wait()
+        if closing and closing.refusal:
+            self._pause(waiting > READ_AHEAD_BYTES)
+            return
+        if self.client.input_ended and not waits:
+            self._end()
+            return
+        held = waiting + self.client.held_bytes
+        if held > FREE_BYTES or self._memory.reserved:
+            try:
+                if self._is_unread():
+                    self._memory.check_pipeline(waiting)
+                self._memory.reserve(held, keeps=self.stage is not READING)
+            except KVSError as error:
+                self._refuse_rest(error)
+                return
+        if waits:
+            self._since = now
+        self._pause(waits and waiting > READ_AHEAD_BYTES and not self._is_unread())
+        listens = self.client.subscribed or self.client.tracker
+        idle = self._rests() and not (listens or waits or closing)
+        self._state.connection_limit.idles(self, idle)
+        is_plain = self.client.is_plain and not self.client.output.unwanted
+        self._is_ready = idle and self._batches and is_plain
+        if closing and (self._paused or self.outbox.full):
+            self._refuse_rest(Overloaded("this node closes the connection"))
+
+    def _has_input(self) -> bool:
+        return bool(self._kept or self._reader.held_bytes)
+
+    def _rests(self) -> bool:
+        """Return whether the connection is idle: no pending command, MULTI or WATCH."""
+        client = self.client
+        return self.stage is READING and not (
+            self._has_input() or client.queue is not None or client.watched
+        )
+
+    def _is_unread(self) -> bool:
+        """Return whether the client reads no replies, is blocked, or waits long."""
+        if self.stage is not RUNNING:
+            return self.outbox.full
+        # A balancer takes a node that reads nothing for a minute for dead.
+        return bool(self.client.interrupt) or self._now() - self._began > COMMAND_S
+
+    def _pause(self, pause: bool) -> None:
+        if pause != self._paused and not self.client.input_ended:
+            self._paused = pause
+            if pause:
+                self.transport.pauseProducing()
+            else:
+                self.transport.resumeProducing()
+
+    # Output.
+
+    def _say(
+        self, answered: Answered, began: float, args: list[bytes] | None = None
+    ) -> None:
+        """Send replies, and record their commands in metrics and logs."""
+        now, begun, self._begun = self._now(), self._begun, NOT_BEGUN
+        if now - begun[0] >= self._shared.tracer.threshold_s:
+            self._shared.tracer.record(self.client, begun, answered.results, now)
+        if self.stage is CLOSING:
+            return
+        replies = self.client.output.replies(answered, args, self._has_input())
+        if self._deliveries.unwritten and (
+            self.client.input_ended or self.outbox.closed_by_peer()
+        ):
+            replies = self._deliveries.probe(replies, self._read_on)
+        self._put(replies)
+        if self._deliveries.unwritten:
+            self._holds_pops, outbox = True, self.outbox
+            has_left = outbox.full or not outbox.unread_bytes
+            if has_left or not (self._closing or self._state.draining):
+                self._send()
+        if self.client.tracker is not None:
+            self.client.track_reply(args[0] if args else b"")
+        self._greets = args is not None and args[0].upper() in _GREETINGS
+        seconds, requests = now - began, self._state.requests
+        for kind, status in answered.results:
+            requests.answered(kind, status, None if status == 503 else seconds)
+        if self._log is not None and args is not None:
+            self._log.write(self.client, args, answered.results[0][1], seconds)
+        if self.client.leaves:
+            self._end()
+
+    def _send(self) -> None:
+        if self._holds_pops and not self.outbox.is_held:
+            self._holds_pops = False
+            self._deliveries.send(b"")
+        else:
+            self.outbox.send()
+
+    def _put(self, replies: bytes) -> None:
+        if not self.client.is_lost:
+            self.outbox.put(replies, counted=len(replies))
+        if self.outbox.unread_bytes > UNREAD_BYTES_MAX:
+            # Else the next command would wait, and nothing would wake it.
+            self.outbox.send()
+
+    def _deliver(self, message: Reply) -> None:
+        """Send a pub/sub message; disconnect a subscriber that is too far behind."""
+        if self.stage is CLOSING or self.client.is_lost or not self._may_listen():
+            return
+        client, outbox = self.client, self.outbox
+        encoded = client.output.message(encode(message, client.protocol))
+        is_behind = outbox.unread_bytes > MESSAGES_BYTES_MAX
+        if outbox.put(encoded, counted=len(encoded)):
+            self._port.send_soon(self)
+        # Subscribers must leave room for the replies to other clients.
+        crowds = self._state.answers.used > ANSWER_BYTES_MAX // 2
+        if crowds or outbox.unread_bytes > UNREAD_BYTES_MAX:
+            outbox.send()
+        if outbox.full and (is_behind or crowds):
+            self.abort()
+            outbox.forget()
+
+    def _may_listen(self) -> bool:
+        """Return whether the token of a subscriber is valid; else disconnect it."""
+        try:
+            self.client.token()
+        except Unauthorized as error:
+            self._end(error)
+            return False
+        return True
+
+    def end_turn(self) -> None:
+        """Send the pub/sub messages that were buffered in this turn of the reactor."""
+        self.outbox.send()
+
+    def pauseProducing(self) -> None:
+        """Run no more commands for now: the client does not take its replies."""
+        self.outbox.full, self._is_ready = True, False
+        self._pause(False)
+
+    def resumeProducing(self) -> None:
+        """Go on serving the client; Twisted calls this when its send buffer drains."""
+        self.outbox.full = False
+        self.outbox.forget()
+        if self.stage is CLOSING:
+            self._deliveries.when_settled(self._hang_up)
+        else:
+            self._read_on()
+
+    def stopProducing(self) -> None:
+        """Confirm the last pops; Twisted closes the socket next."""
+        self._deliveries.confirm_sent()
+
+    # Closing.
+
+    def _begin_closing(self) -> Closing:
+        if self._closing is None:
+            self._closing = Closing(self._port.reactor, self.outbox, self._end)
+            self._is_ready = False
+        return self._closing
+
+    def _wind_down(self) -> Closing:
+        closing = self._begin_closing()
+        if (interrupt := self.client.interrupt) is not None:
+            # In a pipeline, a blocked command times out; else it gets no reply.
+            interrupt(None if self.client.output.is_answered else NoArray())
+        if self.stage is not CLOSING:
+            closing.look(waits=self.stage is not READING, has_input=self._has_input())
+        return closing
+
+    def _refuse_rest(self, error: KVSError) -> None:
+        """Give all commands that have not begun an error, and then close."""
+        self._begin_closing().refusal = error
+        self.client.forget_transaction()
+        self._reader.drop_arguments()
+        self._memory.reserve(min(self._memory.reserved, self._reader.held_bytes))
+        self._read_on()
+
+    def _skip_input(self, closing: Closing, goes_on: Callable[[], bool]) -> bool:
+        """Count the buffered commands as refused; return False if time is up first."""
+        assert closing.refusal is not None
+        while self.stage is not CLOSING and (command := self._next()) is not None:
+            if isinstance(command, ProtocolFault):
+                self._end(command)
+            elif command:
+                closing.refused += 1
+                name = b"" if isinstance(command, KVSError) else command[0]
+                self._interpreter.refuse(closing.refusal, name)
+            if not goes_on():
+                return False
+        return True
+
+    def _end(self, error: KVSError | None = None) -> None:
+        """Read no more, and close when all replies are sent."""
+        if self.stage is CLOSING:
+            return
+        if self._closing is not None:
+            self._closing.stay()
+        if error is not None:
+            self._put(encode_error(error))
+        self.outbox.is_held = False
+        self._send()
+        self.stage, self._is_ready, self._since = CLOSING, False, self._now()
+        self._state.connection_limit.idles(self, False)
+        self._reader = CommandReader(0)
+        self.client.forget_transaction()
+        self._memory.reserve(0)
+        if self.client.is_lost:
+            self._release()
+        elif not self.outbox.full:
+            # Else the client may still be sending, and reads only when it is done.
+            self._deliveries.when_settled(self._hang_up)
+
+    def _hang_up(self) -> None:
+        self.transport.unregisterProducer()
+        self.transport.loseConnection()
+
+    def check(self, now: float) -> None:
+        """Close the connection if it exceeds a time limit; called every second."""
+        lingers = self.stage is CLOSING and now - self._since > CLOSE_S
+        lingers |= not self.outbox.full and self._deliveries.is_overdue(now)
+        if lingers or self.outbox.is_overdue(self._reader.held_bytes):
+            self.abort()
+        elif (
+            self._reader.held_bytes
+            and not self._must_wait()
+            and now - self._since > COMMAND_S
+        ):
+            self._end(RedisError("ERR the command arrived too slowly"))
+        elif self.client.subscribed and self._may_listen() and self._state.draining:
+            # It subscribes at the node to which it connects next.
+            self._end()
+        elif self._shared.node.members.removed and now - self.client.began > REMOVED_S:
+            self.close()
+        elif self._paused:
+            self._read_on()
+
+    def outlive_pause(self) -> None:
+        """
+        After this process was suspended, refuse the client's writes, and close its
+        connection.  If that is idle, the client may send its unread input again.
+        """
+        self._outlived_pause = True
+        if self._rests() and not self._reads:
+            self._end()
+        else:
+            self.close()
+
+    def close(self) -> None:
+        """Close the connection when the client has all replies."""
+        if self._greets and self._rests() and not (self.client.used or self._reads):
+            self._end()  # Nothing has run that the client could repeat.
+            return
+        self._begin_closing()
+        self._read_on()
+
+    def cut_off(self) -> None:
+        """Close now; the commands that are under way get ``UNKNOWN``."""
+        if self.stage is not RUNNING or self.outbox.full:
+            self.abort()
+            return
+        running = self._begun[1]
+        commands = split_commands(running) if isinstance(running, bytes) else running
+        self._put(encode_error(Unanswered(_CUT_OFF)) * len(commands))
+        closing = self._begin_closing()
+        closing.refusal = Overloaded("this node is stopping")
+        self._skip_input(closing, lambda: True)
+        closing.send_errors()
+        self._end()
+
+    def give_way(self) -> None:
+        """Close this idle connection to make room for a new one."""
+        self._end()
+
+    def turn_away(self) -> None:
+        """Close with an error, because the node has too many connections."""
+        self._end(RedisError("ERR max number of clients reached"))
+
+    def refuse_plain(self) -> None:
+        """Refuse a client that does not use TLS."""
+        self._end(RedisError("ERR this port requires TLS"))
+
+    def abort(self) -> None:
+        """Close at once, and drop the unsent replies."""
+        self._end()
+        if not self.client.is_lost:
+            self.transport.abortConnection()

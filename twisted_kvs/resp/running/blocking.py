@@ -1,0 +1,224 @@
+"""
+Runs the blocking commands of Redis clients, such as BRPOP and XREAD BLOCK (R44).
+
+The command waits at a primary, which sends its outcome: a pop at that of the cluster, a
+read at that of the site.  This node repeats the command from time to time, so that it
+outlives a failover or a lost message.
+
+Rules: R43, pops; R44, blocked clients.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from msgspec.structs import replace
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.task import deferLater
+
+from twisted_kvs.commands.command import RedisCall
+from twisted_kvs.commands.replies import (
+    Encoded,
+    NoArray,
+    Popped,
+    Reply,
+    Shaped,
+    unpack_reply,
+)
+from twisted_kvs.commands.steps import StepPlan, plan
+from twisted_kvs.core.errors import (
+    KVSError,
+    NotPrimary,
+    NotServing,
+    Overloaded,
+    SlowDisk,
+    StorageFull,
+    Unanswered,
+)
+from twisted_kvs.core.messages.requests import StepKind, Wait
+from twisted_kvs.core.payload import Payload
+from twisted_kvs.requests.queues.confirmations import Settle
+from twisted_kvs.requests.request import ClientLeft
+from twisted_kvs.requests.steps.sending import Routing, StepBatch
+from twisted_kvs.resp.client import RedisClient
+
+RETRY_S = 0.1
+"""The pause after a try that has failed for a passing reason."""
+_LEASE_TRIES = 5
+"""The primary drops a blocked command after this many missed tries."""
+_PASSING = NotPrimary, NotServing, Overloaded, SlowDisk, Unanswered
+"""After these errors the client goes on waiting.  Others end its command; a full disk
+ends only a pop."""
+
+
+class BlockingCommand:
+    """One call of a blocking command, from its first try to its reply."""
+
+    def __init__(self, client: RedisClient, call: RedisCall, timeout_s: float) -> None:
+        self._client, self._call, self._node = client, call, client.shared.node
+        self._began = self._node.runtime.now()
+        self._deadline = self._began + timeout_s
+        self._planned: StepPlan | None = None
+        self._hangs_up = False
+        self._timed_out: Reply = NoArray()
+        self._served: tuple[bytes, Payload, int] | None = None
+        """The outcome that the primary has sent, its payload, and its hold (R43)."""
+        self._sleep: Deferred[None] | None = None
+        self._ticket = self._node.blocked.add(self)
+
+    def serve(self, outcome: bytes, past: Payload) -> None:
+        """Take the outcome that the primary has sent."""
+        if self._served is None:
+            held = self._node.steps.confirmations.begin(self._began)
+            self._served = outcome, past, held
+            self.wake()
+
+    def wake(self) -> None:
+        """End the pause between two tries."""
+        if self._sleep is not None:
+            self._sleep.cancel()
+
+    def interrupt(self, reply: Reply = None) -> None:
+        """End the wait with a reply; without one, close the connection."""
+        self._hangs_up |= reply is None
+        self._timed_out, self._deadline = reply, self._began
+        self.wake()
+
+    async def run(self) -> Reply:
+        """Wait for the command's reply; a timeout gives nil."""
+        client = self._client
+        client.interrupt = self.interrupt
+        try:
+            outcome = await self._wait()
+        finally:
+            client.interrupt, client.is_blocked = None, False
+            self._node.blocked.remove(self._ticket)
+            if self._served is not None:
+                self._node.steps.confirmations.end(self._served[2])
+        if outcome is not None:
+            return outcome[0] if isinstance(outcome, list) else outcome
+        client.leaves |= self._hangs_up
+        return Encoded(b"") if self._hangs_up else self._timed_out
+
+    async def _wait(self) -> Reply:
+        """Return the outcome of the command; None if it has got nothing in time."""
+        now = self._node.runtime.now
+        only_reads = must_read = not self._call.command.writes
+        while True:
+            pause_s = self._node.blocked.renew_s
+            try:
+                # A read needs no primary and no disk space, and fixes what $ means.
+                outcome = await self._try(StepKind.READS) if must_read else None
+                must_read = only_reads
+                if (
+                    outcome := outcome or await self._try(StepKind.DECISION)
+                ) is not None:
+                    return outcome
+                must_read = False
+            except KVSError as error:
+                if type(error) in _PASSING:
+                    pause_s = RETRY_S
+                elif not (only_reads and isinstance(error, StorageFull)):
+                    raise
+            if self._client.input_ended or self._client.has_left():
+                self.interrupt()
+            if self._served is None and (left_s := self._deadline - now()) > 0:
+                await self._pause(min(pause_s, left_s))
+            if self._served is not None or now() >= self._deadline - 1e-6:
+                break
+        if self._served is None:
+            with suppress(KVSError):
+                if (outcome := await self._try(StepKind.WRITES)) is not None:
+                    return outcome
+        return await self._take_served()
+
+    async def _pause(self, seconds: float) -> None:
+        # A blocked client must not use up the node's limit for running requests.
+        requests = self._client.shared.state.clients.requests
+        requests.used -= 1
+        seconds = self._node.blocked.until_tick(seconds)
+        self._sleep = deferLater(self._node.runtime.clock, seconds)
+        with suppress(CancelledError):
+            await self._sleep
+        self._sleep = None
+        requests.used += 1
+
+    async def _try(self, needs: StepKind) -> Reply:
+        """
+        Send the command to its primary; return None if it has no outcome yet.
+
+        :param needs: ``DECISION`` queues the command, and ``READS`` does not.
+            ``WRITES`` is the last try, which only takes it out of the queue, and so
+            need not wait for a new primary.
+        """
+        client, node, last = self._client, self._node, needs is StepKind.WRITES
+        waited_s, lease_s = (
+            node.runtime.now() - self._began,
+            _LEASE_TRIES * node.blocked.renew_s,
+        )
+        wait = Wait(self._ticket, waited_s, lease_s, again=client.is_blocked, last=last)
+        token, planned = client.token(), self._planned
+        if planned is None or planned.step.token != token:
+            planned = self._planned = plan([self._call], {}, token)
+        batch = StepBatch.of(replace(planned, step=replace(planned.step, wait=wait)))
+        if needs is StepKind.READS:
+            routing = client.routing(needs, batch.plans)
+        else:
+            leaves = self._call.command.writes or node.steps.rules.is_ordered(planned)
+            site = "" if leaves else node.members.sites.own
+            majority = node.steps.rules.needs_majority(planned)
+            routing = Routing(needs, True, not client.used, site, majority=majority)
+        [outcome] = await node.steps.run(self, batch, routing)
+        client.used = True
+        if not isinstance(outcome, Shaped):
+            return self._accept(outcome)
+        client.is_blocked = True
+        if words := [word for word in outcome.items if isinstance(word, bytes)]:
+            self._call, self._planned = replace(self._call, words=words), None
+        return None
+
+    async def _take_served(self) -> Reply:
+        if self._served is None:
+            return None
+        outcome, past, _ = self._served
+        if self._node.members.sites.own:
+            await self._node.steps.bring_to_site(past)
+        self._client.shared.session.learn(past)
+        return self._accept(self._node.steps.hand_out(self, unpack_reply(outcome)))
+
+    def _accept(self, outcome: Reply) -> Reply:
+        """Return an outcome, or raise it; None if the client has left while blocked."""
+        # After a pop that has not waited, the client's next commands run, as in Redis.
+        if isinstance(outcome, ClientLeft) and self._has_waited():
+            self.interrupt()
+            return None
+        if isinstance(outcome, KVSError):
+            raise outcome
+        if not isinstance(outcome, Popped):
+            self._client.token()  # It may have expired meanwhile.
+        return outcome
+
+    def _has_waited(self) -> bool:
+        return self._client.is_blocked or self._served is not None
+
+    # The next members are those of a ``StepClient``.
+
+    waits = True
+
+    @property
+    def past(self) -> Payload:
+        return self._client.past
+
+    def send(self, batch: StepBatch, routing: Routing) -> Deferred[list[Reply]]:
+        # Also for a client that has left: the last try takes it out of the queue.
+        return self._client.shared.session.send(batch, routing, lambda: False)
+
+    def takes_pops(self) -> bool:
+        self._client.token()  # It may have expired meanwhile.
+        # A worker that has died looks like a client that has closed one direction.  As
+        # in Redis, neither waits; a pop that has not waited is like one that cannot.
+        is_gone = self._has_waited() and self._client.input_ended
+        return not is_gone and self._client.takes_pops()
+
+    def when_sent(self, outcome: Popped, settle: Settle) -> None:
+        self._client.when_sent(outcome, settle)

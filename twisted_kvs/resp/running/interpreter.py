@@ -1,0 +1,332 @@
+"""
+Checks and runs the parsed commands of one Redis client, and encodes the replies.
+
+Rule: R25, staleness.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine, Sequence
+from functools import partial
+from typing import Any, cast
+
+from twisted.internet.defer import Deferred, ensureDeferred, fail
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from twisted_kvs.commands.command import Command, RedisCall, Runs
+from twisted_kvs.commands.meter import RunLong
+from twisted_kvs.commands.refusals import unknown
+from twisted_kvs.commands.replies import RedisError, Reply
+from twisted_kvs.core.errors import (
+    CapReached,
+    InternalError,
+    KeyLocked,
+    KVSError,
+    NotServing,
+    Overloaded,
+    StorageFull,
+    Unauthorized,
+    ValueDamaged,
+)
+from twisted_kvs.core.messages.requests import Write
+from twisted_kvs.core.pages.tree import NotReady
+from twisted_kvs.metrics import Kind
+from twisted_kvs.requests.steps.shared_requests import Done, Part
+from twisted_kvs.resp.client import MANY_WORDS, Later, RedisClient
+from twisted_kvs.resp.commands.multi import enqueue, refuse
+from twisted_kvs.resp.fast_path import Answered, FastPath, NeedsSlowPath
+from twisted_kvs.resp.wire import encode, encode_error, is_large
+
+from .blocking import BlockingCommand
+from .pipeline import PipelineBatch
+
+LARGE_BYTES = 64 * 1024
+
+
+class Interpreter:
+    """Runs the commands of one Redis client, on the fast or the slow path."""
+
+    _log = Logger()
+    _words: Sequence[bytes]
+    """The command that is being answered, under whose name an error counts."""
+
+    def __init__(self, client: RedisClient) -> None:
+        self._client = client
+        self._shared, self._node = client.shared, client.shared.node
+
+    # The fast path: GET and SET.
+
+    def plain(self) -> FastPath | None:
+        """Begin a fast-path batch; None if the client cannot use the fast path now."""
+        node, client, session = self._node, self._client, self._shared.session
+        if not (
+            client.is_plain
+            and self.is_ordinary()
+            and node.door.may_get(session, readonly=client.readonly)
+        ):
+            return None
+        return FastPath(
+            node.door,
+            protocol=client.protocol,
+            database=client.database,
+            wall_us=node.runtime.wall_us(),
+            value_bytes_max=node.settings.value_bytes_max,
+            may_write=node.door.may_set(session),
+        )
+
+    def is_ordinary(self) -> bool:
+        """
+        Whether the client's GETs and SETs need no work of their own: it has run its
+        first command (R25), tracks no keys, and may read and write all of them.
+        """
+        if not self._client.used or self._client.tracker is not None:
+            return False
+        try:
+            token = self._shared.access.token(self._client.password)
+        except Unauthorized:
+            return False
+        return token is None or (not token.prefix and {"read", "write"} <= token.rights)
+
+    def write(self, run: FastPath, writes: tuple[Write, ...]) -> Deferred[Answered]:
+        """
+        Execute the SETs of a fast-path batch, and return the replies of the batch.
+
+        :returns: no results if the commands must take the slow path.
+        """
+        client, session = self._client, self._shared.session
+        try:
+            client.check_waits()
+            if run.late_gets:
+                reading = partial(self._answer_late_gets, run)
+                writing = session.write_and_read(writes, client.has_left, reading)
+            else:
+                writing = Deferred()
+                done = cast(Done, writing.callback)
+                part = Part(writes, len(writes), run.size, client.has_left, done)
+                session.sets.add(None, part)
+        except Exception:
+            writing = fail()
+        return writing.addCallbacks(run.read, self._not_written, errbackArgs=(run,))
+
+    def _answer_late_gets(self, run: FastPath) -> None:
+        door, session = self._node.door, self._shared.session
+        if not (door.may_set(session) and door.may_get(session)):
+            raise NeedsSlowPath
+        run.answer_late_gets(self._node.runtime.wall_us())
+
+    def _not_written(self, failure: Failure, run: FastPath) -> Answered:
+        if failure.check(KeyLocked) or (
+            run.late_gets
+            and failure.check(
+                NeedsSlowPath, NotReady, NotServing, StorageFull, CapReached
+            )
+        ):
+            return Answered(b"", [])
+        error = self._known(failure.value, failure)
+        answered = run.fail(error)
+        for kind, _ in answered.results:
+            self._words = [b"GET" if kind is Kind.GET else b"SET"]
+            self._count_refusal(error, kind)
+        return answered
+
+    def refuse_set(self, failure: Failure) -> Answered:
+        """Return the reply to a single SET whose write has failed."""
+        self._words = [b"SET"]
+        return self._refused(self._known(failure.value, failure), Kind.PUT)
+
+    def read_alone(self, args: list[bytes]) -> Answered | Deferred[Answered] | None:
+        """Answer a lone read from the store; None if the command must be a step."""
+        client, node = self._client, self._node
+        known = self._shared.commands.get(args[0].upper())
+        if known is None or known.kind is not Kind.GET or not self.is_ordinary():
+            return None
+        limit, self._words = node.settings.value_bytes_max, args[:2]
+        call, session = (
+            RedisCall(known, args[1:], limit, client.database),
+            self._shared.session,
+        )
+        try:
+            known.check(len(args))
+            state = node.door.state_for_call(call, session, readonly=client.readonly)
+            if state is None:
+                return None
+            if not is_large(reply := node.reads.reply(call, applied=bool(state))):
+                return self._answered(reply, known.kind)
+            later = client.encoded(reply)
+        except RunLong:
+            later = self._run_alone(call, is_long=True)
+        except KVSError:
+            return None  # A step can wait, or ask another replica.
+        except Exception as error:
+            return self._refused(error, known.kind)
+        return ensureDeferred(self._wait(later, known.kind))
+
+    # All commands.
+
+    def run_batch(self, batch: PipelineBatch) -> Deferred[Answered]:
+        """Run a batch, at least its first command; errors become replies."""
+        if batch.publishes:
+            return ensureDeferred(self._run_together(batch.commands))
+        try:
+            running = self._client.run(batch.steps)
+        except Exception:
+            running = fail()
+        return running.addBoth(self._batch_answered, batch)
+
+    async def _run_together(self, commands: list[list[bytes]]) -> Answered:
+        begun = [self.run(args) for args in commands]
+        return _joined(
+            [await one if isinstance(one, Deferred) else one for one in begun]
+        )
+
+    def _batch_answered(
+        self, outcomes: Sequence[Reply] | Failure, batch: PipelineBatch
+    ) -> Answered | Deferred[Answered]:
+        if isinstance(outcomes, Failure):
+            # A damaged value concerns only the first step; the others have not run.
+            count = 1 if outcomes.check(ValueDamaged) else len(batch.kinds)
+            outcomes = [self._known(outcomes.value, outcomes)] * count
+        elif len(outcomes) == 1 and is_large(outcomes[0]):
+            self._words, [reply] = (
+                batch.commands[0][:2],
+                cast("list[Reply]", outcomes[0]),
+            )
+            encoding = self._client.encoded(reply)
+            return ensureDeferred(self._wait(encoding, batch.kinds[0]))
+        answers: list[Answered] = []
+        for outcome, kind in zip(outcomes, batch.kinds, strict=False):
+            self._words = batch.commands[len(answers)][:2]
+            try:
+                reply = outcome[0] if isinstance(outcome, list) else outcome
+                answers.append(self._answered(reply, kind))
+            except Overloaded as error:
+                answers.append(self._answered(error, kind))
+        if len(answers) > 1 and self._client.deliveries.unwritten:
+            sizes = [len(one.replies) for one in answers]
+            self._client.deliveries.place(outcomes, sizes)
+        return _joined(answers)
+
+    def run(self, args: list[bytes]) -> Answered | Deferred[Answered]:
+        """Run a command, or queue it inside MULTI; errors become replies."""
+        name, self._words = args[0].upper(), args[:2]
+        known = self._shared.commands.get(name)
+        kind = Kind.OTHER if known is None else known.kind
+        try:
+            call = self._accept(name, args, known)
+        except Exception as error:
+            return self._refused(refuse(self._client, name, self._known(error)), kind)
+        if call is None:
+            return Answered(b"+QUEUED\r\n", [(kind, 200)])
+        try:
+            if (timeout_s := call.timeout_s()) is not None:
+                blocking = BlockingCommand(self._client, call, timeout_s).run()
+                return ensureDeferred(self._wait(blocking, Kind.WATCH))
+            result = self._begin(call)
+            if not isinstance(result, Coroutine) and is_large(result):
+                result = self._client.encoded(result)
+            if isinstance(result, Coroutine):
+                return ensureDeferred(self._wait(result, kind))
+            return self._answered(result, kind)
+        except Exception as error:
+            return self._refused(error, kind)
+
+    async def _wait(self, running: Later, kind: Kind) -> Answered:
+        try:
+            if is_large(reply := await running):
+                reply = await self._client.encoded(reply)
+            return self._answered(reply, kind)
+        except Exception as error:
+            return self._refused(error, kind)
+
+    def _answered(self, reply: Reply, kind: Kind) -> Answered:
+        status = 404 if reply is None and kind is Kind.GET else 200
+        if isinstance(reply, KVSError):
+            status = reply.status
+            self._count_refusal(reply, kind)
+        encoded = encode(reply, self._client.protocol)
+        if len(encoded) > LARGE_BYTES and kind in {Kind.GET, Kind.LIST}:
+            # Many such commands may have begun while there was room.
+            self._shared.state.answers.check(1)
+        return Answered(encoded, [(kind, status)])
+
+    def _refused(self, error: Exception, kind: Kind) -> Answered:
+        known = self._known(error)
+        self._count_refusal(known, kind)
+        return Answered(encode_error(known), [(kind, known.status)])
+
+    def refuse(self, error: KVSError, name: bytes) -> bytes:
+        """
+        Return the reply to a command that cannot begin; its transaction fails, too.
+
+        :param name: empty if the command was too large to read; it counts as a write.
+        """
+        known = self._shared.commands.get(name.upper() or b"SET")
+        self._words = [name]
+        self._count_refusal(error, Kind.OTHER if known is None else known.kind)
+        return encode_error(refuse(self._client, name.upper(), error))
+
+    def _count_refusal(self, error: KVSError, kind: Kind) -> None:
+        refused, host = self._shared.state.refused_writes, self._client.address
+        refused.note(kind, error.status, error, client=host.rpartition(":")[0])
+        self._client.count_error(self._words, error)
+
+    def _known(self, error: object, failure: Failure | None = None) -> KVSError:
+        """
+        Return the error to show to the client; log an unexpected one and hide its text.
+
+        Without ``failure``, call it in an ``except`` block.
+        """
+        if isinstance(error, KVSError):
+            return error
+        self._log.failure("internal error in a command of a Redis client", failure)
+        return InternalError("internal error; see this node's log")
+
+    def _accept(
+        self, name: bytes, args: list[bytes], known: Command[Any, Any] | None
+    ) -> RedisCall | None:
+        """Check a command and return its call; None if it was queued for EXEC."""
+        client = self._client
+        if known is None or Runs.BEFORE_LOGIN not in known.runs:
+            client.token()
+        if known is None:
+            raise unknown(args)
+        known.check(len(args))
+        listens = client.subscribed and client.protocol == 2
+        if listens and Runs.SUBSCRIBED not in known.runs:
+            raise RedisError(
+                f"ERR Can't execute '{known.name}': only (P|S)SUBSCRIBE / "
+                "(P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
+            )
+        call = RedisCall(
+            known, args[1:], self._node.settings.value_bytes_max, client.database
+        )
+        call = self._shared.scripts.resolve(call)
+        router = self._shared.router
+        # The slots of a command with very many keys are checked when it runs.
+        if router is not None and len(args) <= MANY_WORDS:
+            router.check([call], client.own_address)
+        if client.queue is not None and Runs.IN_MULTI not in known.runs:
+            enqueue(client, call)
+            return None
+        return call
+
+    def _begin(self, call: RedisCall) -> Reply | Later:
+        if call.command.keys is None:
+            reply: Reply | Later = call.command.run(self._client, call.args())
+            return reply
+        return self._run_alone(call)
+
+    async def _run_alone(self, call: RedisCall, *, is_long: bool = False) -> Reply:
+        if self._shared.router is not None and len(call.words) >= MANY_WORDS:
+            await self._shared.router.check_long([call], self._client.own_address)
+        replies = await self._client.run_step([call], is_long=is_long)
+        assert replies is not None, "no key was watched"
+        return replies[0]
+
+
+def _joined(answers: list[Answered]) -> Answered:
+    if len(answers) == 1:
+        return answers[0]
+    replies = b"".join([answered.replies for answered in answers])
+    return Answered(replies, [answered.results[0] for answered in answers])

@@ -1,0 +1,101 @@
+"""
+Commands of a pipeline that run together: one commit, at most one hop (R59).
+
+Rules: R36, pub/sub and keyspace notifications; R39, sites; R48, ordered keys and ids;
+R59, shared requests.
+"""
+
+from __future__ import annotations
+
+from twisted_kvs.commands.command import RedisCall
+from twisted_kvs.commands.steps import StepPlan, plan
+from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.messages.requests import StepKind
+from twisted_kvs.metrics import Kind
+from twisted_kvs.requests.steps.sending import StepBatch
+from twisted_kvs.resp.client import MANY_WORDS, RedisClient
+
+
+class PipelineBatch:
+    """
+    Consecutive commands of a pipeline that use keys and run as one request; each is
+    atomic by itself.
+
+    After a write, a batch may mix reads, unconditional writes and commands that need
+    the primary.  All are then routed like the most demanding one.
+
+    A batch may instead hold only PUBLISH commands, which wait for the other nodes
+    together (R36).
+    """
+
+    def __init__(self, client: RedisClient) -> None:
+        self._client = client
+        self.commands: list[list[bytes]] = []
+        self.kinds: list[Kind] = []
+        self.steps = StepBatch()
+        self.publishes = False
+        self._is_mixed = False
+
+    def add(self, args: list[bytes]) -> bool:
+        """
+        Add a command; return False if it must run separately, as when it is invalid,
+        blocks, is routed differently, or exceeds the limits.
+        """
+        client, plans = self._client, self.steps.plans
+        shared = client.shared
+        if client.tracker is not None and client.tracker.caching:
+            return False  # CLIENT CACHING holds for one command.
+        name = args[0].upper()
+        if name in {b"PUBLISH", b"SPUBLISH"} and not plans and client.is_plain:
+            self.publishes = True
+            self.commands.append(args)
+            return True
+        known = shared.commands.get(name)
+        if known is None or known.keys is None or self.publishes or not client.is_plain:
+            return False
+        try:
+            known.check(len(args))
+            limit = shared.node.settings.value_bytes_max
+            call = RedisCall(known, args[1:], limit, client.database)
+            if len(args) > MANY_WORDS or (
+                known.timeout and call.timeout_s() is not None
+            ):
+                return False
+            if shared.router is not None:
+                shared.router.check([call], client.own_address)
+            step = plan([shared.scripts.resolve(call)], {}, client.token())
+        except KVSError:
+            return False
+        if not plans:
+            self.steps = StepBatch.of(step)
+        elif not (self._mixes(step) and self.steps.add(StepBatch.of(step))):
+            return False
+        self.commands.append(args)
+        self.kinds.append(known.kind)
+        return True
+
+    def _mixes(self, step: StepPlan) -> bool:
+        """Return whether a command may join the batch, given how each is routed."""
+        rules = self._client.shared.node.steps.rules
+        first = self.steps.plans[0]
+        if rules.ordered_keys and (
+            rules.is_ordered(step) != rules.is_ordered(first)
+            or rules.needs_majority(step) != rules.needs_majority(first)
+        ):
+            return False  # They have different primaries (R48), or only one may wait.
+        if step.needs is self.steps.needs:
+            return True
+        # Reads of many keys may have long replies, which a write has no time for.
+        reads_much = len(step.keys) > 1 or step.uses_others
+        if self.steps.needs is StepKind.READS or (
+            step.needs is StepKind.READS and reads_much
+        ):
+            return False
+        sites = self._client.shared.node.members.sites
+        if sites.deciding != sites.own and StepKind.DECISION in (
+            step.needs,
+            self.steps.needs,
+        ):
+            return False  # They have different primaries (R39).
+        self._is_mixed = self._is_mixed or self._client.shared.node.steps.may_mix()
+        return self._is_mixed

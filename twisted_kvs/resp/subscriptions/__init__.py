@@ -1,0 +1,1 @@
+"""Pub/sub, keyspace notifications and client-side caching."""

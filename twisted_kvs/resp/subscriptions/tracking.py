@@ -1,0 +1,346 @@
+"""
+Client-side caching: tells clients when keys that they have read change (R51).
+
+A *tracker* is a connection with CLIENT TRACKING.  The node reads the change feed once
+for all trackers, and only while there are any.  As in Redis, a key is tracked by its
+name, in all databases.
+
+Invariant: each change that a tracked read has not seen is in a page of the feed that
+arrives after the read was sent.  Those that arrive before its reply are checked again
+after the reply.
+
+Rules: R28, lost writes; R51, client-side caching.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict, deque
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import NamedTuple, cast
+
+from msgspec.structs import replace
+from twisted.internet.interfaces import IDelayedCall
+
+from twisted_kvs.commands.command import Trait
+from twisted_kvs.commands.replies import Reply
+from twisted_kvs.commands.steps import StepPlan
+from twisted_kvs.commands.table import KEY_COMMANDS, USED
+from twisted_kvs.core.causality import EMPTY, VersionVector, leq
+from twisted_kvs.core.keys.databases import database_and_name
+from twisted_kvs.core.messages.requests import StepKind
+from twisted_kvs.core.messages.results import Watched, WriteOutcome
+from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.versions import etag
+from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.requests.request import ClientLeft
+from twisted_kvs.requests.steps.sending import Routing, StepBatch
+from twisted_kvs.requests.steps.session import RedisSession
+
+from .feed_reader import FeedReader
+
+TRACKED_BYTES_MAX, KEY_BYTES = 64 * 2**20, 640
+"""The memory limit for the tracked keys of a node, and about what one key of one
+tracker takes beside its name."""
+READ_MAX = 100_000
+"""A command with more keys invalidates its client's whole cache: they would not fit,
+and to track them one by one would stall the node."""
+CHECK_S = 2.0
+"""The feed has this long to report what the node has seen.  Seals spread only by
+gossip, which may take a second."""
+PAGES_MAX = 200
+"""How many pages with changes a node keeps for commands that are under way."""
+OWN_MAX = 1000
+"""How many of its last writes a tracker with NOLOOP remembers."""
+_OVERWRITES = {"del", "unlink"} | {
+    one.name for one in KEY_COMMANDS.values() if Trait.BLIND in one.traits
+}
+
+
+class _Page(NamedTuple):
+    """The changes in a page of the feed."""
+
+    seen: VersionVector
+    """The version vector of the replica that has read the page."""
+    etags: dict[bytes, str]
+    """The state of each changed key."""
+    expired: set[bytes]
+
+
+@dataclass(slots=True)
+class _Running:
+    """What the command or pipeline that a tracker waits for has done so far."""
+
+    since: int
+    """The number of the last page before it began."""
+    read: dict[bytes, VersionVector] = field(default_factory=dict)
+    """The keys to track, each with writes that its reply includes."""
+    written: dict[bytes, None] = field(default_factory=dict)
+    is_fresh: bool = True
+
+
+@dataclass(slots=True, eq=False)
+class Tracker:
+    """The options and keys of one connection with CLIENT TRACKING."""
+
+    send: Callable[[list[bytes] | None], None]
+    """Invalidates keys at the client; None stands for all."""
+    mode: bytes = b""
+    """BCAST, OPTIN, OPTOUT or empty."""
+    prefixes: tuple[bytes, ...] = ()
+    """At least one with BCAST, else none."""
+    noloop: bool = False
+    redirect: int = 0
+    is_broken: bool = False
+    """Whether the connection of ``redirect`` was found closed."""
+    caching: bool = False
+    """Whether CLIENT CACHING has reversed the mode for the next command."""
+    names: dict[bytes, None] = field(default_factory=dict)
+    own: OrderedDict[str, None] = field(default_factory=OrderedDict)
+    """With NOLOOP, the ETags of the values that the client has written."""
+    running: _Running | None = None
+
+    def is_outdated(self, name: bytes, read: VersionVector, page: _Page) -> bool:
+        """Return whether a page changes a key that was read with these writes."""
+        if name in page.expired:
+            return True
+        state = page.etags.get(name)
+        return not (state is None or state in self.own or leq(page.seen, read))
+
+
+class Tracking:
+    """The trackers of a node, and the keys that they have read."""
+
+    def __init__(self, node: NodeApi, session: RedisSession) -> None:
+        self._node, self._session = node, session
+        self._feed = FeedReader(node, self._tell, all_changes=True)
+        self.trackers: dict[Tracker, None] = {}
+        self._broadcast: dict[Tracker, None] = {}
+        self.readers: OrderedDict[bytes, dict[Tracker, VersionVector]] = OrderedDict()
+        """The trackers of each key with their read's version vector; oldest first."""
+        self._size_bytes = 0
+        self._pages: deque[_Page] = deque(maxlen=PAGES_MAX)
+        self._number = 0
+        """Counts the pages with changes, and the gaps in the feed."""
+        self._seen: VersionVector = EMPTY
+        self._done: VersionVector | None = None
+        """What the feed has reported; None if no page has come since the last check."""
+        self._timer: IDelayedCall | None = None
+
+    async def add(self, tracker: Tracker) -> None:
+        """
+        Begin to serve a tracker.
+
+        :raises KVSError: if the feed cannot be read.
+        """
+        await self._feed.start()
+        self.trackers[tracker] = None
+        if tracker.mode == b"BCAST":
+            self._broadcast[tracker] = None
+        if self._timer is None:
+            self._check(EMPTY)
+
+    def remove(self, tracker: Tracker) -> None:
+        """Forget a tracker and its keys; the last one closes the feed."""
+        for name in list(tracker.names):
+            self._forget(tracker, name)
+        del self.trackers[tracker]
+        self._broadcast.pop(tracker, None)
+        if not self.trackers and self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+            self._pages.clear()
+            self._feed.stop()
+
+    # The commands of trackers.
+
+    async def run(
+        self,
+        tracker: Tracker,
+        batch: StepBatch,
+        routing: Routing,
+        has_left: Callable[[], bool],
+    ) -> list[Reply]:
+        """
+        Send a tracker's steps in a request of their own, and note the keys that they
+        read and write.  Return the outcomes of the steps that have run.
+        """
+        running = tracker.running = tracker.running or _Running(self._number)
+        session, plans = self._session, batch.plans
+        read, written, overwrites = _uses(plans)
+        running.written.update(dict.fromkeys(written))
+        if tracks := tracker.caching == (tracker.mode == b"OPTIN"):
+            # The replica that answers may be behind the one that serves the feed.
+            session.learn(Payload(self._seen, 0))
+            plans = list(map(_with_used_keys, plans))
+        past, left = session.past, None if routing.needs is StepKind.READS else has_left
+        if left is not None and left():
+            raise ClientLeft
+        # Not in a shared request, where one version holds the writes of many clients.
+        result = await self._node.steps.request(plans, routing, past, left)
+        found = session.outcomes(result)
+        outcomes = found if isinstance(found, list) else await found
+        if tracker.noloop and overwrites and isinstance(result, WriteOutcome):
+            _note_own(tracker, result)
+        if tracks:
+            for one, outcome in zip(batch.plans, outcomes, strict=False):
+                if one.uses_others and isinstance(outcome, list):
+                    read += cast("list[bytes]", outcome.pop(len(one.step.commands)))
+            running.read = dict.fromkeys(read, past.vector) | running.read
+            running.is_fresh &= result.fresh
+        return outcomes
+
+    def answered(self, tracker: Tracker) -> None:
+        """Track the keys of the command whose reply has just been written."""
+        running, tracker.running = tracker.running, None
+        if running is None:
+            return
+        count = self._number - running.since
+        is_sure = running.is_fresh and count <= len(self._pages)
+        pages = list(islice(reversed(self._pages), count))
+        read, prefixes = running.read, tracker.prefixes
+        if tracker.noloop:
+            held = [name for name in running.written if name in tracker.names]
+            read = dict.fromkeys(running.written if prefixes else held, EMPTY) | read
+        if len(read) > READ_MAX:
+            read = {}
+            tracker.send(None)
+        for name, past in read.items():
+            if prefixes and not name.startswith(prefixes):
+                continue
+            if not is_sure or any(tracker.is_outdated(name, past, p) for p in pages):
+                self._invalidate(tracker, name)
+            elif not prefixes and name not in tracker.names:
+                self._track(tracker, name, past)
+        # The feed comes too late for a client that reads its own write from its cache.
+        for name in running.written:
+            for reader in list(self.readers.get(name, ())):
+                if not (reader is tracker and tracker.noloop):
+                    self._invalidate(reader, name)
+
+    def _track(self, tracker: Tracker, name: bytes, past: VersionVector) -> None:
+        self.readers.setdefault(name, {})[tracker] = past
+        tracker.names[name] = None
+        self._size_bytes += KEY_BYTES + len(name)
+        while self._size_bytes > TRACKED_BYTES_MAX:
+            oldest, readers = next(iter(self.readers.items()))
+            self._invalidate(next(iter(readers)), oldest)
+
+    def _invalidate(self, tracker: Tracker, name: bytes) -> None:
+        if name in tracker.names:
+            self._forget(tracker, name)
+        tracker.send([name])
+
+    def _forget(self, tracker: Tracker, name: bytes) -> None:
+        del tracker.names[name], self.readers[name][tracker]
+        self._size_bytes -= KEY_BYTES + len(name)
+        if not self.readers[name]:
+            del self.readers[name]
+
+    # The feed.
+
+    async def _tell(self, watched: Watched) -> None:
+        checkpoint = self._node.tokens.read_checkpoint(watched.checkpoint, prefix="")
+        # Not the checkpoint, which may cover a write without its past.
+        self._seen, turn = watched.payload.vector, self._node.runtime.turn
+        if watched.reset:
+            self._drop_all()
+        expired = [_name(one.key) for one in watched.events if one.name == "expired"]
+        page = _Page(checkpoint.seen, {}, set(expired))
+        for entry in watched.entries:
+            name = _name(entry.key)
+            # It may have changed in two databases.
+            page.etags[name] = "" if name in page.etags else entry.etag
+        if names := list(dict.fromkeys([*page.etags, *expired])):
+            self._pages.append(page)
+            self._number += 1
+            for name in filter(self.readers.__contains__, names):
+                await turn.keep()
+                for tracker, past in list(self.readers.get(name, {}).items()):
+                    if _hears(tracker, name, past, page):
+                        self._invalidate(tracker, name)
+            for tracker in list(self._broadcast):
+                await turn.keep()
+                if tracker in self._broadcast:
+                    _broadcast(tracker, names, page)
+        self._done = checkpoint.done
+
+    def _check(self, owed: VersionVector) -> None:
+        """
+        Invalidate all keys if the feed is silent, or has not reported ``owed``: what
+        the node had stored or shown at the last check.
+        """
+        session, clock = self._session, self._node.runtime.clock
+        done, self._done = self._done, None
+        self._timer = clock.callLater(CHECK_S, self._check, session.known())
+        # Checkpoints leave out the writes that were given up (R28).
+        if done is None or not leq(session.without_lost(owed), done):
+            self._drop_all()
+
+    def _drop_all(self) -> None:
+        self._number += 1
+        self._pages.clear()
+        self.readers.clear()
+        self._size_bytes = 0
+        told = [one for one in self.trackers if one.names or one.prefixes]
+        for tracker in told:
+            tracker.names.clear()
+        for tracker in told:
+            tracker.send(None)
+
+
+def _name(key: str) -> bytes:
+    return database_and_name(key)[1]
+
+
+def _hears(tracker: Tracker, name: bytes, read: VersionVector, page: _Page) -> bool:
+    if tracker.noloop and tracker.running and name in tracker.running.written:
+        return False  # Only the reply shows whether this is the client's own write.
+    return tracker.is_outdated(name, read, page)
+
+
+def _broadcast(tracker: Tracker, names: Iterable[bytes], page: _Page) -> None:
+    matching = [name for name in names if name.startswith(tracker.prefixes)]
+    heard = [name for name in matching if _hears(tracker, name, EMPTY, page)]
+    for prefix in tracker.prefixes if heard else ():
+        if some := [name for name in heard if name.startswith(prefix)]:
+            tracker.send(some)
+
+
+def _uses(plans: Sequence[StepPlan]) -> tuple[list[bytes], list[bytes], bool]:
+    """
+    Return the keys that steps name to read, those that they name to write, and whether
+    all their writes replace whole values.
+    """
+    read: list[bytes] = []
+    written: list[bytes] = []
+    overwrites = True
+    for one in plans:
+        for name, words, _ in one.step.commands:
+            command = KEY_COMMANDS.get(name.upper())
+            if command and command.keys and name != b"watch":
+                (written if command.writes else read).extend(command.keys.find(words))
+                overwrites &= not command.writes or command.name in _OVERWRITES
+        overwrites &= not one.uses_others
+    return read, written, overwrites
+
+
+def _with_used_keys(plan: StepPlan) -> StepPlan:
+    """
+    Return a step that also reports which keys it has used, if it may use keys that it
+    does not name, as a script does.
+    """
+    if not plan.uses_others:
+        return plan
+    commands = [*plan.step.commands, (USED.name.encode(), [], 0)]
+    return replace(plan, step=replace(plan.step, commands=commands))
+
+
+def _note_own(tracker: Tracker, result: WriteOutcome) -> None:
+    if result.executed is not None:
+        (actor, first), (_, last) = result.executed.first, result.executed.last
+        for counter in range(max(first, last - OWN_MAX), last + 1):
+            tracker.own[etag([(actor, counter)])] = None
+        while len(tracker.own) > OWN_MAX:
+            tracker.own.popitem(last=False)

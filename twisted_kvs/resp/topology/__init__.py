@@ -1,0 +1,1 @@
+"""What Sentinel and Redis Cluster clients are told about the nodes."""

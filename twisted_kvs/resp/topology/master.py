@@ -1,0 +1,239 @@
+"""
+Chooses the master that this node names to Sentinel and cluster clients (R23).
+
+Invariant: another node is named as master only if it has just answered, and if the
+client can be expected to reach it.  In doubt a node names itself, which costs the
+client only a hop.
+
+Rule: R23, the primary.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
+
+from twisted.internet.defer import ensureDeferred
+
+from twisted_kvs.commands.replies import Pushed
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.messages.peer import RedisAddress
+from twisted_kvs.core.names import is_name, split_name
+from twisted_kvs.limits.admission import PortState
+from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.resp.subscriptions.channels import Channels, Deliver
+
+SERVICE = b"kvs"
+"""The service name under which Sentinel clients ask for the master."""
+SWITCH = b"+switch-master"
+QUESTION_S = 0.08
+"""How long a query for the master waits for the primary.  Clients often allow a
+Sentinel 0.1 s."""
+PROBE_KEPT_S = 0.01
+"""How long the answer to a probe counts for cluster clients.  PHP asks in every web
+request; but redis-py asks just after its master has died, and then not for a second."""
+SILENCE_KEPT_S = 0.1
+"""How long a peer that has missed a probe is not named to cluster clients."""
+
+Address = tuple[str, int]
+
+
+class Destination(NamedTuple):
+    """Another node that some clients may be sent to."""
+
+    name: Name
+    address: Address
+    announced: bool
+
+
+class Master:
+    """Chooses the master that this node names to Sentinel and cluster clients."""
+
+    def __init__(
+        self, node: NodeApi, state: PortState, channels: Channels, own: RedisAddress
+    ) -> None:
+        """Announce ``own`` as the Redis address of this node, until it drains."""
+        self._node, self._state, self._channels = node, state, channels
+        self.own = own
+        self._probed: dict[Name, tuple[float, bool]] = {}
+        """Until when the last probe of each replica counts, and whether it answered."""
+        self._checks = False
+        self._told: Destination | None = None
+        self._present: set[tuple[Name, bool]] = set()
+        self._has_lost = False
+        """Whether ``+switch-master`` is yet to be published for a node that has
+        gone."""
+        node.peers.announce(lambda: None if state.draining else own)
+
+    def obstacle(self) -> str | None:
+        """Return why this node is no master, as while it drains; else None."""
+        return self._node.obstacle(draining=self._state.draining)
+
+    async def find(self, reached: Address) -> tuple[Name, Address] | None:
+        """
+        Return the master and its address, within ``QUESTION_S``.
+
+        :param reached: the local address of the client's connection.
+        :returns: None if this node is not ready, or drains and knows no successor.
+        """
+        if self._node.obstacle(draining=False):
+            return None
+        primary = self._primary()
+        if primary is not None and self._may_send(primary, reached):
+            primary = await self._confirmed(primary, QUESTION_S)
+        found = self._answer(primary, reached)
+        return None if found[0] == self._node.me and self.obstacle() else found
+
+    async def shard(self, reached: Address) -> dict[Name, Address]:
+        """
+        Return the nodes that a cluster client may use, the master first.
+
+        Such a client keeps its master until that fails, and may compare the answers of
+        several nodes.  So the next replica in failover order takes a silent one's
+        place.
+        """
+        node = self._node
+        master, silent = node.me, set()
+        for name in node.primary_order.of(node.members.sites.own).queue():
+            if name == node.me:
+                break
+            if name in self._usable(reached):
+                if not await self._has_answered(name):
+                    silent.add(name)
+                # Its answer may say that it drains, or that it was removed.
+                elif name in self._usable(reached):
+                    master = name
+                    break
+        usable = self._usable(reached)
+        order = [master, *sorted(usable)]
+        return {name: usable[name] for name in order if name not in silent}
+
+    def _usable(self, reached: Address) -> dict[Name, Address]:
+        """Return this node, and the live members that its client may be sent to."""
+        members = self._node.members
+        usable = {self._node.me: self.address(reached)}
+        for name in members.alive() & members.peers:
+            other = self._destination(name)
+            if other is not None and self._may_send(other, reached):
+                usable[name] = other.address
+        return usable
+
+    async def _has_answered(self, peer: Name) -> bool:
+        """Return whether a peer has answered a probe within ``PROBE_KEPT_S``."""
+        now = self._node.runtime.now
+        until, answered = self._probed.get(peer, (0.0, False))
+        if now() >= until:
+            answered = await self._node.peers.probe(peer, QUESTION_S)
+            self._probed = {n: x for n, x in self._probed.items() if x[0] > now()}
+            kept_s = PROBE_KEPT_S if answered else SILENCE_KEPT_S
+            self._probed[peer] = now() + kept_s, answered
+        return answered
+
+    def _answer(
+        self, primary: Destination | None, reached: Address
+    ) -> tuple[Name, Address]:
+        if primary is not None and self._may_send(primary, reached):
+            return primary.name, primary.address
+        return self._node.me, self.address(reached)
+
+    def address(self, reached: Address) -> Address:
+        """
+        Return the address that a client is told: the configured one, else ``reached``.
+        """
+        if self.own.announced and self.own.name is not None:
+            return split_name(self.own.name)
+        return _unmapped(reached)
+
+    def _may_send(self, other: Destination, reached: Address) -> bool:
+        """Whether a client that has reached this node can also reach the other one."""
+        own = self.own
+        if other.announced:
+            return True
+        # A node that announces an address has clients outside of the nodes' network.
+        if own.announced or own.name is None:
+            return False
+        return _unmapped(reached) == split_name(own.name)
+
+    def _primary(self) -> Destination | None:
+        """Return the primary and its address; None if this node names itself."""
+        node = self._node
+        queue = node.primary_order.of(node.members.sites.own).queue()
+        # A primary that drains may keep its role for a while; name its successor.
+        if queue and (
+            self._state.draining
+            if queue[0] == node.me
+            else node.peers.redis_address(queue[0]) is None
+        ):
+            del queue[0]
+        return self._destination(queue[0]) if queue else None
+
+    def _destination(self, name: Name) -> Destination | None:
+        """
+        Return another member's last known Redis address; None if it is at another site,
+        has no usable address, or differs from this node in its use of TLS.
+        """
+        node, own = self._node, self.own
+        if name == node.me or not node.members.sites.is_local(name):
+            return None
+        theirs = node.peers.redis_address(name)
+        if theirs is None or theirs.name is None or not is_name(theirs.name):
+            return None
+        if (own.plain and not theirs.plain) or (own.tls and not theirs.tls):
+            return None
+        return Destination(name, split_name(theirs.name), theirs.announced)
+
+    async def _confirmed(
+        self, primary: Destination, limit_s: float
+    ) -> Destination | None:
+        """
+        Return the primary if it answers a probe in time and is still the primary.
+
+        A node is believed dead only after seconds; its clients ask at once.
+        """
+        answered = await self._node.peers.probe(primary.name, limit_s)
+        return primary if answered and primary == self._primary() else None
+
+    def check(self, clients: Callable[[], Mapping[Deliver, Address]]) -> None:
+        """
+        Publish ``+switch-master`` if the master has changed or a node has gone; call it
+        every second.
+
+        :param clients: returns the local address of each client's connection.
+        """
+        members, peers = self._node.members, self._node.peers
+        alive = members.alive() & members.peers
+        present = {(name, False) for name in alive}
+        present |= {(name, True) for name in alive if peers.redis_address(name)}
+        # Any node may have named itself, and cannot tell its clients that it is gone.
+        self._has_lost |= not self._present <= present
+        self._present = present
+        if not self._channels:
+            self._told, self._has_lost = self._primary(), False
+        elif not self._checks:
+            self._checks = True
+            ensureDeferred(self._publish(clients))
+
+    async def _publish(self, clients: Callable[[], Mapping[Deliver, Address]]) -> None:
+        primary = self._primary()
+        if primary is not None:
+            # Wait longer for this probe, because some clients reconnect at each
+            # message.
+            primary = await self._confirmed(primary, self._node.settings.probe_after_s)
+        self._checks = False
+        if self.obstacle() or (primary == self._told and not self._has_lost):
+            return
+        told, has_lost, reached = self._told, self._has_lost, clients()
+        self._told, self._has_lost = primary, False
+        for deliver, beginning in self._channels.listeners(SWITCH):
+            if deliver in reached:
+                _, old = self._answer(told, reached[deliver])
+                _, new = self._answer(primary, reached[deliver])
+                if has_lost or old != new:
+                    words = [str(word).encode() for word in (*old, *new)]
+                    deliver(Pushed([*beginning, b" ".join([SERVICE, *words])]))
+
+
+def _unmapped(address: Address) -> Address:
+    """Turn an IPv4-mapped IPv6 address into the IPv4 address; keep any other."""
+    host, port = address
+    return host.removeprefix("::ffff:") if "." in host else host, port

@@ -1,0 +1,1 @@
+"""Reads and checks the options, variables and files that configure a node."""

@@ -1,0 +1,1 @@
+"""The store of a node without a data directory."""

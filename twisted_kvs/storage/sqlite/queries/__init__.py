@@ -1,0 +1,1 @@
+"""The SQL that finds, counts and compacts versions."""

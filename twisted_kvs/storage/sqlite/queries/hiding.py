@@ -1,0 +1,140 @@
+"""
+Hides expired values from lists of keys, so that these need not pass over them (R24).
+
+While a member is away, millions of expired values may wait for it (R46).  A *hidden*
+row is among the tombstones in the index of keys (``liveness.py``).  Its version is
+unchanged: reads by key, dot or expiry find it, and peers get it.
+
+Invariant: no row after the *front*, a position in the TTL index, is hidden.  The front
+is stored in the transaction that changes the rows.  Rows and receipts (R42) are never
+hidden, and neither is anything in a store of an older format.
+
+Rules: R24, lists; R32, join; R42, sequences and rows; R46, absent members.
+"""
+
+from __future__ import annotations
+
+import apsw
+import msgspec
+
+from twisted_kvs.core.crdt.contents import ONLY, kind_of
+from twisted_kvs.core.crdt.state import State
+from twisted_kvs.core.errors import ValueDamaged
+from twisted_kvs.core.keys.rows import is_internal
+from twisted_kvs.core.values import EMPTIED, merges
+from twisted_kvs.storage.api import END, Cursor, Expiry
+from twisted_kvs.storage.sqlite.tables.columns import AllColumns
+from twisted_kvs.storage.sqlite.tables.liveness import IS_DEAD, IS_HIDDEN, IS_LIVE
+from twisted_kvs.storage.sqlite.tables.pieces import IS_CRDT
+from twisted_kvs.storage.sqlite.tables.schema import read_meta
+from twisted_kvs.storage.sqlite.tables.write_buffer import select_stored
+
+from .lookups import EXPIRED, EXPIRING, json_list
+
+SLICE_ROWS, SLICE_BYTES = 200, 2 * 2**20
+"""Limits for the values of one transaction; commits wait for it."""
+_IS_PASSED = "(expires != 0 AND (expires, dot) <= (?2, ?3))"
+_LASTING = select_stored("1", f"{IS_LIVE} AND key = own.key AND NOT {_IS_PASSED}")
+# The siblings of a key are hidden together.  Else the key would need a mark
+# (``marks.py``), which a listing that is just beginning could miss.
+_TO_HIDE = f"{IS_LIVE} AND NOT EXISTS ({_LASTING})"
+_TO_SHOW = f"{IS_DEAD} = 1 AND {IS_HIDDEN} AND NOT {_IS_PASSED}"
+_FLIP = (
+    "UPDATE %s AS own SET key_hash = ~key_hash"
+    " WHERE key IN (SELECT value FROM json_each(?1)) AND dot NOT IN replaced AND %s"
+)
+# One row of JSON, because SQLite releases the GIL for each row.
+_AS_JSON = """WITH found (expires, dot, key, size) AS (%s)
+SELECT json_group_array(json_array(expires, dot, key, size)) FROM found"""
+_CRDTS = (
+    "SELECT json_group_array(json_array(key, content)) FROM ("  # noqa: S608  # constant
+    + select_stored(
+        "key, CASE typeof(value) WHEN 'blob' THEN hex(value) END AS content",
+        f"{IS_LIVE} AND key IN (SELECT value FROM json_each(?1)) AND {IS_CRDT}",  # noqa: S608  # constant
+    )
+    + ")"
+)
+"""The query for the CRDTs of some keys; NULL stands for a value in pieces."""
+_decode_rows = msgspec.json.Decoder(list[tuple[int, int, str, int]]).decode
+_decode_crdts = msgspec.json.Decoder(list[tuple[str, str | None]]).decode
+
+
+def read_front(connection: apsw.Connection) -> Expiry:
+    """Return the stored front."""
+    if stored := read_meta(connection, "hidden"):
+        try:
+            return msgspec.msgpack.decode(stored, type=Expiry)
+        except msgspec.MsgspecError as error:
+            raise apsw.CorruptError("the record of hidden values is invalid") from error
+    return Expiry(EMPTIED, END)
+
+
+def has_unhidden(connection: apsw.Connection, front: Expiry, upto_us: int) -> bool:
+    """Whether the front can move past a value that has expired by a time."""
+    return front.expires <= upto_us and bool(
+        list(connection.execute(f"{EXPIRED} LIMIT 1", (*front, upto_us)))
+    )
+
+
+def move_front(
+    connection: apsw.Connection, front: Expiry, goal: Expiry
+) -> tuple[Expiry, list[str]]:
+    """
+    Move the front one slice towards a goal, also back, in the current transaction.
+
+    :returns: the new front, and the keys that it has passed.
+    """
+    if is_back := goal < front:
+        query, bounds = EXPIRING, (front.expires, min(front.dot + 1, END), SLICE_ROWS)
+    else:
+        query, bounds = f"{EXPIRED} LIMIT {SLICE_ROWS}", (*front, goal.expires)
+    [(found,)] = connection.execute(_AS_JSON % query, bounds)
+    rows = sorted(_decode_rows(found), reverse=is_back)
+    keys, size, reached = [], 0, goal
+    for count, (expires, dot, key, length) in enumerate(rows, 1):
+        if is_back and expires <= goal.expires:
+            break
+        if not is_internal(key):
+            keys.append(key)
+        if (size := size + length) >= SLICE_BYTES or count == SLICE_ROWS:
+            reached = Expiry(expires, Cursor(dot - 1 if is_back else dot))
+            break
+    if not is_back:
+        [(found,)] = connection.execute(_CRDTS, (json_list(keys),))
+        kept = {
+            key
+            for key, value in _decode_crdts(found)
+            if value is None or _may_outlive(bytes.fromhex(value))
+        }
+        keys = [key for key in keys if key not in kept]
+    for table in "version", "fresh":
+        flip = _FLIP % (table, _TO_SHOW if is_back else _TO_HIDE)
+        connection.execute(flip, (json_list(keys), *reached))
+    stored = msgspec.msgpack.encode(reached)
+    connection.execute("INSERT OR REPLACE INTO meta VALUES ('hidden', ?)", (stored,))
+    return reached, keys
+
+
+def hide_late(rows: list[AllColumns], front: Expiry) -> list[AllColumns]:
+    """Return new rows, of which those are hidden that the front has passed already."""
+    return [
+        (*row[:8], ~row[8])
+        if row[7] > EMPTIED
+        and (row[7], row[0]) <= front
+        and not (is_internal(row[1]) or _may_outlive(row[2]))
+        else row
+        for row in rows
+    ]
+
+
+def _may_outlive(value: bytes) -> bool:
+    """
+    Whether a join may show a value after all siblings have expired: a string with
+    concurrent writes can lose its TTL if a sibling has deleted only the winner (R32).
+    """
+    if not (merges(value) and kind_of(value).is_string):
+        return False
+    try:
+        return len(State.of(value).cell(ONLY).entries) > 1
+    except (ValueDamaged, msgspec.DecodeError):
+        return True

@@ -1,0 +1,138 @@
+"""The SQL by which a store finds versions by key, dot or expiry, and changes them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import lru_cache
+from itertools import chain
+from typing import TypeAlias
+
+import apsw
+import msgspec
+
+from twisted_kvs.core.values import UNREAD
+from twisted_kvs.core.versions import SEAL_TS
+from twisted_kvs.storage.sqlite.tables.liveness import ANY_LIVENESS, IS_DEAD, IS_LIVE
+from twisted_kvs.storage.sqlite.tables.marks import IS_MARKED
+from twisted_kvs.storage.sqlite.tables.pieces import LENGTH
+from twisted_kvs.storage.sqlite.tables.write_buffer import select_stored
+
+CHANGED = (
+    select_stored("dot, key, stage", "dot > ?1 AND dot <= ?2")  # noqa: S608  # constant
+    + " UNION ALL SELECT dot, key, 0 FROM gone WHERE dot > ?1 AND dot <= ?2"
+    " ORDER BY dot LIMIT ?3"
+)
+_EXPIRY = f"expires, dot, key, {LENGTH}"
+# With (expires, dot) < (?, ?), SQLite would pass over all that expire together.
+EXPIRING = (
+    select_stored(_EXPIRY, "expires != 0 AND expires = ?1 AND dot < ?2")
+    + " UNION ALL "
+    + select_stored(_EXPIRY, "expires != 0 AND expires < ?1")
+    + " ORDER BY expires DESC, dot DESC LIMIT ?3"
+)
+EXPIRED = (
+    select_stored(_EXPIRY, "expires != 0 AND expires = ?1 AND dot > ?2")
+    + " UNION ALL "
+    + select_stored(_EXPIRY, "expires != 0 AND expires > ?1 AND expires <= ?3")
+    + " ORDER BY expires, dot"
+)
+FoundRow: TypeAlias = tuple[int, bytes | int, int, bytes | None, int, int | None, int]
+_COLUMNS = "dot, value, ts, past, expires, hash, stage"
+OF_KEY = select_stored(_COLUMNS, f"{ANY_LIVENESS} AND key = ?1")
+SMALL_VALUE_BYTES = 8192
+_IS_LISTED = "key IN (SELECT atom FROM json_each(?1))"
+OF_KEYS = (
+    select_stored(f"{_COLUMNS}, key", f"{ANY_LIVENESS} AND {_IS_LISTED}")
+    + " ORDER BY key"
+).replace(" value,", f" CASE WHEN {LENGTH} <= {SMALL_VALUE_BYTES} THEN value END,")
+KEYS_AT_ONCE = 500
+"""Keys per query of a multi-key read."""
+LIVE_FROM_KEY = f"{IS_LIVE} AND key >= ?1"
+KEYS = (
+    f"SELECT key FROM version WHERE {LIVE_FROM_KEY}"  # noqa: S608  # constant
+    f" UNION SELECT key FROM fresh WHERE {LIVE_FROM_KEY} ORDER BY key LIMIT ?2"
+)
+_HAS_DEAD = select_stored("1", f"{IS_DEAD} = 1 AND key = own.key")
+
+
+@lru_cache(maxsize=8)
+def from_key(*, values: bool, deleted: bool, by_liveness: bool) -> str:
+    """
+    Return the query for ``listed``; its last column says if siblings are missing.
+
+    :param by_liveness: whether the index has the tombstones apart.  Else a search for
+        the next one could read all keys.
+    """
+    lacks = f"CASE WHEN {IS_MARKED} THEN EXISTS ({_HAS_DEAD}) ELSE 0 END"
+    columns = f"{_COLUMNS}, key, " + ("0" if deleted else lacks)
+    if not values:
+        # SQLite finds the length of a value without reading it.
+        unread = f" CASE length(value) WHEN 0 THEN x'' ELSE x'{UNREAD.hex()}' END,"
+        columns = columns.replace(" value,", unread).replace(" hash,", " NULL,")
+    wanted = "1" if deleted else IS_LIVE
+    parts = [("version", IS_LIVE if by_liveness else wanted), ("fresh", wanted)]
+    parts += [("version", f"{IS_DEAD} = 1")] * (deleted and by_liveness)
+    selects = [
+        f"SELECT {columns} FROM {table} AS own"  # noqa: S608  # constants
+        f" WHERE {which} AND key >= ?1 AND dot NOT IN replaced"
+        for table, which in parts
+    ]
+    return " UNION ALL ".join(selects) + " ORDER BY key"
+
+
+# For commits.
+STAGED = "FROM version INDEXED BY version_stage WHERE stage = ? AND stage != 0"
+SLICE = f"SELECT dot {STAGED} ORDER BY dot LIMIT ?"
+SIZES = f"SELECT dot, length(value), key {STAGED} ORDER BY dot LIMIT ?"
+STAGE_BYTES = (
+    f"SELECT (SELECT ifnull(sum({LENGTH}), 0) {STAGED} AND ts != {SEAL_TS})"  # noqa: S608  # constant
+    f", ifnull(sum({LENGTH}), 0)"
+    f" FROM version WHERE {ANY_LIVENESS} AND stage = 0 AND key IN (SELECT key {STAGED})"
+)
+"""The bytes of a stage's values, and of those that its keys have now."""
+DELETE_SLICE = f"DELETE FROM version WHERE dot IN ({SLICE})"  # noqa: S608  # constant
+SETTLE = (
+    "UPDATE version INDEXED BY version_stage SET stage = 0"
+    " WHERE stage = ? AND stage != 0 AND dot <= ?"
+)
+OF_STAGES = (
+    "SELECT dot, stage, hash, key, past FROM version INDEXED BY version_key"  # noqa: S608  # constant
+    f" WHERE {ANY_LIVENESS} AND stage IN"
+)
+DOTS = (
+    "SELECT json_group_array(dot) FROM"
+    " (SELECT dot FROM version WHERE dot > ? AND dot <= ? ORDER BY dot LIMIT ?)"
+)
+PRESENT = (
+    "SELECT json_group_array(json_array(dot, stage, hash, key, size, expires)) FROM ("  # noqa: S608  # constant
+    + select_stored(
+        f"dot, stage, hash, key, {LENGTH} AS size, expires",
+        "dot IN (SELECT value FROM json_each(?1))",
+    )
+    + ")"
+)
+"""The query that finds the stored rows for a list of dots.  Like ``DOTS`` it returns
+one row of JSON, because SQLite releases the GIL for each row."""
+EACH = "SELECT value FROM json_each(?)"
+KEYS_OF = "SELECT key FROM version WHERE dot IN (SELECT value FROM json_each(?))"
+DELETE_DOTS = "DELETE FROM version WHERE dot IN (SELECT value FROM json_each(?))"
+INSERT = "INSERT INTO version VALUES "
+BURY = "INSERT OR REPLACE INTO gone VALUES "
+
+
+def json_list(items: Sequence[int | str]) -> str:
+    """Return a parameter for ``json_each``; SQLite may take bytes for binary JSON."""
+    return msgspec.json.encode(items).decode()
+
+
+def insert_rows(
+    connection: apsw.Connection,
+    statement: str,
+    rows: Sequence[tuple[object, ...]],
+    at_once: int,
+) -> None:
+    """Run ``INSERT`` or ``BURY`` for rows, at most ``at_once`` in each statement."""
+    for done in range(0, len(rows), at_once):
+        chunk = rows[done : done + at_once]
+        places = [f"({', '.join('?' * len(chunk[0]))})"] * len(chunk)
+        connection.execute(statement + ", ".join(places), list(chain(*chunk)))

@@ -1,0 +1,1 @@
+"""The tables of the database, and how versions are stored in them."""

@@ -1,0 +1,121 @@
+"""
+Keeps retired actors out of what each commit writes: the pasts, and the state record.
+
+Pasts and VV get a marker.  The two vectors of majority keys cover no generation, since
+they leave out other writes.  A row of ``meta`` has *earlier* values of them, and the
+record lists what has risen since.
+
+Invariant: a marker is written only after the commit that has stored its generation.  So
+no rollback leaves a marker that cannot be read.
+
+Rules: R20, retired actors; R53, majority keys.
+"""
+
+from __future__ import annotations
+
+import apsw
+import msgspec
+from msgspec.structs import replace
+
+from twisted_kvs.core.causality import EMPTY, VersionVector, as_dict, join, lacking, leq
+from twisted_kvs.core.errors import BadPeerMessage
+from twisted_kvs.core.formats.wire import WireVector
+from twisted_kvs.core.gc.retired_actors import NOBODY, Retired, has_marker
+from twisted_kvs.core.replica.state import ReplicaState
+
+RISEN_MAX = 16
+"""The most entries that a record lists of a vector of majority keys: 800 bytes."""
+_META = "SELECT value FROM meta WHERE name = ?"
+_NONE = [EMPTY, EMPTY]
+
+encode = msgspec.msgpack.Encoder(enc_hook=as_dict).encode
+_decode_pair = msgspec.msgpack.Decoder(tuple[WireVector, WireVector]).decode
+
+
+class StoredVectors:
+    """Converts vectors to their stored form and back; each thread has its own."""
+
+    def __init__(self, connection: apsw.Connection) -> None:
+        self._connection = connection
+        self._known = self._usable = NOBODY
+        self._earlier = self._last = self._risen = _NONE
+        self.is_outdated = True
+        """Set by a transaction that may change a row that is cached."""
+
+    def prepare(self) -> None:
+        """Learn what is committed; call it before each transaction that packs."""
+        if self.is_outdated:
+            self._usable = self._read(self._usable)
+            self._earlier = self._last = _read_earlier(self._connection)
+            self._risen = _NONE
+            self.is_outdated = False
+
+    def pack(self, vector: VersionVector) -> VersionVector:
+        """Return a vector as it is stored."""
+        return self._usable.shortest(vector)
+
+    def unpack(self, stored: VersionVector) -> VersionVector:
+        """:raises apsw.CorruptError: if the database lacks the marker's generation."""
+        if not has_marker(stored):
+            return stored
+        if has_marker(vector := self._known.unpack(stored)):
+            self._known = self._read(self._known)
+            if has_marker(vector := self._known.unpack(stored)):
+                raise apsw.CorruptError("a generation of retired actors is missing")
+        return vector
+
+    def pack_state(self, state: ReplicaState) -> ReplicaState:
+        """Return a state as the record has it; this may begin the transaction."""
+        if (vectors := _of_majority(state)) != self._last:
+            risen: list[VersionVector] = [*map(lacking, vectors, self._earlier)]
+            has_fallen = not all(map(leq, self._earlier, vectors))
+            if has_fallen or max(map(len, risen)) > RISEN_MAX:
+                self._store_earlier(vectors)
+                risen = _NONE
+            self._risen = risen
+        self._last = vectors  # The same objects are compared at once.
+        if vectors != self._risen:
+            state = _with_majority(state, *self._risen)
+        return replace(state, vv=self.pack(state.vv))
+
+    def unpack_state(
+        self, state: ReplicaState, snapshot: apsw.Connection
+    ) -> ReplicaState:
+        """:param snapshot: the connection that has read the record."""
+        whole = map(join, _read_earlier(snapshot), _of_majority(state))
+        return replace(_with_majority(state, *whole), vv=self.unpack(state.vv))
+
+    def _store_earlier(self, vectors: list[VersionVector]) -> None:
+        self.is_outdated = True
+        if not self._connection.in_transaction:
+            self._connection.execute("BEGIN IMMEDIATE")
+        self._connection.execute(
+            "INSERT OR REPLACE INTO meta VALUES ('majority', ?)", (encode(vectors),)
+        )
+
+    def _read(self, known: Retired) -> Retired:
+        stored = self._connection.execute(_META, ("retired",)).get
+        try:
+            return Retired.decode(stored, known=known)
+        except BadPeerMessage as error:
+            raise apsw.CorruptError(str(error)) from error
+
+
+def _read_earlier(connection: apsw.Connection) -> list[VersionVector]:
+    stored = connection.execute(_META, ("majority",)).get
+    return [*_decode_pair(stored)] if stored else _NONE
+
+
+def _of_majority(state: ReplicaState) -> list[VersionVector]:
+    noted = state.majority_writes
+    return [noted[1] if noted else EMPTY, state.watermark.vv]
+
+
+def _with_majority(
+    state: ReplicaState, writes: VersionVector, watermark: VersionVector
+) -> ReplicaState:
+    return replace(
+        state,
+        majority_writes=state.majority_writes and (state.majority_writes[0], writes),
+        watermark=replace(state.watermark, vv=watermark),
+    )

@@ -1,0 +1,1 @@
+"""Parses the requests of HTTP clients, and encodes the bodies of their answers."""

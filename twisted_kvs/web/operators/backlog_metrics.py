@@ -1,0 +1,59 @@
+"""
+The metrics of consumer groups.
+
+Invariant: only a client that may read all keys gets the names of streams and groups.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from heapq import nlargest
+
+from prometheus_client.core import GaugeMetricFamily, Metric
+from prometheus_client.registry import Collector
+
+from twisted_kvs.core.keys.databases import database_and_name
+from twisted_kvs.requests.local.consumer_lag import ConsumerLag
+
+NAMED_MAX = 100
+"""Limit for the series of one metric."""
+_COUNTED = {
+    "lag": "Entries that a consumer group has not been given",
+    "pending": "Entries that a consumer group has been given and has not acknowledged",
+}
+
+
+class BacklogCollector(Collector):
+    """Collects the metrics of consumer groups; there are none without groups."""
+
+    def __init__(self, backlogs: ConsumerLag) -> None:
+        self._backlogs = backlogs
+        self.shows_names = False
+        """Whether the client of the running scrape may read all keys."""
+
+    def collect(self) -> Iterator[Metric]:
+        if not (backlogs := self._backlogs.count()):
+            return
+        yield GaugeMetricFamily(
+            "kvs_consumer_groups", "Consumer groups of streams.", len(backlogs)
+        )
+        for field, what in _COUNTED.items():
+            counts = [getattr(one, field) for one in backlogs]
+            name = f"kvs_consumer_groups_{field}_entries"
+            yield GaugeMetricFamily(name, f"{what}; the sum of all.", sum(counts))
+            if not self.shows_names:
+                continue
+            named = GaugeMetricFamily(
+                f"kvs_consumer_group_{field}_entries",
+                f"{what}; of the {NAMED_MAX} groups with the most.",
+                labels=["db", "stream", "consumer_group"],
+            )
+            for count, one in nlargest(NAMED_MAX, zip(counts, backlogs, strict=True)):
+                db, stream = database_and_name(one.key)
+                named.add_metric([str(db), _label(stream), _label(one.group)], count)
+            yield named
+
+
+def _label(name: bytes) -> str:
+    """Return a name as text; different names must not give the same series."""
+    return name.replace(b"\\", b"\\\\").decode(errors="backslashreplace")

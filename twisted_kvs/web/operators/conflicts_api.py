@@ -1,0 +1,70 @@
+"""``GET /kvs/conflicts``: the writes that have lost to concurrent ones."""
+
+from __future__ import annotations
+
+import msgspec
+from msgspec import UNSET
+
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.messages.losses import AskLosses, LostTo, What
+from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.web.api import Answer
+from twisted_kvs.web.messages.bodies import Optional, Success, stamp, to_json
+from twisted_kvs.web.messages.names import Database, fields_of
+
+
+class Origin(msgspec.Struct, frozen=True, gc=False):
+    """The address and the site of a node; each is empty if it is unknown."""
+
+    node: str
+    site: str
+
+
+class LostWrite(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+    """A write that has lost to a concurrent one; its key is named as in a listing."""
+
+    db: Optional[Database] = UNSET
+    key: Optional[str] = UNSET
+    key_base64: Optional[bytes] = UNSET
+    what: What
+    """A write or delete of the key, or a write of a hash's field or of a score."""
+    field: Optional[str] = UNSET
+    """The first 200 bytes of the field's name."""
+    lost_to: LostTo
+    """A write, a delete, or a value of another type."""
+    timestamp: str
+    """When the write was made, in seconds since the epoch with six decimals."""
+    origin: Origin
+    """Where the write was made."""
+    winner: Origin
+    """Where the write that has won was made."""
+
+
+class LostWrites(Success, frozen=True):
+    """The answer of ``GET /kvs/conflicts``."""
+
+    lost: list[LostWrite]
+    """The newest first."""
+    dropped_until: str | None
+    """A limit has left out writes up to this timestamp; null if none."""
+    unanswered: list[str]
+    """The members whose lists are missing."""
+
+
+async def answer_conflicts(node: NodeApi, asked: AskLosses) -> Answer:
+    """Return the losses that the members have found."""
+    (found, silent), sites = await node.conflicts.gather(asked), node.members.sites
+    lost = [
+        LostWrite(
+            **fields_of(one.key),
+            what=one.what,
+            field=one.field if one.what == "field" else UNSET,
+            lost_to=one.lost_to,
+            timestamp=stamp(one.ts),
+            origin=Origin(one.node, sites.of(Name(one.node)) or ""),
+            winner=Origin(one.winner, sites.of(Name(one.winner)) or ""),
+        )
+        for one in found.losses
+    ]
+    until = stamp(found.dropped_ts) if found.dropped_ts else None
+    return Answer(200, to_json(LostWrites(lost, until, [*silent])))

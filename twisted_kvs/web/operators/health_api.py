@@ -1,0 +1,69 @@
+"""
+Health checks: ``/health/live``, ``/health/ready`` and ``/health/primary``.
+
+A process is live if it answers; ``requests/status/readiness.py`` says when a node is
+ready.
+
+Invariant: all are answered at once, even by an overloaded node (see ``Right.NONE``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from twisted_kvs.core.errors import KVSError
+from twisted_kvs.metrics import Kind
+from twisted_kvs.web.api import Answer
+from twisted_kvs.web.app import answers, app
+from twisted_kvs.web.messages.bodies import to_json
+from twisted_kvs.web.port.request import HttpRequest, Right
+
+_ALIVE = Answer(200, to_json({"result": "success", "live": True}))
+_READY = Answer(200, to_json({"result": "success", "ready": True}))
+_PRIMARY = Answer(200, to_json({"result": "success", "primary": True}))
+
+
+class NotReady(KVSError):
+    """The node is not ready; clients should use another node for now."""
+
+    code = "not_ready"
+    status = 503
+
+
+class HealthApi:
+    """Answers liveness and readiness probes."""
+
+    app = app
+
+    def __init__(
+        self, obstacle: Callable[[], str | None], is_primary: Callable[[], bool]
+    ) -> None:
+        """
+        :param obstacle: returns why the node is not ready, or None.
+        :param is_primary: returns whether the node orders its clients' Redis commands.
+        """
+        self._obstacle, self._is_primary = obstacle, is_primary
+
+    @app.route("/health/live", methods=["GET"])
+    @answers(Kind.HEALTH, Right.NONE)
+    def live(self, request: HttpRequest) -> Answer:
+        """Return 200: a process that answers is live."""
+        return _ALIVE
+
+    @app.route("/health/ready", methods=["GET"])
+    @answers(Kind.HEALTH, Right.NONE)
+    def ready(self, request: HttpRequest) -> Answer:
+        """Return 200 if the node is ready; otherwise raise ``NotReady``."""
+        obstacle = self._obstacle()
+        if obstacle is not None:
+            raise NotReady(f"not ready: {obstacle}")
+        return _READY
+
+    @app.route("/health/primary", methods=["GET"])
+    @answers(Kind.HEALTH, Right.NONE)
+    def primary(self, request: HttpRequest) -> Answer:
+        """Return 200 if the node is ready, and the primary of its site."""
+        self.ready(request)
+        if not self._is_primary():
+            raise NotReady("this node is ready, but it is not the primary")
+        return _PRIMARY

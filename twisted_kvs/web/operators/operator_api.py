@@ -1,0 +1,117 @@
+"""The HTTP endpoints for operators: status, metrics, and the web UI."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import cast
+
+from twisted.internet.defer import Deferred, ensureDeferred
+
+from twisted_kvs.limits.admission import PortState
+from twisted_kvs.metrics import Kind
+from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.service.configuration.site_names import similar_sites
+from twisted_kvs.service.group_counts import GroupCounts
+from twisted_kvs.web.api import Answer
+from twisted_kvs.web.app import answers, app
+from twisted_kvs.web.messages.bodies import to_json
+from twisted_kvs.web.messages.listings import listed_names, parse_losses
+from twisted_kvs.web.messages.parsing import parse_group, parse_query
+from twisted_kvs.web.page import CONTENT_TYPE, make_page
+from twisted_kvs.web.port.client_gate import ClientGate
+from twisted_kvs.web.port.request import HttpRequest, Right
+
+from .activity_api import ActivityApi
+from .backlog_metrics import BacklogCollector
+from .conflicts_api import answer_conflicts
+from .console_api import RunCommand, answer_console
+from .metrics_api import MetricsApi
+
+
+@dataclass
+class OperatorApi:
+    """The endpoints that show a node to its operators."""
+
+    app = app
+
+    node: NodeApi
+    port: PortState
+    counts: GroupCounts
+    samples: ActivityApi
+    registry: MetricsApi
+    backlogs: BacklogCollector
+    client_gate: ClientGate | None
+    """None if clients need no token."""
+    run_command: RunCommand | None
+    """None if the node has no Redis port."""
+
+    @app.route("/kvs/status", methods=["GET"])
+    @answers(Kind.STATUS, Right.ADMIN)
+    def status(self, request: HttpRequest) -> Answer:
+        """Return the state of this node, for operators."""
+        parse_group(request.query, self.counts.own)
+        fields = self.node.reports.status() | describe_groups(self.counts)
+        return Answer(200, to_json(fields | describe_sites(fields)))
+
+    @app.route("/metrics", methods=["GET"])
+    @answers(Kind.METRICS, Right.NONE)
+    def metrics(self, request: HttpRequest) -> Answer:
+        """Return all metrics, in the format that the client accepts."""
+        gate = self.client_gate
+        self.backlogs.shows_names = gate is None or gate.reads_all(request)
+        return self.registry.answer(request)
+
+    @app.route("/", methods=["GET"])
+    @answers(Kind.OTHER, Right.NONE)
+    def index(self, request: HttpRequest) -> Answer:
+        """Redirect a browser to the web UI."""
+        return Answer(302, b"", (("Location", "/ui"), ("Vary", "Accept")))
+
+    @app.route("/ui", methods=["GET"])
+    @answers(Kind.OTHER, Right.NONE)
+    def page(self, request: HttpRequest) -> Answer:
+        """Return the page that shows this cluster in a browser."""
+        parse_query(request.query)
+        page = make_page()
+        return Answer(200, page.body, page.headers, CONTENT_TYPE)
+
+    @app.route("/kvs/activity", methods=["GET"])
+    @answers(Kind.STATUS, Right.ADMIN)
+    def activity(self, request: HttpRequest) -> Deferred[Answer]:
+        """Return recent requests and lag, the number of keys, and refused commands."""
+        return self.samples.answer(request, self.port.refused_commands.refusals())
+
+    @app.route("/kvs/conflicts", methods=["GET"])
+    @answers(Kind.STATUS, Right.READ, names=listed_names)
+    def conflicts(self, request: HttpRequest) -> Deferred[Answer]:
+        """List the writes that have lost to concurrent ones, without their values."""
+        return ensureDeferred(answer_conflicts(self.node, parse_losses(request.query)))
+
+    @app.route("/kvs/console", methods=["POST"])
+    @answers(Kind.STATUS, Right.KNOWN)  # The Redis port checks the command's rights.
+    def console(self, request: HttpRequest) -> Deferred[Answer]:
+        """Run one Redis command for the console of the web UI."""
+        parse_group(request.query, self.counts.own)
+        return answer_console(request, self.run_command)
+
+
+def describe_groups(counts: GroupCounts) -> dict[str, object]:
+    """
+    Return the fields of the status that are about groups.
+
+    Only the process of a group has ``group``, its number.  ``other_group_counts`` maps
+    unreachable members and seeds to their ``group_count``, if it differs from ours.
+    """
+    number, groups = counts.slot_range
+    return {
+        **({"group": number} if groups > 1 else {}),
+        "group_count": groups,
+        "other_group_counts": counts.others,
+    }
+
+
+def describe_sites(status: dict[str, object]) -> dict[str, object]:
+    """Return the field ``similar_sites``: the sites in a status that look mistyped."""
+    sites = cast(dict[str, dict[str, list[str]]], status["sites"])
+    sizes = {site: len(one["members"]) for site, one in sites.items()}
+    return {"similar_sites": similar_sites(sizes)}
