@@ -14,8 +14,10 @@ import os
 import re
 import signal
 import subprocess
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
 from typing import NamedTuple
 
@@ -37,6 +39,12 @@ CHANGING = re.compile(r'v1\.[\w.-]+|\d+\.\d{6}|(?<="node_id":) ?\d+|\s')
 ERROR = '"result":"error"'
 END = "--- end of block ---"
 PASTE_S = 300.0
+BLOCK = re.compile(r"^ *```.*?^ *```$", re.DOTALL | re.MULTILINE)
+CODE = re.compile(r"(`+)[^`].*?\1")
+HEADING = re.compile(r"^#+ +(.+)$", re.MULTILINE)
+LINK = re.compile(
+    r'\]\(([^)\s]+)|(?:href|src)="([^"]+)"|^\[[^]]+\]: (\S+)', re.MULTILINE
+)
 
 
 class Commands(NamedTuple):
@@ -132,3 +140,21 @@ def paste(
         raise AssertionError(
             f"{blocks[len(outputs)].place}: status {status}\n{rest}{tail}"
         )
+
+
+@lru_cache(maxsize=4096)
+def anchors(page: Path) -> set[str]:
+    """Return the anchors that GitHub makes of a page's headings."""
+    found: Counter[str] = Counter()
+    for heading in HEADING.findall(BLOCK.sub("", page.read_text("utf-8"))):
+        text = re.sub(r"\[(.*?)\]\(.*?\)", r"\1", heading).strip().lower()
+        found[re.sub(r"[^\w\- ]", "", text).replace(" ", "-")] += 1
+    again = {f"{name}-{n}" for name, count in found.items() for n in range(1, count)}
+    return again | set(found)
+
+
+def links(page: Path) -> list[str]:
+    """Return a page's links to files of the repository and to headings."""
+    text = CODE.sub("", BLOCK.sub("", page.read_text("utf-8")))
+    found = ["".join(groups) for groups in LINK.findall(text)]
+    return [link for link in found if not re.match(r"[a-z]+:", link)]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections import Counter
 from functools import lru_cache
 from pathlib import Path
 
@@ -12,8 +11,17 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_kvs.simulation.excuses.events import Event
 from twisted_kvs.simulation.excuses.promises import NO_ORDER, TWO_WINNERS
 
-from .pages import PAGES, PROJECT, prints, read_commands
-from .test_house_rules import ROOTS
+from .pages import (
+    BLOCK,
+    HEADING,
+    PAGES,
+    PROJECT,
+    anchors,
+    links,
+    prints,
+    read_commands,
+)
+from .sources import ROOTS
 
 README_BYTES_MAX = 8 * 1024
 """The README introduces; whatever does not fit has a page in docs/."""
@@ -21,12 +29,6 @@ GUIDE_WORDS_MAX = 12_000
 """The guide is read in an evening; details belong in reference or operations."""
 MANUAL_WORDS_MAX, CHANGELOG_WORDS_MAX = 96_000, 4000
 SETTING = re.compile(r"demo|new cluster|containers|no, .+")
-BLOCK = re.compile(r"^ *```.*?^ *```$", re.DOTALL | re.MULTILINE)
-CODE = re.compile(r"(`+)[^`].*?\1")
-HEADING = re.compile(r"^#+ +(.+)$", re.MULTILINE)
-LINK = re.compile(
-    r'\]\(([^)\s]+)|(?:href|src)="([^"]+)"|^\[[^]]+\]: (\S+)', re.MULTILINE
-)
 NAME = re.compile(
     r"`([a-z][\w/]*(?:/|\.py)|[A-Z][a-z]\w*\.\w+|-*\w+[_-]\w+|[A-Z][a-z]\w+)[`(]"
 )
@@ -50,24 +52,6 @@ ELSEWHERE = {
     "tasks.py",
 }
 """Names of other programs and formats, and of files that readers make."""
-
-
-@lru_cache(maxsize=4096)
-def anchors(page: Path) -> set[str]:
-    """Return the anchors that GitHub makes of a page's headings."""
-    found: Counter[str] = Counter()
-    for heading in HEADING.findall(BLOCK.sub("", page.read_text("utf-8"))):
-        text = re.sub(r"\[(.*?)\]\(.*?\)", r"\1", heading).strip().lower()
-        found[re.sub(r"[^\w\- ]", "", text).replace(" ", "-")] += 1
-    again = {f"{name}-{n}" for name, count in found.items() for n in range(1, count)}
-    return again | set(found)
-
-
-def links(page: Path) -> list[str]:
-    """Return a page's links to files of the repository and to headings."""
-    text = CODE.sub("", BLOCK.sub("", page.read_text("utf-8")))
-    found = ["".join(groups) for groups in LINK.findall(text)]
-    return [link for link in found if not re.match(r"[a-z]+:", link)]
 
 
 @lru_cache(maxsize=4096)

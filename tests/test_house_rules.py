@@ -16,8 +16,9 @@ from typing import NamedTuple
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.sources import ROOTS
+
 PROJECT = Path(__file__).parent.parent
-ROOTS = (".ci", "bench", "tests", "twisted_kvs")
 CODE_LINES_MAX = 500
 BANNED = "data|engine|handler|helper|info|manager|misc|processor|util"
 TEST = 'tests/test_it.py\n    {} test_it(self) -> {}:\n        """{}"""\n'

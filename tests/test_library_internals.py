@@ -13,7 +13,7 @@ from twisted.internet.protocol import Protocol
 from twisted.internet.testing import MemoryReactor
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.test_tap import run_python
+from tests.startup import run_python
 from twisted_kvs.peers.sockets.direct_send import buffered_bytes
 from twisted_kvs.web.port.readers import Bad, WebReader
 

@@ -12,9 +12,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
 
-from .pages import PAGES, PROJECT
-from .test_documentation import links
-from .test_house_rules import ROOTS
+from .pages import PAGES, PROJECT, links
+from .sources import ROOTS
 
 DOCS = PROJECT / "docs"
 OLD = """

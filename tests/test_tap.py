@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from pathlib import Path
 from typing import Any, cast
 
@@ -14,29 +12,10 @@ from twisted.logger import capturedLogs
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
+from tests.startup import configured, run_python
 from twisted_kvs.core.errors import BadConfiguration
-from twisted_kvs.service.configuration.options import Configuration, Options
 from twisted_kvs.service.lifecycle import KVSService, StartFailed
 from twisted_kvs.tap import INodeReactor, node_service
-
-
-def configured(*argv: str, **environ: str) -> Configuration:
-    """Read a command line and an environment."""
-    options = Options(environ)
-    options.parseOptions(list(argv))
-    return options.configuration
-
-
-def run_python(program: str) -> tuple[int, bytes]:
-    """Run a program in a process of its own; give its status and what it said."""
-    outcome = subprocess.run(
-        [sys.executable, "-c", program],
-        cwd=Path(__file__).parent.parent,
-        capture_output=True,
-        check=False,
-        timeout=60,
-    )
-    return outcome.returncode, outcome.stderr
 
 
 class Assembly(SynchronousTestCase):

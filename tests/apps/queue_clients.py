@@ -17,7 +17,7 @@ from pathlib import Path
 
 from tests.process.redis_servers import Address
 
-from .test_applications import INTERPRETERS
+from .programs import INTERPRETERS
 
 
 class QueueClient:

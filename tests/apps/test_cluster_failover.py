@@ -26,7 +26,7 @@ from tests.process.redis_servers import IN_MEMORY
 from tests.process.timing import PATIENCE_S, limit_s
 from twisted_kvs.core.settings import Settings
 
-from .test_applications import CHOSEN, HERE
+from .programs import CHOSEN, HERE
 
 LIBRARIES = "redis-py", "glide"
 REDIS_PORT = 7379

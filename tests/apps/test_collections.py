@@ -14,8 +14,8 @@ import os
 
 from tests.process.harness import free_names
 
-from .test_applications import HERE, run_program, wait_equal
-from .test_queues import QueueCase
+from .programs import HERE, run_program, wait_equal
+from .queue_case import QueueCase
 
 SCALE = float(os.environ.get("KVS_COLLECTION_SCALE", "0"))
 PROGRAM_S = 3600.0

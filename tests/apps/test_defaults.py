@@ -30,6 +30,7 @@ from threading import Event, Lock, Thread
 from typing import Any
 
 from tests.process import asking
+from tests.process.balancing import HAPROXY
 from tests.process.harness import (
     NodeProcess,
     NodesCase,
@@ -39,11 +40,10 @@ from tests.process.harness import (
     wait_until,
 )
 from tests.process.redis_servers import IN_MEMORY
-from tests.process.test_haproxy import HAPROXY
 from tests.process.timing import PATIENCE_S, TIMED
 from twisted_kvs.service.configuration.env_file import read_env_file
 
-from .test_applications import CHOSEN, HERE, INTERPRETERS, wait_equal
+from .programs import CHOSEN, HERE, INTERPRETERS, wait_equal
 
 WAYS = "direct", "sentinel", "balancer"
 RESTARTS = 2

@@ -13,6 +13,7 @@ import sys
 from http.client import HTTPSConnection
 from pathlib import Path
 
+from tests.apps.programs import TASKS
 from tests.pages import PROJECT
 from tests.process.harness import (
     NodesCase,
@@ -23,20 +24,6 @@ from tests.process.harness import (
 
 KVS = Path(sys.executable).with_name("kvs")
 PATIENCE_S = 120.0
-TASKS = """
-import os
-
-from celery import Celery
-
-os.environ.setdefault("DJANGO_SETTINGS_MODULE", "settings")
-app = Celery()
-app.config_from_object("django.conf:settings", namespace="CELERY")
-
-
-@app.task
-def add(x, y):
-    return x + y
-"""
 VISITOR = """
 import time
 

@@ -8,8 +8,8 @@ import subprocess
 from tests.process.commands import CommandCase
 from tests.process.demo import free_port
 from tests.process.harness import free_names, wait_until
+from tests.process.redis_contents import content
 from tests.process.redis_servers import REPLY_S, RedisServersCase
-from tests.process.test_moving import content
 
 HOST = "127.0.0.1"
 VALUES = {"app/empty": b"", "app/größe": b"\0\xff", "app/json": b'{"a":\n"<1>"}'}

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.process.test_following import READY, FollowingCase, url
-from tests.process.test_moving import PROGRAM, connect
+from tests.process.following_case import READY, FollowingCase, url
+from tests.process.redis_contents import PROGRAM, connect
 
 
 class FieldTests(FollowingCase):

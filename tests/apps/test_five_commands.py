@@ -15,7 +15,7 @@ from tests.hosts.network import DIES_WITH_US, NETWORK, Host, Network
 from tests.pages import PROJECT, read_commands
 from tests.process.harness import FAULTS, NodesCase, clean_environment, wait_until
 
-from .test_django_page import TASKS
+from .programs import TASKS
 
 PATIENCE_S = 120.0
 PRODUCER = """

@@ -10,10 +10,10 @@ import time
 from pathlib import Path
 
 from tests.pages import PROJECT, Commands, prints, read_commands
+from tests.process.following_case import READY, FollowingCase, url
 from tests.process.harness import free_names, wait_until
+from tests.process.redis_contents import connect
 from tests.process.redis_servers import REPLY_S, Address
-from tests.process.test_following import READY, FollowingCase, url
-from tests.process.test_moving import connect
 from tests.process.timing import limit_s
 
 PROGRAM = Path(__file__).with_name("django_site_moving.py")

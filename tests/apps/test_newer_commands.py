@@ -5,13 +5,13 @@ from __future__ import annotations
 import os
 from random import Random
 
-from tests.process import test_redis_oracle as oracle
+from tests.process.oracle_case import OracleCase
 from tests.process.redis_commands import Commands
 from tests.process.redis_families import NEWER
 from tests.process.redis_servers import SEED
 
 
-class NewerTests(oracle.OracleCase):
+class NewerTests(OracleCase):
     """One node beside Valkey."""
 
     skip = None if os.environ.get("KVS_APP_TESTS") else "KVS_APP_TESTS turns it on"

@@ -21,7 +21,7 @@ from tests.process.redis_servers import converse
 from twisted_kvs.commands.patterns.key_patterns import PatternSettings
 from twisted_kvs.commands.patterns.libraries import BY_NAME, patterns_for
 
-from .test_queues import ON_STREAMS, QueueCase, without
+from .queue_case import ON_STREAMS, QueueCase, without
 
 SITES = "aab"
 """The first node has no clients, so that it can be killed."""

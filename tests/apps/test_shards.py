@@ -11,9 +11,9 @@ from typing import Any
 from tests.process.harness import clean_environment, free_names, start_all, wait_until
 from tests.process.machines import RealMachinesCase, redis_port, wait_ready
 from tests.process.redis_servers import IN_MEMORY, Address, RedisServersCase, converse
-from tests.resp.test_routing import FOREIGN, NEIGHBOUR, OWN, foreign_calls
+from tests.resp.foreign_keys import FOREIGN, NEIGHBOUR, OWN, foreign_calls
 
-from .test_applications import CHOSEN, HERE, PROGRAM_S
+from .programs import CHOSEN, HERE, PROGRAM_S
 
 EDGES = f"""
     MULTI; GET {OWN}; GET {NEIGHBOUR}; EXEC; EXEC

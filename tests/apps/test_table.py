@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from .test_applications import HERE, find_programs
+from .programs import HERE, find_programs
 
 PROJECT = HERE.parent.parent
 LINK = re.compile(r"\[(.*?)\]\(\.\./\.\./tests/apps/(.*?)\)")

@@ -20,6 +20,7 @@ SEEN_S = limit_s(20.0)
 LOADED_AT_ONCE = 5000
 """So that each request is answered in time on a busy machine."""
 MARKUP = "<img src=x onerror=alert(1)>"
+NAMES = "return [...document.querySelectorAll('#keys .name')].map((a) => a.textContent)"
 
 
 class BrowserCase(NodesCase):

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from .case import MARKUP, OneNodeCase
-from .test_search import NAMES
+from .case import MARKUP, NAMES, OneNodeCase
 
 
 class KindTests(OneNodeCase):

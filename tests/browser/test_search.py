@@ -5,9 +5,8 @@ from __future__ import annotations
 from twisted_kvs.client import Client
 from twisted_kvs.commands.patterns.globs import matcher
 
-from .case import OneNodeCase
+from .case import NAMES, OneNodeCase
 
-NAMES = "return [...document.querySelectorAll('#keys .name')].map((a) => a.textContent)"
 MATCHES = """const [pattern, names] = arguments;
 return names.filter((name) => compilePattern(pattern).test(toUtf8(name)))"""
 

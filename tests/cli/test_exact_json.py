@@ -8,7 +8,7 @@ from hypothesis import given
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
-from tests.web.test_parsing import json_values
+from tests.web.drawn_texts import json_values
 from twisted_kvs.cli.exact_json import parse_number, to_json
 from twisted_kvs.client import Value
 from twisted_kvs.client.results import decode_json

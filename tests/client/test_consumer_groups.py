@@ -7,7 +7,7 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.cli.transfer.test_foreign_exports import EXPORTS
+from tests.cli.transfer.foreign_exports import EXPORTS
 from tests.selection import slow
 from twisted_kvs.client import backup
 from twisted_kvs.commands.sequences import consumer_group, group_pages

@@ -15,7 +15,7 @@ from twisted_kvs.client.protocol.watching import (
 )
 from twisted_kvs.core.errors import KVSError
 
-from .test_session import SessionCase, response
+from .session_case import SessionCase, response
 
 HEAD = b"HTTP/1.1 200 OK\r\n\r\n"
 RESET: dict[str, object] = {"type": "reset"}

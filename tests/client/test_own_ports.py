@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 
 from tests.groups.machines import PORT, ListeningNetwork, MachinesCase, key_in
-from tests.test_tap import configured
+from tests.startup import configured
 from tests.web.fakes import gate_of
 from twisted_kvs.client import BadRequest, KVSClient, Unanswered
 from twisted_kvs.client.backup import export, load
@@ -20,9 +20,9 @@ from twisted_kvs.limits.admission import PortState
 from twisted_kvs.web.port.site import Site
 
 from .memory import AsyncInMemory, InMemory, TwistedInMemory, World
+from .memory_requests import MemoryRequests
 from .scripted_node import ScriptedNode
-from .test_session import response
-from .test_treq_client import MemoryRequests
+from .session_case import response
 
 HOST, SECOND = "10.0.0.1", "10.0.0.2"
 KEY = key_in(1, 2)

@@ -5,11 +5,7 @@ from __future__ import annotations
 import json
 import random
 import re
-from collections.abc import Generator
 from itertools import count
-from typing import Any
-
-from twisted.trial.unittest import SynchronousTestCase
 
 from tests.pages import PROJECT
 from tests.selection import slow
@@ -17,7 +13,6 @@ from twisted_kvs import client
 from twisted_kvs.client import BadAnswer, NoNodeReached
 from twisted_kvs.client.batch import put
 from twisted_kvs.client.connections.http1 import Response
-from twisted_kvs.client.connections.nodes import Nodes, parse_nodes
 from twisted_kvs.client.connections.pool import LATE
 from twisted_kvs.client.protocol import calls
 from twisted_kvs.client.protocol.session import (
@@ -25,11 +20,7 @@ from twisted_kvs.client.protocol.session import (
     CALLS_MAX,
     LOST_S,
     NoResponse,
-    Outcome,
-    Pause,
     Send,
-    Session,
-    Step,
 )
 from twisted_kvs.core import errors
 from twisted_kvs.core.errors import KVSError, NotFound, StorageFull, Unanswered
@@ -37,66 +28,16 @@ from twisted_kvs.web.api import error_answer
 from twisted_kvs.web.messages.batches import BODY_BYTES_MAX
 
 from .scripted_node import WRITTEN
+from .session_case import Call, SessionCase, response
 
-Call = Generator[Step, Outcome, Any]
 ROW = re.compile(r"^\| (\d+) \| `(\w+)` \|", re.MULTILINE)
 """A row of the table of errors in the documentation."""
-
-
-def response(status: int, fields: object, *headers: str) -> Response:
-    """Return an HTTP response."""
-    body = fields if isinstance(fields, bytes) else json.dumps(fields).encode()
-    lines = [f"HTTP/1.1 {status} -", f"Content-Length: {len(body)}", *headers, "", ""]
-    made = Response()
-    assert made.feed("\r\n".join(lines).encode() + body)
-    return made
 
 
 def found(payload: str) -> Response:
     """Return the answer to a read."""
     about = {"timestamp": "1.000001", "node_id": 0, "causal_payload": payload}
     return response(200, {"result": "success", "value": 1, **about})
-
-
-class SessionCase(SynchronousTestCase):
-    """A session with three nodes, and a clock that the test sets."""
-
-    def setUp(self) -> None:
-        self.now = 0.0
-        self.session = self.make()
-
-    def make(self, payload: str = "", token: str | None = None) -> Session:
-        """Make a session."""
-        nodes = Nodes(parse_nodes("10.0.0.1:80,10.0.0.2:80,10.0.0.3:80", tls=False))
-        return Session(
-            nodes, token=token, payload=payload, timeout_s=3.0, now=lambda: self.now
-        )
-
-    def begin(self, call: Call) -> tuple[Call, str]:
-        """Begin a call; return it with the text of its request."""
-        return call, self.sent(next(call))
-
-    def sent(self, step: Step) -> str:
-        """Return the text of a request."""
-        assert isinstance(step, Send), step
-        return step.request.decode()
-
-    def end(self, call: Call, outcome: Outcome) -> Any:
-        """Give a call its last outcome; return its result."""
-        with self.assertRaises(StopIteration) as raised:
-            call.send(outcome)
-        return raised.exception.value
-
-    def fail_until_the_end(self, call: Call, outcome: Outcome) -> KVSError:
-        """Give a call the same outcome until it raises an error; return the error."""
-        try:
-            step = next(call)
-            while True:
-                pause_s = step.seconds if isinstance(step, Pause) else None
-                self.now += pause_s or 0.01
-                step = call.send(outcome if pause_s is None else None)
-        except KVSError as error:
-            return error
 
 
 class PayloadTests(SessionCase):

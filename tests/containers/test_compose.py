@@ -10,9 +10,8 @@ import subprocess
 from pathlib import Path
 
 from tests.process.asking import ask, get, is_replica, put
-from tests.process.balancing import is_ready
+from tests.process.balancing import HAPROXY, is_ready
 from tests.process.harness import PROJECT, wait_until
-from tests.process.test_haproxy import HAPROXY
 from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
 
 from .docker import IMAGE, OURS, PREFIX, command

@@ -12,7 +12,7 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.memory_network import MemoryNetwork, MemoryTransport
-from tests.test_tap import configured
+from tests.startup import configured
 from twisted_kvs.groups.links import Links
 from twisted_kvs.groups.processes.child import GroupProcess
 from twisted_kvs.groups.processes.layout import lay_out
@@ -203,3 +203,10 @@ class MachinesCase(SynchronousTestCase):
         ]
         self.network.advance(1.5)
         return machines
+
+
+def silence(machine: Machine, group: int, *, silent: bool = True) -> None:
+    """Let the process of a group hear nothing from its siblings."""
+    for (_, to), end in machine.ends.items():
+        if to == group:
+            end.frozen = silent

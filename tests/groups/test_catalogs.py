@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from tests.resp.test_functions import library
-from tests.web.bulk.test_libraries import line_of
+from tests.resp.libraries import library
+from tests.web.bulk.bulk_case import line_of
 
-from .machines import key_in
+from .machines import key_in, silence
 from .redis_clients import GroupClient, GroupClientsCase
-from .test_lists import load
-from .test_shards import silence
+from .requests import load
 
 
 class CatalogTests(GroupClientsCase):

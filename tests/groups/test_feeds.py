@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from .machines import Machine, MachinesCase, key_in
-from .test_lists import content, load
+from .requests import content, load
 
 
 def follow(copy: dict[str, Any], lines: list[Any]) -> str:

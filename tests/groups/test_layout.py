@@ -8,7 +8,7 @@ from pathlib import Path
 from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.test_tap import configured
+from tests.startup import configured
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.cluster.view import View
 from twisted_kvs.core.errors import BadConfiguration

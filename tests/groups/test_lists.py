@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from itertools import product
 from typing import Any
 from urllib.parse import quote
@@ -14,38 +13,12 @@ from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.settings import MIB
 from twisted_kvs.groups.lists import merge_pages
 
-from .machines import Machine, MachinesCase, Reply, key_in
+from .machines import MachinesCase, key_in
+from .requests import content, load, pages
 
 NAMES = [
     "".join(letters) for size in (1, 2, 3) for letters in product("a/\xe9", repeat=size)
 ]
-
-
-def load(machine: Machine, lines: list[Any], **headers: str) -> Reply:
-    """Send a bulk load."""
-    body = b"".join(json.dumps(line).encode() + b"\n" for line in lines)
-    kind = {"Content_Type": "application/x-ndjson"}
-    return machine.ask("POST", "/v1/bulk", body, **kind, **headers)
-
-
-def pages(machine: Machine, query: str) -> list[Any]:
-    """Follow a list to its end."""
-    found = [machine.ask("GET", f"/v1/keys?{query}").fields]
-    while (after := found[-1]["next"]) is not None:
-        found.append(
-            machine.ask("GET", f"/v1/keys?{query}&after={quote(after)}").fields
-        )
-    return found
-
-
-def content(machine: Machine, query: str = "") -> tuple[list[Any], list[str]]:
-    """Return the names with their values, and the folders."""
-    found = pages(machine, query or "limit=1000")
-    keys = [key for page in found for key in page["keys"]]
-    return (
-        [(key.get("key", key.get("key_base64")), key.get("value")) for key in keys],
-        [folder for page in found for folder in page["prefixes"]],
-    )
 
 
 @slow

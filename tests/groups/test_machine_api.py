@@ -10,23 +10,11 @@ from prometheus_client.parser import text_string_to_metric_families
 from tests.selection import slow
 from twisted_kvs.web.operators.activity_api import STEP_S
 
-from .machines import Machine, MachinesCase, key_in
+from .machines import MachinesCase, key_in
+from .requests import samples_of
 
 OPENMETRICS = "application/openmetrics-text; version=1.0.0"
 STATUS = "/kvs/status"
-
-
-def samples_of(machine: Machine, name: str, **labels: str) -> dict[str, float]:
-    """Return the samples of a metric at the public port, by group."""
-    families = text_string_to_metric_families(
-        machine.ask("GET", "/metrics").body.decode()
-    )
-    return {
-        sample.labels.get("group", ""): sample.value
-        for family in families
-        for sample in family.samples
-        if sample.name == name and labels.items() <= sample.labels.items()
-    }
 
 
 def shape_of(fields: Any) -> Any:

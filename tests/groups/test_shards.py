@@ -13,7 +13,7 @@ from twisted_kvs.requests import pubsub
 from twisted_kvs.resp.subscriptions import channels
 from twisted_kvs.resp.topology.master import PROBE_KEPT_S
 
-from .machines import Machine, key_in
+from .machines import Machine, key_in, silence
 from .redis_clients import GroupClient, GroupClientsCase
 
 
@@ -26,13 +26,6 @@ def listed(client: GroupClient, limit_s: float = 0.1) -> list[list[str]]:
 def addresses(group: int, *machines: int) -> list[str]:
     """Return those of a group at some machines."""
     return [f"10.0.0.{1 + n}:{6379 + group}" for n in machines]
-
-
-def silence(machine: Machine, group: int, *, silent: bool = True) -> None:
-    """Let the process of a group hear nothing from its siblings."""
-    for (_, to), end in machine.ends.items():
-        if to == group:
-            end.frozen = silent
 
 
 class DescriptionTests(GroupClientsCase):

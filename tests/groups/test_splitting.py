@@ -20,7 +20,7 @@ from tests.pages import PROJECT
 from tests.releases.make_store import NAMES
 from tests.selection import slow
 from tests.storage.commits import NAME, B, Commits, fields, version
-from tests.storage.sqlite.test_split_copy import run_sql
+from tests.storage.sqlite.closed_stores import run_sql
 from twisted_kvs import clock
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name

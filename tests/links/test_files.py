@@ -10,7 +10,7 @@ import trustme
 from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.test_tap import configured
+from tests.startup import configured
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.links.link_file import LinkFile, read_link_file
 from twisted_kvs.tap import INodeReactor, node_service

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import shutil
 import threading
 import time
 from collections import Counter
@@ -16,6 +17,7 @@ WATCH_S = 0.2
 FRESH_S = 0.5
 """What a node said of itself counts for so long; less than it drains."""
 CLIENTS = 4
+HAPROXY = shutil.which("haproxy", path="/usr/sbin:/usr/local/sbin:/usr/bin")
 
 
 def is_ready(name: str) -> bool:

@@ -9,7 +9,7 @@ from typing import Any
 from .asking import early_count
 from .harness import wait_until
 from .machines import redis_port
-from .test_redis_oracle import Line
+from .oracle_case import Line
 
 
 def early_settings(name: str, window_ms: int = 500) -> dict[str, Any]:

@@ -7,9 +7,9 @@ import subprocess
 
 from twisted_kvs.simulation.world.redis_client import encode_command
 
+from .balancing import HAPROXY
 from .harness import free_names, wait_until
 from .redis_servers import REPLY_S, Address, RedisServersCase, converse
-from .test_haproxy import HAPROXY
 
 SLOW = "EVAL", "for _ = 1, 2e8 do end", "0"
 POP, INCR = ("LPOP", "q"), ("INCR", "n")

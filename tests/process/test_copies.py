@@ -25,9 +25,9 @@ from hypothesis import HealthCheck, Phase, assume, example, given, seed, setting
 from hypothesis import strategies as st
 
 from .drawn_stores import AFTER, BEFORE, DURING, DrawnKey, every_template, stores
+from .following_case import READY, FollowingCase, url
 from .harness import clean_environment, free_names, start_all, wait_serving, wait_until
 from .store_contents import Facts, Server, differences
-from .test_following import READY, FollowingCase, url
 
 SEARCH = int(os.environ.get("KVS_COPIES_SEARCH", "0"))
 SEED = int(os.environ.get("KVS_COPIES_SEED", secrets.randbits(32) if SEARCH else 0))

@@ -19,12 +19,12 @@ from twisted.names import dns
 
 from twisted_kvs.service.configuration.env_file import read_env_file
 
+from .balancing import HAPROXY
 from .harness import ProcessCase, clean_environment, free_names, wait_until
 
 if TYPE_CHECKING:
     from redis import Redis
 
-HAPROXY = shutil.which("haproxy", path="/usr/sbin:/usr/local/sbin:/usr/bin")
 KVS = Path(sys.executable).parent / "kvs"
 QUESTION = "GET-MASTER-ADDR-BY-NAME", "kvs"
 

@@ -38,7 +38,7 @@ from .harness import (
     wait_until,
 )
 from .machines import RealMachinesCase, children, own_port, redis_port, wait_ready
-from .test_start import end, is_gone
+from .pids import end, is_gone
 
 KEYS = [next(k for n in count() if x.has(k := f"key{n}")) for x in SlotRange.all_of(2)]
 """One of each group."""

@@ -24,8 +24,8 @@ from twisted_kvs.core.causality import leq
 from .asking import Answer, ask, get, status
 from .harness import free_names, start_all, wait_until
 from .one_writer import KEYS, LISTS, OneWriter
+from .oracle_case import Line
 from .redis_servers import SEED, Address, RedisServersCase
-from .test_redis_oracle import Line
 
 SEARCH_S = float(os.environ.get("KVS_ORACLE_SEARCH_S", "0"))
 HISTORIES, STEPS = 16, 20

@@ -7,10 +7,10 @@ import json
 import os
 import shutil
 
+from .following_case import FollowingCase, url
 from .harness import wait_until
+from .redis_contents import connect
 from .redis_servers import REPLY_S, converse
-from .test_following import FollowingCase, url
-from .test_moving import connect
 
 VALKEY = """#!/bin/bash
 if [[ "${{*: -2}}" = "--rdb-version-check relaxed" ]]; then

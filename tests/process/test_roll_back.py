@@ -8,14 +8,14 @@ import subprocess
 from unittest import SkipTest
 from zipfile import ZipFile
 
-from tests.resp.test_functions import library
+from tests.resp.libraries import library
 from twisted_kvs.client import Client
 
 from .commands import CommandCase
 from .harness import MIB, PROJECT, free_names, start_all
+from .redis_contents import connect
 from .redis_servers import RedisServersCase, converse
 from .released import ReleasedCase
-from .test_moving import connect
 
 SESSIONS = {f"session/{n}": f"user {n}" for n in range(100)} | {"page": "x" * MIB}
 LARGE = {"wide", "film"}

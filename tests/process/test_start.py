@@ -33,6 +33,7 @@ from .harness import (
     wait_serving,
     wait_until,
 )
+from .pids import end, is_gone
 
 DEFAULT_NAME = "127.0.0.1:8080"
 REFUSED_S = 60.0
@@ -306,23 +307,6 @@ class DaemonTests(ProcessCase):
             text=True,
             check=False,
         )
-
-
-def is_gone(pid: int) -> bool:
-    """Return whether there is no process with this pid any more."""
-    try:
-        os.kill(pid, 0)
-    except ProcessLookupError:
-        return True
-    # Its parent has ended, so perhaps no process reads its exit status.
-    stat = Path(f"/proc/{pid}/stat")
-    return stat.exists() and stat.read_text().rpartition(")")[2].split()[0] == "Z"
-
-
-def end(pid: int) -> None:
-    """Make sure that a process runs no more."""
-    if not is_gone(pid):
-        os.kill(pid, signal.SIGKILL)
 
 
 class HangupTests(ProcessCase):

@@ -12,7 +12,7 @@ from twisted.internet.threads import deferToThread
 from twisted_kvs.web.api import Answer, Stream
 from twisted_kvs.web.port.request import HttpRequest, Reply
 
-from .test_peers_real import RealCase, SecuredCase
+from .peer_case import RealCase, SecuredCase
 
 PIECE_BYTES = 64 * 1024
 PIECES = 600

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.protocol.test_crdts import MergingCase
+from tests.protocol.merging_case import MergingCase
 from tests.protocol.written import LOCAL, play
 from tests.selection import slow
 from tests.simulation.seeds import some_seed_shows

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from twisted.internet.defer import Deferred
 
-from tests.resp.test_failover import FailoverCase
-from tests.resp.test_long_steps import KEYS, PAIRS, LongStepCase, send_together
-from tests.resp.test_sites import SitesCase
+from tests.resp.long_steps import KEYS, PAIRS, LongStepCase, send_together
+from tests.resp.order_case import FailoverCase
+from tests.resp.sites_case import SitesCase
 from tests.selection import slow
 from twisted_kvs.core.errors import StorageFull
 from twisted_kvs.core.payload import EMPTY_PAYLOAD

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.resp.test_early_answers import EarlyCase
+from tests.resp.early_case import EarlyCase
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.simulation.knobs import SHORT, turned
 

@@ -12,7 +12,7 @@ from operator import attrgetter
 
 from twisted.internet.defer import maybeDeferred
 
-from tests.protocol.test_crdts import MergingCase
+from tests.protocol.merging_case import MergingCase
 from tests.selection import slow
 from twisted_kvs.core.crdt.cells import FOLDED
 from twisted_kvs.core.crdt.state import State

@@ -7,7 +7,7 @@ from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.protocol.written import play, play_at_sites
-from tests.resp.test_failover import FailoverCase
+from tests.resp.order_case import FailoverCase
 from tests.selection import slow
 from twisted_kvs.core.messages.peer import Hello
 from twisted_kvs.simulation.world.sites import Sites

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.logger import capturedLogs
 
-from tests.resp.test_early_answers import EarlyCase
+from tests.resp.early_case import EarlyCase
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.causality import VersionVector, leq
 from twisted_kvs.core.gc.retired_actors import has_marker

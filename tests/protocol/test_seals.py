@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.eviction.capped import CappedCase
-from tests.resp.test_notifications import PATTERN, told
+from tests.resp.notifications import PATTERN, told
 from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.payload import Payload

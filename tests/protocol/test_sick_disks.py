@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from itertools import product
 
-from tests.protocol.test_speculation import SpeculationCase
-from tests.resp.test_sites import SitesCase
+from tests.protocol.speculation_case import SpeculationCase
+from tests.resp.sites_case import SitesCase
 from tests.selection import slow
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.replication.failover import handover

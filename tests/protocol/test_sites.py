@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.protocol.written import LOCAL, play_at_sites
-from tests.resp.test_sites import LOCAL_S, SitesCase
+from tests.resp.sites_case import LOCAL_S, SitesCase
 from tests.selection import slow
 from twisted_kvs.simulation.world.sites import Sites
 

@@ -10,8 +10,8 @@ from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.protocol.written import LOCAL, play_at_sites
-from tests.resp.test_failover import FailoverCase
-from tests.resp.test_sites import SitesCase
+from tests.resp.order_case import FailoverCase
+from tests.resp.sites_case import SitesCase
 from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.messages.peer import Refused

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.resp.test_sites import SitesCase
+from tests.resp.sites_case import SitesCase
 
 
 class SilentPrimaryTests(SitesCase):

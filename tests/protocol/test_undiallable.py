@@ -11,10 +11,10 @@ from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.internet.task import deferLater
 from twisted.logger import capturedLogs, formatEvent
 
-from tests.protocol.test_first_site import SOON_S, PrimaryCase
-from tests.resp.test_sites import LOCAL_S
+from tests.protocol.primary_case import SOON_S, PrimaryCase
+from tests.resp.sites_case import LOCAL_S
 from tests.selection import slow
-from tests.web.test_metrics_api import MetricsCase
+from tests.web.metrics_case import MetricsCase
 from twisted_kvs.cli.admin.status_table import status_table
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.core.errors import PeerTimedOut

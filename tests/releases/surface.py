@@ -34,7 +34,7 @@ from tests.client.memory import PORT, MemoryClient, World
 from tests.pages import PROJECT
 from tests.resp.redis_case import OneNodeCase
 from tests.web.fakes import RawClient
-from tests.web.test_metrics_api import MetricsCase
+from tests.web.metrics_case import MetricsCase
 from twisted_kvs.cli import client_options
 from twisted_kvs.cli.main import main
 from twisted_kvs.client import Client

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import msgspec
 
-from tests.protocol.test_crdts import MergingCase
+from tests.protocol.merging_case import MergingCase
 from tests.selection import slow
 from twisted_kvs.core.crdt.contents import plain_of
 from twisted_kvs.core.formats.protocol import PROTOCOL_MIN, PROTOCOL_VERSION

@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
 from tests.storage.commits import listed
-from tests.storage.sqlite.test_split_copy import run_sql
+from tests.storage.sqlite.closed_stores import run_sql
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name, covers
 from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import re
-import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
-from types import FrameType
 
 from tests.pages import PROJECT
+from tests.requests.tracing import traced
 from tests.web.fakes import RawClient
-from tests.web.test_metrics_api import MetricsCase
+from tests.web.metrics_case import MetricsCase
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.requests import door
 from twisted_kvs.resp.port import RedisPort
@@ -48,23 +45,6 @@ def section(title: str) -> str:
     """Return a section of the architecture page."""
     page = (PROJECT / "docs/internals/architecture.md").read_text("utf-8")
     return page.split(f"\n## {title}\n")[1].partition("\n## ")[0]
-
-
-@contextmanager
-def traced() -> Iterator[list[str]]:
-    """List the module and the name of each function that is called meanwhile."""
-    calls: list[str] = []
-
-    def note(frame: FrameType, event: str, _: object) -> None:
-        if event == "call":
-            module = frame.f_code.co_filename.rpartition("twisted_kvs/")[2]
-            calls.extend((module, frame.f_code.co_qualname))
-
-    sys.setprofile(note)
-    try:
-        yield calls
-    finally:
-        sys.setprofile(None)
 
 
 class DoorTests(MetricsCase):

@@ -8,8 +8,8 @@ from twisted.logger import capturedLogs
 
 from twisted_kvs.core.auth.access_tokens import AccessToken, decode_header, encode_token
 
+from .libraries import library
 from .redis_case import OneNodeCase
-from .test_functions import library
 
 SECRET = b"s" * 32
 

@@ -15,9 +15,9 @@ from twisted_kvs.simulation.world.redis_client import (
     encode_command,
 )
 
+from .connections import INCR, SLOW, codes, side_of
+from .long_steps import SCRIPTS, LongStepCase, outcome, send_together
 from .redis_case import OneNodeCase
-from .test_long_steps import SCRIPTS, LongStepCase, outcome, send_together
-from .test_retrying_clients import INCR, SLOW, codes, side_of
 
 SLEEP = encode_command("EVAL", SCRIPTS["SLEEP"], 0, 3)
 REPLY_OFF, POP = encode_command("CLIENT", "REPLY", "OFF"), encode_command("LPOP", "q")

@@ -10,8 +10,8 @@ from twisted_kvs.core.messages.peer import RedisAddress
 from twisted_kvs.resp.topology.master import PROBE_KEPT_S
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
+from .master_case import MasterCase, announced, default
 from .redis_case import OneNodeCase
-from .test_master import MasterCase, announced, default
 
 
 class ShardCase(MasterCase):

@@ -2,8 +2,9 @@
 
 from typing import Any, cast
 
+from tests.resp.queues import ask, read
 from tests.resp.redis_case import OneNodeCase, RedisCase
-from tests.resp.test_sites import LOCAL_S, SitesCase
+from tests.resp.sites_case import LOCAL_S, SitesCase
 from tests.selection import slow
 from twisted_kvs.commands.sequences import consumer_group
 from twisted_kvs.core.keys.rows import ROWS
@@ -14,20 +15,9 @@ from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 CREATE = "XGROUP", "CREATE", "s", "g", 0, "MKSTREAM"
 
 
-def ask(line: SimulatedRedisClient, *words: str | bytes | int) -> Any:
-    """Send a command, and wait as long as a failover takes."""
-    return line.ask(*words, limit_s=9)
-
-
 def add(line: SimulatedRedisClient, *values: str) -> list[bytes]:
     """Add an entry for each value; return their ids."""
     return [ask(line, "XADD", "s", "*", "job", value) for value in values]
-
-
-def read(line: SimulatedRedisClient, *options: str | int, who: str = "ada") -> str:
-    """Read new entries; return the first letter of each value."""
-    found = ask(line, "XREADGROUP", "GROUP", "g", who, *options, "STREAMS", "s", ">")
-    return "".join([one[1][1][:1].decode() for one in found[0][1]] if found else [])
 
 
 def pending(line: SimulatedRedisClient, key: str = "s") -> list[bytes]:

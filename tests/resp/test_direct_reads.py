@@ -10,7 +10,7 @@ from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.requests.shortcuts import direct_reads
 
 from .redis_case import RedisCase
-from .test_sites import SitesCase
+from .sites_case import SitesCase
 
 READS = (("GET", "k"), ("GETRANGE", "k", "0", "-1"))
 """One travels as a key, the other as a step."""

@@ -12,8 +12,8 @@ from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import Antichain
 from twisted_kvs.simulation.world.redis_client import encode_command
 
-from .test_early_answers import EarlyCase
-from .test_long_steps import outcome, send_together
+from .early_case import EarlyCase
+from .long_steps import outcome, send_together
 
 
 class TogetherCase(EarlyCase):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.selection import slow
 from twisted_kvs.replication.failover import handover
 
-from .test_early_answers import EarlyCase
+from .early_case import EarlyCase
 
 
 @slow

@@ -2,65 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import NoReturn
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.python.monkey import MonkeyPatcher
 
-from tests.resp.test_order import NODES, OrderCase
+from tests.resp.order_case import NODES, FailoverCase
 from tests.selection import slow
 from twisted_kvs.core.errors import Unanswered
 from twisted_kvs.core.messages.peer import Refused
 from twisted_kvs.replication.failover import handover
-from twisted_kvs.simulation.world.cluster import STOPPED_S, Process
+from twisted_kvs.simulation.world.cluster import STOPPED_S
 from twisted_kvs.simulation.world.redis_client import (
     SimulatedRedisClient,
     encode_command,
 )
-
-
-class FailoverCase(OrderCase):
-    """Three replicas and a proxy, with a client at each."""
-
-    def process(self, at: int) -> Process:
-        process = self.cluster.process(self.node(at))
-        assert process is not None
-        return process
-
-    def primaries(self) -> list[int]:
-        """List the running nodes that act as the primary."""
-        running = [at for at in NODES if self.names[at] in self.cluster.nodes]
-        return [at for at in running if self.node(at).primary_order.is_primary]
-
-    def hold_pushes(self, at: int) -> None:
-        """Let a node keep its writes to itself, until others ask for them."""
-        self.patch(self.node(at).pushes, "_kick", lambda *_: None)
-
-    def count_during(self, change: Callable[[], object], *, without: int) -> None:
-        """Check that clients of the other nodes get each number once, and no error."""
-        lines = [self.lines[at] for at in NODES if at != without]
-        numbers: list[object] = []
-        waiting: set[SimulatedRedisClient] = set()
-
-        def count(again: bool) -> bool:
-            self.assertLessEqual(len(self.primaries()), 1)
-            for line in lines:
-                if replies := line.received():
-                    numbers.extend(replies)
-                    waiting.remove(line)
-                if again and line not in waiting:
-                    waiting.add(line)
-                    line.send("INCR", f"n{without}")
-            return not waiting
-
-        self.cluster.advance(0.02, until=lambda: count(again=True))
-        change()
-        self.cluster.advance(0.3, until=lambda: count(again=True))
-        self.cluster.advance(1, until=lambda: count(again=False))
-        self.assertCountEqual(numbers, range(1, len(numbers) + 1))
-        self.assertGreater(len(numbers), 20)
 
 
 @slow

@@ -13,7 +13,7 @@ from twisted_kvs.core.messages.peer import PeerRequest
 from twisted_kvs.requests.steps.shared_requests import UNSHARED_MAX
 from twisted_kvs.requests.write import executor
 
-from .test_long_steps import LongStepCase
+from .long_steps import LongStepCase
 
 
 @slow

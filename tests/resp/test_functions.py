@@ -9,18 +9,11 @@ from tests.eviction.capped import VALUE, CappedCase
 from tests.selection import slow
 from twisted_kvs.commands.scripts import catalog
 
+from .libraries import library
 from .redis_case import OneNodeCase, RedisCase
-from .test_sites import LOCAL_S, SitesCase
+from .sites_case import LOCAL_S, SitesCase
 
 EVENTS = st.sampled_from(["cut", "load a", "load b", "delete a", "crash"])
-
-
-def library(name: str, body: str = "return 1", function: str = "") -> str:
-    """Return a library with one function, which by default has the library's name."""
-    callback = f"function(keys, args) {body} end"
-    return (
-        f"#!lua name={name}\nredis.register_function('{function or name}', {callback})"
-    )
 
 
 class FunctionTests(OneNodeCase):

@@ -13,9 +13,9 @@ from twisted_kvs.replication.failover import handover
 from twisted_kvs.requests.write import long_writes
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
-from .test_long_steps import MANY, PAIRS, LongStepCase, outcome, send_together
-from .test_master import QUESTION
-from .test_sites import SitesCase
+from .long_steps import MANY, PAIRS, LongStepCase, outcome, send_together
+from .master_case import QUESTION
+from .sites_case import SitesCase
 
 
 @slow

@@ -6,7 +6,7 @@ from typing import Any
 
 from tests.selection import slow
 
-from .test_sites import SitesCase
+from .sites_case import SitesCase
 
 
 @slow

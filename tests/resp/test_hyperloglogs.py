@@ -5,12 +5,11 @@ from __future__ import annotations
 import json
 
 from tests.selection import slow
-from tests.web import test_backups
-from tests.web.test_backups import JSON, PROXY, REPLICA
+from tests.web.backup_case import JSON, PROXY, REPLICA, BackupCase
 
 
 @slow
-class HyperLogLogTests(test_backups.BackupCase):
+class HyperLogLogTests(BackupCase):
     """Two sides of a partition have added elements to the key ``k``."""
 
     def setUp(self) -> None:

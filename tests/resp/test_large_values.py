@@ -11,8 +11,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import capturedLogs, formatEvent
 
 from tests.selection import slow
-from tests.web import test_backups
-from tests.web.test_backups import JSON, PROXY, REPLICA
+from tests.web.backup_case import JSON, PROXY, REPLICA, BackupCase
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
@@ -29,7 +28,7 @@ NOISE = Random(0).randbytes(3 * MIB)
 
 
 @slow
-class LargeValueTests(test_backups.BackupCase):
+class LargeValueTests(BackupCase):
     """Three replicas and a proxy."""
 
     def setUp(self) -> None:

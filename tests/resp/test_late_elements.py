@@ -6,8 +6,8 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.resp.test_long_steps import outcome, send_together
-from tests.resp.test_sites import SitesCase
+from tests.resp.long_steps import outcome, send_together
+from tests.resp.sites_case import SitesCase
 from tests.selection import slow
 from twisted_kvs.commands.node_state.list_reads import (
     ListReads,

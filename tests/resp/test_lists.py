@@ -4,28 +4,15 @@ from __future__ import annotations
 
 import random
 import tracemalloc
-from itertools import takewhile
 
+from tests.resp.order_case import FailoverCase
+from tests.resp.queues import internal_keys, jobs
 from tests.resp.redis_case import OneNodeCase
-from tests.resp.test_failover import FailoverCase
 from tests.selection import slow
 from twisted_kvs.commands import meter
 from twisted_kvs.commands.families import lists
 from twisted_kvs.commands.sequences import row_buffer, sequence
-from twisted_kvs.core.keys.rows import ROWS, is_internal
 from twisted_kvs.core.replica import pending
-from twisted_kvs.node import Node
-
-
-def jobs(name: str, count: int, size: int = 100) -> list[bytes]:
-    """Return numbered elements of one size."""
-    return [f"{name}{n}".encode().ljust(size, b".") for n in range(count)]
-
-
-def internal_keys(node: Node) -> list[str]:
-    """Return the rows and receipts that a node stores, deleted ones included."""
-    listed = node.replica.antichains.lister(values=False)(ROWS)
-    return [*takewhile(is_internal, [key for key, siblings in listed if siblings])]
 
 
 @slow

@@ -9,18 +9,8 @@ from tests.selection import slow
 from twisted_kvs.requests.feed import events
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
+from .notifications import PATTERN, told
 from .redis_case import OneNodeCase, RedisCase
-
-PATTERN = "__keyspace@0__:*"
-
-
-def told(line: SimulatedRedisClient) -> list[str]:
-    """Return the key and event of each message that has come since last asked."""
-    return [
-        (message[2].partition(b":")[2] + b" " + message[3]).decode()
-        for message in line.received()
-        if isinstance(message, list)
-    ]
 
 
 class EventCase(RedisCase):

@@ -10,9 +10,7 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.eviction.capped import VALUE, CappedCase
-from tests.requests.test_door import traced
-from tests.resp.test_early_answers import EarlyCase
-from tests.resp.test_pages import TINY, WHOLE, PagesCase, comparable, draw_command
+from tests.requests.tracing import traced
 from tests.selection import slow
 from twisted_kvs.commands import meter
 from twisted_kvs.commands.node_state import open_values
@@ -26,6 +24,8 @@ from twisted_kvs.simulation.world.redis_client import (
     encode_command,
 )
 
+from .early_case import EarlyCase
+from .pages_case import TINY, WHOLE, PagesCase, comparable, draw_command
 from .redis_case import RedisCase
 
 FIELDS = [word for n in range(20) for word in (f"f{n}", n)]

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from itertools import product
-from typing import Any
 
+from tests.resp.order_case import NODES, OrderCase
 from tests.resp.redis_case import RedisCase
 from tests.selection import slow
 from twisted_kvs.core.causality import Name
@@ -15,38 +15,6 @@ from twisted_kvs.simulation.world.redis_client import (
     SimulatedRedisClient,
     encode_command,
 )
-
-NODES = range(4)
-
-
-class OrderCase(RedisCase):
-    """Three replicas and a proxy, with a client at each."""
-
-    def setUp(self) -> None:
-        self.begin()
-
-    def begin(self, **tuned: Any) -> None:
-        """Start the cluster, and let each client send its first command."""
-        self.start(**tuned)
-        self.cluster.advance(2)
-        self.lines = [self.connect(at) for at in NODES]
-        self.everywhere("GET", "k")
-        self.first = self.names.index(self.node(3).primary_order.queue()[0])
-        self.other = (self.first + 1) % 3
-
-    def everywhere(self, *command: str) -> list[object]:
-        """Ask all nodes, one after the other."""
-        return [line.ask(*command) for line in self.lines]
-
-    def forwarded(self) -> int:
-        """Return how many requests nodes have sent to each other."""
-        return sum(self.cluster.network.forwards.values())
-
-    def pipeline(self, line: SimulatedRedisClient, *commands: str) -> list[object]:
-        """Send commands at once, and return their replies."""
-        line.write(b"".join([encode_command(*one.split()) for one in commands]))
-        self.cluster.advance(0.5)
-        return line.received()
 
 
 @slow

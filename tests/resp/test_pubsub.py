@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import pairwise
 
 from tests.resp.redis_case import RedisCase
-from tests.resp.test_sites import SitesCase
+from tests.resp.sites_case import SitesCase
 from tests.selection import slow
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.messages.peer import Publish

@@ -11,10 +11,10 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.python.monkey import MonkeyPatcher
 
+from tests.resp.order_case import FailoverCase
+from tests.resp.queues import internal_keys, jobs
 from tests.resp.redis_case import OneNodeCase
-from tests.resp.test_failover import FailoverCase
-from tests.resp.test_lists import internal_keys, jobs
-from tests.resp.test_sites import LOCAL_S, SitesCase
+from tests.resp.sites_case import LOCAL_S, SitesCase
 from tests.selection import slow
 from twisted_kvs.commands import steps
 from twisted_kvs.commands.sequences import sequence

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from tests.protocol.written import LOCAL, play
+from tests.resp.notifications import PATTERN, told
 from tests.resp.redis_case import RedisCase
-from tests.resp.test_notifications import PATTERN, told
 from tests.selection import slow
 
 

@@ -7,7 +7,7 @@ from itertools import product
 
 from twisted.internet.defer import Deferred
 
-from tests.resp.test_failover import FailoverCase
+from tests.resp.order_case import FailoverCase
 from tests.selection import slow
 from twisted_kvs.commands import steps
 from twisted_kvs.commands.keyspace.keyspace import Keyspace

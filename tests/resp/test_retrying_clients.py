@@ -8,28 +8,13 @@ from __future__ import annotations
 from tests.selection import slow
 from twisted_kvs.resp.connection import connection
 from twisted_kvs.resp.connection.closing import FINISH_S, QUIET_S
-from twisted_kvs.resp.connection.connection import RedisConnection
 from twisted_kvs.simulation.world.redis_client import (
-    SimulatedRedisClient,
     encode_command,
 )
 
+from .connections import INCR, PING, SLOW, codes, side_of
+from .long_steps import LongStepCase, send_together
 from .redis_case import OneNodeCase, RedisCase
-from .test_long_steps import LongStepCase, send_together
-
-INCR, PING = encode_command("INCR", "n"), encode_command("PING")
-SLOW = "INCR runs", "SLEEP 3"
-
-
-def side_of(line: SimulatedRedisClient) -> RedisConnection:
-    """Return the node's side of a connection."""
-    assert isinstance(line.protocol, RedisConnection)
-    return line.protocol
-
-
-def codes(replies: list[object]) -> list[str]:
-    """Return the first word of each reply."""
-    return [str(reply).split()[0] for reply in replies]
 
 
 class RefusalTests(RedisCase):

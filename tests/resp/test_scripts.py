@@ -12,8 +12,8 @@ from twisted_kvs.core.auth.access_tokens import AccessToken, decode_header, enco
 from twisted_kvs.lua import process
 from twisted_kvs.simulation.world.redis_client import encode_command
 
+from .order_case import NODES, OrderCase
 from .redis_case import OneNodeCase, RedisCase
-from .test_order import NODES, OrderCase
 
 COUNT = """
     redis.call('set', 'n', (redis.call('get', 'n') or 0) + 1)

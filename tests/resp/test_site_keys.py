@@ -5,7 +5,7 @@ from typing import cast
 
 from twisted.logger import capturedLogs, formatEvent
 
-from tests.resp.test_sites import LOCAL_S, PLAIN, SitesCase
+from tests.resp.sites_case import LOCAL_S, PLAIN, SitesCase
 from tests.selection import slow
 from twisted_kvs.cli.admin.status_table import status_table
 from twisted_kvs.commands.patterns.libraries import patterns_for

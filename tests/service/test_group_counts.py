@@ -12,7 +12,7 @@ from twisted.logger import ILogObserver, LogEvent, formatEvent, globalLogPublish
 
 from tests.certificates import write_certificate
 from tests.groups.machines import PORT, Collector, Machine, MachinesCase
-from tests.groups.test_machine_api import samples_of
+from tests.groups.requests import samples_of
 from twisted_kvs.core.causality import Name
 from twisted_kvs.peers.sockets.certificates import Certificates, TlsFiles
 from twisted_kvs.service.group_counts import ASK_S, LIMIT_S, PublicPorts

@@ -11,6 +11,7 @@ import click
 from twisted.python import usage
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.service.command_lines import parsed
 from twisted_kvs.cli.main import main
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name
@@ -25,13 +26,6 @@ from twisted_kvs.service.log.formats import LogStyle
 
 VIEW = "10.0.0.21:8080,10.0.0.22:8080"
 CLUSTER = {"K": "2", "VIEW": VIEW, "IPPORT": "10.0.0.22:8080"}
-
-
-def parsed(*argv: str, **environ: str) -> Configuration:
-    """Read a command line and an environment."""
-    options = Options(environ)
-    options.parseOptions(list(argv))
-    return options.configuration
 
 
 class Defaults(SynchronousTestCase):

@@ -7,7 +7,7 @@ from contextlib import closing
 from twisted.internet.testing import MemoryReactor
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.service.test_options import parsed
+from tests.service.command_lines import parsed
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.groups.processes.directory import MachineDirectory
 from twisted_kvs.groups.processes.layout import lay_out

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from .test_options import parsed
+from .command_lines import parsed
 
 
 class CapSettingTests(SynchronousTestCase):

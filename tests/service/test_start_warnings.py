@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.service.test_options import parsed
+from tests.service.command_lines import parsed
 from twisted_kvs.service.start_warnings import start_warnings
 
 MEMORY, EARLY = {"KVS_DATA_DIR": ""}, {"KVS_REDIS_COMMIT_MS": "50"}

@@ -6,7 +6,7 @@ from click.testing import CliRunner
 from twisted.internet.defer import Deferred
 
 from tests.selection import slow
-from tests.simulation.excuses.test_excuses import ExcuseCase
+from tests.simulation.excuses.excuse_case import ExcuseCase
 from tests.simulation.seeds import some_seed_shows
 from twisted_kvs.cli.main import main
 from twisted_kvs.core.errors import NotServing

@@ -7,7 +7,7 @@ from collections import Counter
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
-from tests.simulation.test_runner import ask
+from tests.simulation.command import ask
 from twisted_kvs.core.causality import Name
 from twisted_kvs.simulation.checks.job_log import JobLog
 from twisted_kvs.simulation.checks.monitor import Monitor

@@ -12,13 +12,12 @@ from itertools import combinations
 from pathlib import Path
 from typing import NoReturn
 
-from click.testing import CliRunner
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
-from twisted_kvs.cli.main import main
+from tests.simulation.command import ask
 from twisted_kvs.core.messages import peer
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.simulation import histories, runner
@@ -57,12 +56,6 @@ from twisted_kvs.simulation.runner import Order, run_all
 run_all(Order(seed=1, runs=1), print)
 print(sum(isinstance(one, Node) for one in gc.get_objects()))
 """
-
-
-def ask(*words: str) -> tuple[int, str]:
-    """Run the command; return its status and output."""
-    result = CliRunner().invoke(main, ["simulate", *words])
-    return result.exit_code, result.output
 
 
 class RestTests(SynchronousTestCase):

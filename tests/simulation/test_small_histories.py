@@ -7,7 +7,7 @@ from dataclasses import replace
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
-from tests.simulation.test_runner import ask
+from tests.simulation.command import ask
 from twisted_kvs.simulation.checks.monitor import Monitor
 from twisted_kvs.simulation.fault_kinds import FAULTS
 from twisted_kvs.simulation.histories import BRISK, SMALL_HISTORY, Plan, run

@@ -17,7 +17,7 @@ from twisted_kvs.storage.api import END
 from twisted_kvs.storage.sqlite.queries import key_counts as readable
 
 from .commits import A, B
-from .sqlite.test_store import SqliteCase
+from .sqlite.store_case import SqliteCase
 
 ODD_KEYS = [
     *["k" * length for length in range(1, 300)],

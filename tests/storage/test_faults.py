@@ -18,7 +18,7 @@ from twisted_kvs.storage.sqlite.store import IDLE_SNAPSHOTS_MAX
 from twisted_kvs.storage.sqlite.thread import CallersThread
 
 from .commits import A, B, listed, run_of, version
-from .sqlite.test_store import SqliteCase
+from .sqlite.store_case import SqliteCase
 
 INDEX_BYTES = 32 * 1024
 """Size of the file in which SQLite keeps the index of its log."""

@@ -14,7 +14,7 @@ from twisted_kvs.web.operators.activity_api import (
 )
 from twisted_kvs.web.port.request import HttpRequest
 
-from .test_metrics_api import MetricsCase
+from .metrics_case import MetricsCase
 
 
 class ActivityTests(MetricsCase):

@@ -6,9 +6,9 @@ from types import SimpleNamespace
 from typing import cast
 
 from tests.selection import slow
+from tests.web.access_case import NOW_S, SECRET, bearer
 from tests.web.fakes import RawClient
-from tests.web.test_access import NOW_S, SECRET, bearer
-from tests.web.test_metrics_api import MetricsCase
+from tests.web.metrics_case import MetricsCase
 from twisted_kvs.core.auth.access_tokens import decode_header
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.requests.local import consumer_lag

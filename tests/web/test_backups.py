@@ -5,34 +5,38 @@ from __future__ import annotations
 import json
 from base64 import b64encode
 from collections.abc import Iterable
-from decimal import Decimal
-from functools import partial
 from typing import Any
 from urllib.parse import quote
 
 from hypothesis import example, given
 from hypothesis import strategies as st
-from twisted.internet.defer import ensureDeferred
 
-from tests.resp.redis_case import RedisCase
 from tests.selection import slow
-from tests.web.fakes import RawClient, Received, match_of
+from tests.web.backup_case import (
+    GONE,
+    JSON,
+    LINES,
+    NAMES,
+    ODD,
+    PROXY,
+    RED,
+    REPLICA,
+    TEXTS,
+    BackupCase,
+    content_and_expiry,
+    line,
+)
 from twisted_kvs.core.causality import COUNTER_MAX
-from twisted_kvs.core.crdt.contents import ValueKind, content_of, kind_of, plain_of
+from twisted_kvs.core.crdt.contents import content_of
 from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.keys.databases import database_and_name
 from twisted_kvs.core.keys.validation import RESERVED, stored_key
 from twisted_kvs.core.messages.requests import HIDDEN_MAX, TTL_S_MAX
-from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.replica.operations.hidden_siblings import hidden_versions
-from twisted_kvs.core.values import VALUE_BYTES_MAX, from_stored, merges, to_stored
-from twisted_kvs.core.versions import Version, rank, visible, winner
-from twisted_kvs.web.answers import Answers
+from twisted_kvs.core.values import VALUE_BYTES_MAX, from_stored, to_stored
+from twisted_kvs.core.versions import visible
 from twisted_kvs.web.messages.bodies import stamp
-from twisted_kvs.web.messages.listings import parse_watch_options
 
-REPLICA, PROXY = 0, 3
-JSON, LINES = "application/json", "application/x-ndjson"
 FUTURE_US = 2 * 10**15
 DEEP = b"[" * 100 + b"]" * 100
 
@@ -53,10 +57,7 @@ FIELDS = JSON_TEXTS.map(b'"value":%b'.__mod__) | st.builds(
     st.binary(),
     MEDIA_TYPES,
 )
-TEXTS = st.text().map(str.encode) | st.binary()
 DATABASES = st.sampled_from([0, 1, 15])
-ODD = [b"", b"k", b"\0", b"\1k", b"update_view", b"k" * 201, b"\xff" * 4096]
-NAMES = st.sampled_from(ODD) | TEXTS
 SCORES = st.floats(allow_nan=False).map(repr)
 COMMANDS = st.one_of(
     st.tuples(st.just("INCRBY"), st.integers(-(2**63), 2**63 - 1).map(str)),
@@ -94,79 +95,6 @@ def _some(items: st.SearchStrategy[Any]) -> st.SearchStrategy[Any]:
 
 
 NODES = st.sampled_from([REPLICA, PROXY])
-
-
-class BackupCase(RedisCase):
-    """Three replicas and a proxy, which do not compact."""
-
-    def begin(self) -> None:
-        """Start an empty cluster."""
-        self.start(4, k=3, compact_interval_s=3600.0)
-
-    def http(
-        self, at: int, method: str, path: str, body: bytes = b"", **headers: str
-    ) -> Received:
-        """Send a request to the port of a node."""
-        clock = self.cluster.clock
-        client = RawClient(match_of(self.node(at), clock=clock), clock)
-        client.send(method.encode(), path.encode(), body, **headers)
-        self.cluster.advance(5, until=lambda: client.received() is not None)
-        received = client.received()
-        assert received is not None
-        return received
-
-    def load(self, at: int, backup: bytes, **headers: str) -> dict[str, Any]:
-        """Import lines, and wait for the other replicas; return the answer."""
-        answer = self.http(
-            at, "POST", "/v1/bulk", backup, content_type=LINES, **headers
-        )
-        self.cluster.advance(0.1)
-        return dict(answer.json)
-
-    def export(self, at: int, query: str = "all=true") -> bytes:
-        """Return the lines of the feed."""
-        watch_options, _, _ = parse_watch_options(query.encode())
-        opening = Answers(self.node(at)).watch(watch_options, EMPTY_PAYLOAD, ends=True)
-        pieces, text = self.cluster.wait(opening).pieces, b""
-        while piece := self.cluster.wait(ensureDeferred(pieces.next())):
-            text += piece
-        return text
-
-    def exported(self, at: int, query: str = "all=true") -> dict[Any, Any]:
-        """Return the lines about keys, by key; by more, if that is not all."""
-        # Python refuses integers of 5,000 digits.
-        read = partial(json.loads, parse_int=Decimal)
-        lines = map(read, self.export(at, query).splitlines())
-        return {_name(line): line for line in lines if line["type"] == "key"}
-
-    def stored(self, at: int, keys: Iterable[str]) -> dict[str, object]:
-        """Return the versions on a disk, the winner first, of keys with any value."""
-        found: dict[str, object] = {}
-        for key in keys:
-            siblings = self.node(at).replica.antichains.durable(key)
-            ranked = sorted(siblings, key=rank, reverse=True)
-            if any(version.value is not None for version in siblings):
-                found[key] = [_content(one) for one in (winner(siblings), *ranked)]
-        return found
-
-
-def _name(line: dict[str, Any]) -> Any:
-    if "db" in line or "key_base64" in line:
-        return line.get("db", 0), line.get("key"), line.get("key_base64")
-    return line["key"]
-
-
-def _content(version: Version | None) -> tuple[bytes | None, int]:
-    assert version is not None
-    if version.value is None:
-        return None, 0
-    value = version.value
-    if kind_of(value) is ValueKind.STRING:
-        value = plain_of(value) or b""
-    if value.startswith(b"\0") or merges(value):
-        return value, version.expires
-    # A line has no line breaks between the tokens of JSON.
-    return value.replace(b"\r", b" ").replace(b"\n", b" "), version.expires
 
 
 @slow
@@ -253,7 +181,7 @@ class LawTests(BackupCase):
             found[key] = [
                 (content_of(value), expires)
                 for value, expires in map(
-                    _content,
+                    content_and_expiry,
                     filter(None, [visible(siblings), *hidden_versions(siblings)[0]]),
                 )
                 if value
@@ -294,12 +222,6 @@ class LawTests(BackupCase):
             )
 
 
-def line(key: str, *hidden: object, **fields: object) -> bytes:
-    """Return a line of a backup."""
-    return json.dumps({"key": key, **fields, "hidden": hidden}).encode() + b"\n"
-
-
-RED, GONE = {"value": "red"}, {"deleted": True}
 BACKUP = line("both", RED, GONE, value="blue") + line("deleted", RED, deleted=True)
 
 

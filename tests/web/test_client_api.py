@@ -13,8 +13,8 @@ from twisted.logger import capturedLogs
 
 from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
+from tests.web.drawn_texts import json_texts, keys, texts
 from tests.web.fakes import ClientApiTestCase, RawClient, match_of
-from tests.web.test_parsing import json_texts, keys, texts
 from twisted_kvs.core.causality import Actor, Name
 from twisted_kvs.core.errors import StorageFull
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload

@@ -7,8 +7,7 @@ from urllib.parse import quote
 
 from twisted.internet.defer import ensureDeferred
 
-from tests.web.test_backups import PROXY, REPLICA, line
-from tests.web.test_kinds import KindCase
+from tests.web.backup_case import PROXY, REPLICA, KindCase, line
 from twisted_kvs.commands import collection_chunks
 from twisted_kvs.commands.command import RedisCall
 from twisted_kvs.commands.steps import plan

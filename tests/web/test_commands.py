@@ -6,9 +6,8 @@ import json
 
 from twisted.internet.defer import ensureDeferred
 
-from tests.web import test_kinds
+from tests.web.backup_case import JSON, PROXY, REPLICA, KindCase
 from tests.web.fakes import Received
-from tests.web.test_backups import JSON, PROXY, REPLICA
 from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.messages.requests import RequestOptions, Step, StepKind
@@ -20,7 +19,7 @@ INCR = ["INCR", "n"]
 READ = ["LRANGE", "jobs", 0, -1]
 
 
-class CommandTests(test_kinds.KindCase):
+class CommandTests(KindCase):
     """Three replicas and a proxy."""
 
     def post(self, body: object, at: int = PROXY, **headers: str) -> Received:

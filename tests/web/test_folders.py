@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from .test_metrics_api import MetricsCase
+from .metrics_case import MetricsCase
 
 BOTH = b"/v1/keys?delimiters=/:"
 

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import json
-from typing import Any
 
 from tests.selection import slow
-from tests.web import test_backups
-from tests.web.test_backups import JSON, PROXY, RED, REPLICA, line
+from tests.web.backup_case import PROXY, RED, REPLICA, KindCase, line
 from twisted_kvs.core.crdt.draft import ITEMS_MAX
 
 SHOWN = [
@@ -24,32 +22,6 @@ SHOWN = [
     (("XADD", "5-1", "f", "v"), "stream", [["5-1", ["f", "v"]]]),
     (("XADD", "5-1", "f", b"\xff"), "stream+base64", [["5-1", ["Zg==", "/w=="]]]),
 ]
-
-
-class KindCase(test_backups.BackupCase):
-    """A new cluster."""
-
-    def setUp(self) -> None:
-        self.begin()
-
-    def get(self, path: str, at: int = PROXY) -> Any:
-        """Return the body of an answer."""
-        self.cluster.advance(0.1)
-        return self.http(at, "GET", path).json
-
-    def batch(self, *writes: object) -> Any:
-        """Return the answer to a batch."""
-        body = json.dumps({"writes": writes}).encode()
-        return self.http(PROXY, "POST", "/v1/batch", body, content_type=JSON).json
-
-    def apart(self, *commands: str) -> None:
-        """Let two replicas that do not reach each other run commands in turns."""
-        self.cluster.advance(0.1)
-        self.simulation.injector.partition(0b0001)
-        for at, command in enumerate(commands):
-            self.connect(at % 2).ask(*command.split())
-        self.simulation.injector.heal()
-        self.cluster.advance(10, until=self.cluster.converged)
 
 
 @slow

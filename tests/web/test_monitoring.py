@@ -14,9 +14,8 @@ from prometheus_client.parser import text_string_to_metric_families
 from tests.certificates import write_certificate
 from tests.groups.machines import MachinesCase
 from tests.links.shops import pass_wall_time, report
-from tests.pages import PROJECT
+from tests.pages import PROJECT, anchors
 from tests.selection import slow
-from tests.test_documentation import anchors
 from twisted_kvs.links.node_links import SURVEY_S
 
 ALERTS = PROJECT / "deploy/monitoring/alerts.yaml"

@@ -21,7 +21,7 @@ from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.messages.listings import listed_names, parse_watch_options
 from twisted_kvs.web.messages.names import fields_of, key_in_path
 
-from .test_backups import JSON, NAMES, ODD, PROXY, REPLICA, BackupCase
+from .backup_case import JSON, NAMES, ODD, PROXY, REPLICA, BackupCase
 
 ALL = [*ODD, b" ", b"a/b", b"a/\xff", b"\xfe/x", "ä".encode()]
 

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
+from tests.web.drawn_texts import json_texts, keys, texts
 from twisted_kvs.core.errors import (
     BadRequest,
     KVSError,
@@ -22,27 +23,6 @@ from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.web.messages import parsing
 
 MIB = 2**20
-
-# All text that UTF-8 can encode.
-texts = st.text(st.characters(exclude_categories=["Cs"]))
-RESERVED = {"get_node_details", "get_all_replicas", "update_view", "update-view"}
-keys = st.text(
-    st.characters(exclude_categories=["Cs", "Cc"]), min_size=1, max_size=200
-).filter(lambda key: key not in RESERVED)
-json_values = st.recursive(
-    st.none() | st.booleans() | st.integers() | st.floats(allow_nan=False) | texts,
-    lambda inner: st.lists(inner) | st.dictionaries(texts, inner),
-).filter(lambda value: "Infinity" not in json.dumps(value))
-
-
-@st.composite
-def json_texts(draw: st.DrawFn) -> str:
-    """Draw valid JSON with different escapes and white space."""
-    return json.dumps(
-        draw(json_values),
-        ensure_ascii=draw(st.booleans()),
-        indent=draw(st.sampled_from([None, 0, "\t"])),
-    )
 
 
 def _json(text: str | bytes) -> parsing.Fields:

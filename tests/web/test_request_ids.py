@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 
 from tests.simulation.cluster_case import ClusterCase
+from tests.web.access_case import JSON, NOW_S, SECRET, bearer
 from tests.web.fakes import RawClient, Received, gate_of, match_of
-from tests.web.test_access import JSON, NOW_S, SECRET, bearer
 from twisted_kvs.core.auth.access_tokens import decode_header
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.web.port.client_gate import ClientGate

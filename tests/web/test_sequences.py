@@ -5,12 +5,11 @@ from __future__ import annotations
 import json
 from urllib.parse import quote
 
-from tests.resp.test_lists import internal_keys, jobs
+from tests.resp.queues import internal_keys, jobs
 from tests.selection import slow
+from tests.web.backup_case import JSON, PROXY, REPLICA, KindCase, line
 from tests.web.fakes import RawClient, match_of
-from tests.web.test_backups import JSON, PROXY, REPLICA, line
-from tests.web.test_kinds import KindCase
-from tests.web.test_metrics_api import MetricsCase
+from tests.web.metrics_case import MetricsCase
 from twisted_kvs.core.keys.rows import RECEIPTS, ROWS
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.requests.queues.confirmations import Confirmations

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.cli.admin.test_placement import Placed, clusters
+from tests.cli.admin.drawn_clusters import Placed, clusters
 from tests.cli.machines import CommandsCase
 from tests.groups.machines import PORT, Machine
 from tests.selection import slow

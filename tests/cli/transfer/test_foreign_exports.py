@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import base64
 import json
-from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.cli.transfer.foreign_exports import EXPORTS
 from twisted_kvs.cli.transfer.backups.files import in_utf_8
 from twisted_kvs.cli.transfer.backups.foreign_files import is_export
 from twisted_kvs.cli.transfer.loads.foreign_exports import read_export
@@ -15,7 +15,6 @@ from twisted_kvs.cli.transfer.loads.migration import LeftOut, Moved
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.values import from_stored
 
-EXPORTS = Path(__file__).parent.with_name("exports")
 CONSUL, ETCD = ((EXPORTS / f"{n}.json").read_text("utf-8") for n in ("consul", "etcd"))
 GREEN = "grün".encode()
 

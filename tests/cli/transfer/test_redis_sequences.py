@@ -7,8 +7,8 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+from tests.resp.queues import ask, read
 from tests.resp.redis_case import OneNodeCase
-from tests.resp.test_consumer_groups import ask, read
 from twisted_kvs.cli.transfer.redis import consumer_groups as redis_groups
 from twisted_kvs.cli.transfer.redis.sequences import SourceSequence
 from twisted_kvs.cli.transfer.redis_connection import Refusal, Words

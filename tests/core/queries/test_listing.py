@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.core.replica.test_pending import Disk
+from tests.core.replica.disk import Disk
 from tests.strategies import ACTORS
 from twisted_kvs.core.causality import covers
 from twisted_kvs.core.errors import TooLarge

@@ -14,7 +14,7 @@ from tests.process.asking import delete, put
 from tests.process.harness import start_all, wait_serving, wait_until
 from twisted_kvs.storage.sqlite.reserve import BALLAST_FILE, DISK_SHARE
 
-from .test_full_disk import VALUE, WayOutCase
+from .small_disks import VALUE, WayOutCase
 
 KEYS = 100
 

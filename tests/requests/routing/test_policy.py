@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from hypothesis import settings
 from twisted.internet.defer import Deferred
 
-from tests.requests.write.test_writes import NO_VALUE, PUT, ChangeCase, header
+from tests.requests.write.change_case import NO_VALUE, PUT, ChangeCase, header
 from tests.selection import slow
 from twisted_kvs.core.messages.requests import Write
 

@@ -9,7 +9,7 @@ import msgspec
 
 from tests.selection import slow
 from tests.web.fakes import RawClient
-from tests.web.test_metrics_api import MetricsCase
+from tests.web.metrics_case import MetricsCase
 from twisted_kvs.cli.admin.status_table import status_table
 from twisted_kvs.groups.reports import machine_status
 from twisted_kvs.requests.status import outage_trends

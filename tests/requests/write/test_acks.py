@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.requests.write.test_writes import PUT, ChangeCase, header
+from tests.requests.write.change_case import PUT, ChangeCase, header
 from twisted_kvs.core.causality import both_actors
 from twisted_kvs.core.messages.requests import Write
 

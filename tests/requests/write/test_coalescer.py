@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.internet.defer import Deferred
 
-from tests.requests.write.test_writes import (
+from tests.requests.write.change_case import (
     BATCH,
     DELETE,
     NO_VALUE,

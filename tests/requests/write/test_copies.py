@@ -6,7 +6,7 @@ from typing import Any
 
 from twisted.internet.defer import Deferred, ensureDeferred
 
-from tests.resp.test_order import OrderCase
+from tests.resp.order_case import OrderCase
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.messages.forwards import Forward
 from twisted_kvs.core.messages.peer import PeerRequest

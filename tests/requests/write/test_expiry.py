@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from tests.requests.write.test_writes import (
+from tests.requests.write.change_case import (
     BATCH,
     DELETE,
     NO_VALUE,

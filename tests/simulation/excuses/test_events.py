@@ -10,7 +10,7 @@ from typing import NoReturn
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
-from tests.simulation.excuses.test_excuses import ExcuseCase
+from tests.simulation.excuses.excuse_case import ExcuseCase
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.core.errors import Overloaded, Removed, SlowDisk, Unanswered
 from twisted_kvs.core.replica.records.executed import ExecutedRequests

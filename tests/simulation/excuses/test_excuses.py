@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
-
 from tests.protocol.written import play
 from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
+from tests.simulation.excuses.excuse_case import ExcuseCase
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Moment, Runtime
 from twisted_kvs.core.crdt import join
@@ -19,21 +17,7 @@ from twisted_kvs.simulation.checks.crdts import COUNTER, HASH
 from twisted_kvs.simulation.checks.stability import StabilityChecks
 from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.model.crdt_spec import WRITTEN
-from twisted_kvs.simulation.violation import Violation
 from twisted_kvs.storage.sqlite.store import SqliteStorage
-
-
-class ExcuseCase(ClusterCase):
-    """Breaks a rule in running nodes."""
-
-    @contextmanager
-    def caught(self, checker: str, words: str) -> Iterator[None]:
-        """Expect a violation in this block, or shortly after it."""
-        with self.assertRaises(Violation) as raised:
-            yield
-            self.cluster.advance(5)
-        self.assertEqual(raised.exception.checker, checker)
-        self.assertIn(words, str(raised.exception))
 
 
 class WrongAnswerTests(ExcuseCase):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.selection import slow
-from tests.simulation.excuses.test_excuses import ExcuseCase
+from tests.simulation.excuses.excuse_case import ExcuseCase
 from twisted_kvs.requests.majority.rounds import Rounds
 from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.scenarios.majority_clients import PATTERNS

@@ -11,7 +11,7 @@ from tests.storage.commits import A, dots, listed, run_of, version
 from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.values import DAMAGED
 
-from .test_store import SqliteCase
+from .store_case import SqliteCase
 
 VALUE = b'"a value that is in the file once"'
 

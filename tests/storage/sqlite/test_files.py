@@ -6,25 +6,19 @@ import os
 import shutil
 from contextlib import closing
 from pathlib import Path
-from typing import Any
 
 import apsw
-from twisted.internet.task import Clock
 from twisted.logger import capturedLogs, formatEvent
 
-from tests.storage.commits import A, version
+from tests.storage.commits import A
 from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.storage import progress
-from twisted_kvs.storage.journal import JOURNAL_FILE, JournalRecord
+from twisted_kvs.storage.journal import JOURNAL_FILE
 from twisted_kvs.storage.progress import PROGRESS_FILE
 from twisted_kvs.storage.sqlite.reserve import BALLAST_FILE
 from twisted_kvs.storage.sqlite.resting import ERASE_S, HELD_TOLD_S
-from twisted_kvs.storage.sqlite.store import SqliteStorage
-from twisted_kvs.storage.sqlite.thread import CallersThread
 
-from .test_store import SqliteCase
-
-LOG, SECRET = "kvs.sqlite-wal", b"card-number-"
+from .store_case import LOG, SECRET, FilesCase
 
 
 def flip(path: Path, share: float) -> None:
@@ -32,45 +26,6 @@ def flip(path: Path, share: float) -> None:
     content = bytearray(path.read_bytes())
     content[int(share * len(content))] ^= 0xFF
     path.write_bytes(content)
-
-
-class FilesCase(SqliteCase):
-    """A store with a clock."""
-
-    written = 0
-
-    def make(self) -> SqliteStorage:
-        self.clock = Clock()
-        return SqliteStorage(
-            self.path,
-            name=self.name,
-            fingerprints=self.fingerprints,
-            thread=CallersThread(),
-            clock=self.clock,
-            groups=1,
-        )
-
-    def kill(self) -> None:
-        """Go on with what ``kill -9`` leaves; the store is not open."""
-        found = self.crash()
-        assert isinstance(found, SqliteStorage)
-        self.storage = found
-
-    def write(self, value: bytes = b"1", **more: Any) -> None:
-        self.written += 1
-        one = version(A, self.written, key=f"k{self.written}", value=value)
-        self.successResultOf(self.storage.commit(self.commits.of(insert=[one], **more)))
-
-    def journal_some(self) -> None:
-        for n in range(1, 11):
-            self.storage._journal.append(
-                JournalRecord(n, [version(A, n, value=SECRET)])
-            )
-
-    def logged_at_start(self) -> str:
-        with capturedLogs() as events:
-            self.storage.open()
-        return "".join(map(formatEvent, events))
 
 
 class DamageTests(FilesCase):

@@ -25,7 +25,7 @@ from twisted_kvs.storage.sqlite.queries import hiding
 from twisted_kvs.storage.sqlite.split_copy import narrow_database
 from twisted_kvs.storage.sqlite.tables import marks, schema
 
-from . import test_store
+from .store_case import SqliteCase
 
 
 def expiring(counter: int, key: str, expires: int, actor: Actor = A) -> Version:
@@ -33,7 +33,7 @@ def expiring(counter: int, key: str, expires: int, actor: Actor = A) -> Version:
     return replace(version(actor, counter, key), expires=expires)
 
 
-class HidingCase(test_store.SqliteCase):
+class HidingCase(SqliteCase):
     """A store with tiny slices, whose listings jump after their first key."""
 
     def setUp(self) -> None:

@@ -18,7 +18,7 @@ from twisted_kvs.storage.faults import is_damage
 from twisted_kvs.storage.sqlite.file_space import MaintenanceTask
 from twisted_kvs.storage.sqlite.tables.schema import PAGE_BYTES
 
-from .test_store import SqliteCase
+from .store_case import SqliteCase
 
 
 class LostStoreTests(SqliteCase):

@@ -20,8 +20,8 @@ from twisted_kvs.storage.api import START, Expiry
 from twisted_kvs.storage.sqlite.tables import pieces
 from twisted_kvs.storage.sqlite.thread import CallersThread
 
-from .test_split_copy import narrowed, run_sql
-from .test_store import SqliteCase
+from .closed_stores import narrowed, run_sql
+from .store_case import SqliteCase
 
 T = TypeVar("T")
 OLD, NEW = (b"\0x\0" + Random(seed).randbytes(2 * MIB + 5) for seed in (1, 2))

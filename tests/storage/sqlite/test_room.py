@@ -40,13 +40,13 @@ from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.storage.sqlite.tables.schema import FORMAT_KEPT
 from twisted_kvs.storage.sqlite.thread import CallersThread
 
-from . import test_store as test_sqlite
+from .store_case import SqliteCase
 
 VALUE = b'"' + b"1" * 98 + b'"'
 FORMAT_2 = Path(__file__).parents[2] / "releases/660ef8e/stores.tar.xz"
 
 
-class _Room(test_sqlite.SqliteCase):
+class _Room(SqliteCase):
     def fill(self, counters: Sequence[int], *, size: int = 500) -> None:
         """Store versions of 100 bytes, each with a past, under keys of their own."""
         for start in range(0, len(counters), size):

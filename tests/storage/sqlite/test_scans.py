@@ -19,12 +19,12 @@ from twisted_kvs.storage.api import OUTLINES_MAX, START, Expiry
 from twisted_kvs.storage.sqlite.directory import DATABASE_FILE
 from twisted_kvs.storage.sqlite.tables.schema import read_meta
 
-from . import test_store as test_sqlite
+from .store_case import SqliteCase
 
 ACTOR = Actor("10.0.0.9:8080#0000000000000001")
 
 
-class SqliteScanTests(test_sqlite.SqliteCase):
+class SqliteScanTests(SqliteCase):
     """The durable store, with rows in its main table and in its write buffer."""
 
     def fill(self) -> None:

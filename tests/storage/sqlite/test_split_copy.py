@@ -5,7 +5,6 @@ from __future__ import annotations
 from contextlib import closing
 from pathlib import Path
 
-import apsw
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
@@ -13,7 +12,6 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
 from tests.storage.commits import (
-    NAME,
     A,
     Commits,
     fields,
@@ -22,13 +20,14 @@ from tests.storage.commits import (
     uncompacted,
     version,
 )
-from tests.storage.test_agreement import (
+from tests.storage.modelled_store import (
     KEYS,
     REINDEXING,
     SMALL_STEPS,
     ModelledStore,
     drawn_steps,
 )
+from tests.storage.sqlite.closed_stores import narrowed, run_sql, store_in
 from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.core.gc.bulk_seals import BulkSeal, bulk_key, bulk_value
 from twisted_kvs.core.keys.rows import CATALOG
@@ -36,41 +35,8 @@ from twisted_kvs.core.replica.state import GraveyardChanges
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import SEAL_TS, Version
 from twisted_kvs.storage.sqlite import split_copy
-from twisted_kvs.storage.sqlite.directory import DATABASE_FILE
-from twisted_kvs.storage.sqlite.split_copy import narrow_database
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.storage.sqlite.tables import schema
-from twisted_kvs.storage.sqlite.thread import CallersThread
-
-
-def store_in(directory: Path) -> SqliteStorage:
-    """Return the store in a directory, not open yet."""
-    return SqliteStorage(
-        directory, name=NAME, fingerprints=("f1",), thread=CallersThread()
-    )
-
-
-def narrowed(
-    whole: Path, places: list[Path], second: frozenset[str]
-) -> list[SqliteStorage]:
-    """Copy a closed store to two new directories; some keys go to the second."""
-    stores = [store_in(place) for place in places]
-    for store in stores:
-        store.open()
-        store.close()
-    narrow_database(
-        whole / DATABASE_FILE,
-        [place / DATABASE_FILE for place in places],
-        place_of=second.__contains__,
-        on_progress=lambda versions: None,
-    )
-    return stores
-
-
-def run_sql(directory: Path, statement: str) -> list[tuple[object, ...]]:
-    """Run one statement on the closed store in a directory."""
-    with closing(apsw.Connection(str(directory / DATABASE_FILE))) as database:
-        return list(database.execute(statement))
 
 
 def shown(store: SqliteStorage, keys: frozenset[str]) -> list[object]:

@@ -4,11 +4,8 @@ from __future__ import annotations
 
 import os
 import queue
-import resource
-import shutil
 import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from itertools import count
 from pathlib import Path
 from typing import Any, TypeVar
@@ -17,14 +14,12 @@ import apsw
 from msgspec.structs import replace
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.interfaces import IReactorFromThreads
-from twisted.logger import LogEvent, globalLogPublisher
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from tests.selection import slow
 from tests.storage import changes, contract, deletes, listings
 from tests.storage.commits import (
-    NAME,
     A,
     B,
     C,
@@ -37,73 +32,20 @@ from tests.storage.commits import (
     version,
     without_membership,
 )
+from tests.storage.sqlite.store_case import SqliteCase
 from twisted_kvs.core.causality import Name, make_actor
 from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.core.replica.state import Commit, CommitResult
 from twisted_kvs.storage.api import START, SnapshotLost
 from twisted_kvs.storage.sqlite import store
-from twisted_kvs.storage.sqlite.file_space import WAL_BYTES_MAX
 from twisted_kvs.storage.sqlite.queries.lookups import SMALL_VALUE_BYTES
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.storage.sqlite.tables import schema
-from twisted_kvs.storage.sqlite.thread import CallersThread, CallRunner, StoreThread
+from twisted_kvs.storage.sqlite.thread import CallersThread, StoreThread
 
 T = TypeVar("T")
 WAIT_S = 30
-
-
-class SqliteCase(contract.StorageCase):
-    """A store in a directory."""
-
-    storage: SqliteStorage
-    name = NAME
-    fingerprints: tuple[str, ...] = ("f1",)
-
-    def setUp(self) -> None:
-        self.path = Path(self.mktemp())
-        super().setUp()
-
-    def make(self) -> SqliteStorage:
-        return self.in_directory(CallersThread())
-
-    def in_directory(
-        self, thread: CallRunner, *, wal_bytes_max: int = WAL_BYTES_MAX
-    ) -> SqliteStorage:
-        return SqliteStorage(
-            self.path,
-            name=self.name,
-            fingerprints=self.fingerprints,
-            thread=thread,
-            wal_bytes_max=wal_bytes_max,
-        )
-
-    def again(self) -> SqliteStorage:
-        return self.make()
-
-    def crash(self) -> SqliteStorage:
-        # What is on disk while the store is open is what a kill leaves.
-        image = Path(self.mktemp())
-        shutil.copytree(self.path, image)
-        self.close()
-        self.path = image
-        return self.make()
-
-    @contextmanager
-    def file_size_limit(self, bytes_: int) -> Iterator[None]:
-        """Let no file grow over a size, as a full disk or a quota would."""
-        # The limit also holds for trial's log, so events reach that afterwards.
-        events: list[LogEvent] = []
-        diverted = self.patch(globalLogPublisher, "_observers", [events.append])
-        soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
-        resource.setrlimit(resource.RLIMIT_FSIZE, (bytes_, hard))
-        try:
-            yield
-        finally:
-            resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
-            diverted.restore()
-            for event in events:
-                globalLogPublisher(event)
 
 
 class DaemonTests(SqliteCase):

@@ -13,7 +13,7 @@ from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.core.gc.retired_actors import MARKER, NOBODY
 from twisted_kvs.core.replica.state import ReplicaState, Watermark
 
-from .test_files import FilesCase
+from .store_case import FilesCase
 
 OLD = {make_actor(NAME, 100 + n): 5 for n in range(2000)}
 RETIRED = NOBODY.retire(OLD)

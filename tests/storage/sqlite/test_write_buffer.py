@@ -11,10 +11,10 @@ from tests.storage.commits import A, dots, hash_of, listed, run_of, version
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.storage.sqlite.tables import write_buffer
 
-from . import test_store as test_sqlite
+from .store_case import SqliteCase
 
 
-class FreshTests(test_sqlite.SqliteCase):
+class FreshTests(SqliteCase):
     """Small commits in a store of the present format."""
 
     def setUp(self) -> None:

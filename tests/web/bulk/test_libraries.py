@@ -2,16 +2,9 @@
 
 from __future__ import annotations
 
-from tests.resp.test_functions import library
 from twisted_kvs.cli.transfer.backups.index import SKIPPED, indexed
 
-from .test_loads import BulkCase, put, text
-
-
-def line_of(name: str, function: str = "f") -> dict[str, object]:
-    """Return the line of a library with one function."""
-    code, functions = library(name, function=function), [{"name": function}]
-    return {"type": "library", "name": name, "code": code, "functions": functions}
+from .bulk_case import BulkCase, line_of, put, text
 
 
 class LibraryTests(BulkCase):

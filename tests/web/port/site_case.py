@@ -7,6 +7,7 @@ import json
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IHalfCloseableProtocol
 from twisted.internet.protocol import Protocol, connectionDone
+from twisted.logger import ILogObserver, LogEvent
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
@@ -195,3 +196,17 @@ def put(length: int, *headers: bytes, path: bytes = b"/kv-store/k") -> bytes:
 
 GET = b"GET /kv-store/k HTTP/1.1\r\nHost: x\r\n\r\n"
 CHUNKED = b"PUT /k HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n"
+
+
+@implementer(ILogObserver)
+class Told:
+    """Keeps the lines of the request log."""
+
+    def __init__(self) -> None:
+        """Start without lines."""
+        self.events: list[LogEvent] = []
+
+    def __call__(self, event: LogEvent) -> None:
+        """Keep the event, if it is such a line."""
+        if event["log_namespace"] == "twisted_kvs.web.port.request_log":
+            self.events.append(event)

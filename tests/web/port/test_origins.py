@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from tests.web.access_case import AccessCase, bearer
 from tests.web.fakes import Received
-from tests.web.test_access import AccessCase, bearer
 
 APP = "https://app.example"
 ALLOW, EXPOSE = "access-control-allow-origin", "access-control-expose-headers"

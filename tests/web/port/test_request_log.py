@@ -2,28 +2,13 @@
 
 from __future__ import annotations
 
-from twisted.logger import ILogObserver, LogEvent, LogLevel, globalLogPublisher
-from zope.interface import implementer
+from twisted.logger import LogLevel, globalLogPublisher
 
-from tests.web.port.site_case import ServerCase, put
+from tests.web.port.site_case import ServerCase, Told, put
 from twisted_kvs.core.errors import NotFound
 from twisted_kvs.metrics import Kind
 from twisted_kvs.service.log.formats import as_json
 from twisted_kvs.web.port.request import HttpRequest, Route
-
-
-@implementer(ILogObserver)
-class Told:
-    """Keeps the lines of the request log."""
-
-    def __init__(self) -> None:
-        """Start without lines."""
-        self.events: list[LogEvent] = []
-
-    def __call__(self, event: LogEvent) -> None:
-        """Keep the event, if it is such a line."""
-        if event["log_namespace"] == "twisted_kvs.web.port.request_log":
-            self.events.append(event)
 
 
 class RequestLogTests(ServerCase):

@@ -23,8 +23,7 @@ from twisted_kvs.web.port.connection import IDLE_S, READ_AHEAD_BYTES
 from twisted_kvs.web.port.open_stream import TOKEN_CHECK_S
 from twisted_kvs.web.port.request import HttpRequest, Reply, Right, Route
 
-from .site_case import GET, SETTINGS, Answer, Client, ServerCase
-from .test_request_log import Told
+from .site_case import GET, SETTINGS, Answer, Client, ServerCase, Told
 
 WATCH = b"GET /watch HTTP/1.1\r\nHost: x\r\n\r\n"
 OLD = b"GET /watch HTTP/1.0\r\n\r\n"
