@@ -94,6 +94,14 @@ RULES = (
         "tests/process/test_node.py\nimport socket\n",
     ),
     Rule(
+        "no module imports a test module: move what is shared to a support module",
+        "",
+        r"^ *(?:(?:from|import) [\w.]*\btest_"
+        r"|from \S+ import (?:\([^)]*|.*)\btest_)",
+        "tests/test_node.py\nfrom . import (\n    fakes,\n    test_tap,\n)\n",
+        "tests/test_node.py\nfrom .fakes import latest_tap\nBY = 'tests.test_tap'\n",
+    ),
+    Rule(
         "a SynchronousTestCase never awaits an async test",
         "tests/(?!process)",
         r"^    async def test_",
