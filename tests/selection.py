@@ -28,9 +28,10 @@ CHOICES = {
 }
 IN_GATE = "tests.test_house_rules.", "tests.protocol.test_one_sick_node."
 """The gate runs these with the linters, and with the simulator."""
+_SIMULATED = "cluster|protocol|replication|simulation|test_model"
 SAME_USE_OF_LIBRARIES = {
-    "quick": r"tests\.(protocol|simulation|test_model)\.",
-    "slow": r"tests\.(protocol|simulation|test_model|eviction|requests|resp)\."
+    "quick": rf"tests\.({_SIMULATED}|requests\.status\.test_health)\.",
+    "slow": rf"tests\.({_SIMULATED}|eviction|requests|resp)\."
     r"(?!test_connection|test_long_steps|test_scripts)",
 }
 """

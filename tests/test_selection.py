@@ -65,5 +65,5 @@ class SelectionTests(SynchronousTestCase):
 
     def test_named(self) -> None:
         """A folder or module that is named keeps its slow tests."""
-        for name in "tests.simulation", "tests.simulation.test_mutations":
+        for name in "tests.simulation", "tests.simulation.mutations.test_mutations":
             self.assertNotEqual(select(TestLoader().loadByName(name), "slow"), [])

@@ -1,0 +1,85 @@
+"""Ways to break bulk seals (R9)."""
+
+from __future__ import annotations
+
+from tests.simulation.mutations.mutation import Mutation
+
+MUTATIONS = (
+    Mutation(
+        "R9",
+        "a split leaves foreign keys in a bulk seal",
+        'key if place == part else ""',
+        "key",
+        "tests.storage.sqlite.test_split_copy.SharedKeyTests.test_bulk_seal",
+    ),
+    Mutation(
+        "R9",
+        "a bulk seal in a delta removes nothing",
+        "self._apply_bulk(BulkSeal.of(version))",
+        "pass",
+        "tests.core.gc.test_bulk_seals.BulkSealTests.test_delta",
+    ),
+    Mutation(
+        "R9",
+        "a bulk seal in a stage removes nothing",
+        "if not covers(applied, one.dot):",
+        "if False:",
+        "tests.core.gc.test_bulk_seals.BulkSealTests.test_stage",
+    ),
+    Mutation(
+        "R9",
+        "a bulk seal leaves the values that a stage hides",
+        "bool(tally.valid or commit.validate)",
+        "bool(commit.validate)",
+        "tests.core.gc.test_bulk_seals.BulkSealTests.test_tombstones_in_a_stage",
+    ),
+    Mutation(
+        "R9",
+        "a node below its floor takes a bulk seal",
+        " or not leq(floor, self._vv):",
+        ":",
+        "tests.core.gc.test_bulk_seals.BulkSealTests.test_below_the_floor",
+    ),
+    Mutation(
+        "R9",
+        "a pushed bulk seal does not raise the floor",
+        "self._floor = join(floor, self._floor)",
+        "pass",
+        "tests.core.gc.test_bulk_seals.BulkSealTests.test_passed_on",
+    ),
+    Mutation(
+        "R9",
+        "a bulk seal removes concurrent writes",
+        "if one.counter > past.get(one.actor, 0)]",
+        "if False]",
+        "tests.core.gc.test_bulk_seals.BulkSealTests.test_concurrent_writes",
+    ),
+    Mutation(
+        "R9",
+        "the feed omits the keys of a bulk seal",
+        "in found if key[0] == BULK_SEALS]",
+        "in found if False]",
+        "tests.core.gc.test_bulk_seals.BulkSealTests.test_feed",
+    ),
+    Mutation(
+        "R9",
+        "a bulk seal leaves no graves",
+        "self._graveyard.bury_bulk(lone)",
+        "pass",
+        "tests.protocol.test_seals.BulkSealTests.test_only_graves_are_left",
+    ),
+    Mutation(
+        "R9",
+        "a bulk seal hides expiries from a slow subscriber",
+        "written = *commit.insert, *sealed",
+        "written = commit.insert",
+        "tests.protocol.test_seals.BulkSealTests.test_notifications",
+    ),
+    Mutation(
+        "R9",
+        "WATCH misses a key in a bulk seal",
+        "self.bulk_sealed.add(bulk.version.key)",
+        "pass",
+        "tests.protocol.test_seals.BulkSealTests.test_watch",
+    ),
+)

@@ -1,0 +1,110 @@
+"""Ways to break the rules for consumer groups (R50)."""
+
+from __future__ import annotations
+
+from tests.simulation.mutations.mutation import History, Mutation
+
+MUTATIONS = (
+    Mutation(
+        "R50",
+        "a delivery does not move the cursor",
+        "group.advance(new)",
+        "pass",
+        History(
+            "work_stream 0 1; advance 2500; work_stream 1 2; work_stream_apart 0 3"
+        ),
+    ),
+    Mutation(
+        "R50",
+        "a group goes by the last delivered id",
+        "rest.walk(after(id_at(floor)) if floor else None)",
+        "rest.walk(after(id_at(self.cursor.last)))",
+        History(
+            "work_stream_apart 0 0; advance 2500; work_stream_apart 1 1; "
+            "advance 2500; work_stream_apart 2 2; advance 2500; "
+            "work_stream_apart 3 3; advance 2500; work_stream_apart 4 4; "
+            "advance 2500; work_stream_apart 5 5"
+        ),
+    ),
+    Mutation(
+        "R50",
+        "a claim forgets the pending entry",
+        "group.put_pending(entry_id, Pending(self.consumer, self.delivered_ms, count))",
+        "group.drop_pending(entry_id)",
+        History(
+            "work_stream 0 1; advance 2500; work_stream 1 2; work_stream_apart 0 3"
+        ),
+    ),
+    Mutation(
+        "R50",
+        "XACK leaves the item",
+        "self._changing.draft.remove([item])",
+        "pass",
+        History(
+            "work_stream 0 1; advance 2500; work_stream 1 2; work_stream_apart 0 3"
+        ),
+    ),
+    Mutation(
+        "R50",
+        "a lost delivery is not undone",
+        "returned = list(islice(group.returned(), count))",
+        "returned = []",
+        "tests.resp.test_consumer_groups.BlockingTests.test_a_lost_reply",
+    ),
+    Mutation(
+        "R50",
+        "the ids of entries have no offset",
+        "(offset := keyspace.rows.store_view.node.entry_offset())",
+        "(offset := None)",
+        "tests.resp.test_consumer_groups.SiteTests.test_ids_differ",
+    ),
+    Mutation(
+        "R50",
+        "the copies of a cursor are not joined",
+        "if len(copies) == 1:\n        return copies[0]\n    epoch",
+        "if copies:\n        return copies[0]\n    epoch",
+        "tests.resp.test_consumer_groups.SiteTests.test_a_partition",
+    ),
+    Mutation(
+        "R50",
+        "the cursors of earlier epochs count",
+        "[one for one in copies if one.epoch == epoch]",
+        "list(copies)",
+        "tests.resp.test_consumer_groups.SiteTests.test_setid_wins",
+    ),
+    Mutation(
+        "R50",
+        "a group has only one of its incarnations",
+        "sorted({found for one in copies for found in one.incarnations})",
+        "copies[0].incarnations",
+        "tests.resp.test_consumer_groups.RowTests.test_both_sides_create_the_group",
+    ),
+    Mutation(
+        "R50",
+        "a new cursor passes entries whose rows are on their way",
+        "if may_come and last < last_id(stream):",
+        "if False:",
+        "tests.resp.test_consumer_groups.OvertakenWriteTests.test_a_new_group",
+    ),
+    Mutation(
+        "R50",
+        "a delivery passes entries whose rows are on their way",
+        "not rest.lacks_rows or has_all()",
+        "True",
+        "tests.resp.test_consumer_groups.OvertakenWriteTests.test_a_delivery",
+    ),
+    Mutation(
+        "R50",
+        "a pending entry is dropped if its row has overtaken the head",
+        "(view.lacks_rows or self.is_in_row(entry_id))",
+        "view.lacks_rows",
+        "tests.resp.test_consumer_groups.OvertakenWriteTests.test_a_claim",
+    ),
+    Mutation(
+        "R50",
+        "an entry that is on its way is shown as deleted",
+        "if not group.may_come(entry_id):",
+        "if True:",
+        "tests.resp.test_consumer_groups.OvertakenWriteTests.test_a_claim",
+    ),
+)

@@ -1,0 +1,106 @@
+"""Ways to break the rule for early answers (R55)."""
+
+from __future__ import annotations
+
+from tests.simulation.mutations.mutation import Mutation
+
+MUTATIONS = (
+    Mutation(
+        "R55",
+        "the rows of a deleted list count for the cap until its commit",
+        "self._evictor.before_early_answer(accepted.values)",
+        "pass",
+        "tests.resp.test_early_answers_together.CapTests.test_no_eviction",
+    ),
+    Mutation(
+        "R55",
+        "a rollback drops promised writes",
+        ", self.early.rolled_back)",
+        ")",
+        "tests.resp.test_early_answers.FaultTests.test_full_disk",
+    ),
+    Mutation(
+        "R55",
+        "the journal lacks pushed writes",
+        "self._commits.pushed(version)",
+        "self._commits.count_expired(0)",
+        "tests.resp.test_early_answers.FaultTests.test_kill_after_a_push",
+    ),
+    Mutation(
+        "R55",
+        "a state is promised that the journal cannot restore",
+        "self.window_s and replica.is_replayable",
+        "self.window_s",
+        "tests.resp.test_early_answers.FallbackTests.test_after_a_delta",
+    ),
+    Mutation(
+        "R55",
+        "early answers go on behind a slow disk",
+        "now - owed[0].since > self.window_s",
+        "False",
+        "tests.resp.test_early_answers.FallbackTests.test_slow_disk",
+    ),
+    Mutation(
+        "R55",
+        "an id is answered early",
+        "view.makes_ids = True",
+        "pass",
+        "tests.resp.test_early_answers.FallbackTests.test_ids",
+    ),
+    Mutation(
+        "R55",
+        "a new primary serves clients whose writes it lacks",
+        "not seen or leq(seen, self._showable(site))",
+        "True",
+        "tests.resp.test_early_answers.FaultTests.test_failover",
+    ),
+    Mutation(
+        "R55",
+        "idle clients do not learn of a loss",
+        "self.unsettled.beat()",
+        "pass",
+        "tests.resp.test_early_answers.FaultTests.test_idle_client",
+    ),
+    Mutation(
+        "R55",
+        "a journaled write is refused as not written",
+        "MayBeStored(SLOW_DISK) if stays else ",
+        "",
+        "tests.resp.test_early_answers.FaultTests.test_http_write_in_the_journal",
+    ),
+    Mutation(
+        "R55",
+        "gossip hides early answers from bounded staleness",
+        "answer = replace(answer, early=promised)",
+        "pass",
+        "tests.resp.test_early_answers.HealthyTests.test_bounded_staleness",
+    ),
+    Mutation(
+        "R55",
+        "a subscriber misses early writes",
+        "self._unsettled.add(publish.early)",
+        "pass",
+        "tests.resp.test_early_answers.HealthyTests.test_subscriber",
+    ),
+    Mutation(
+        "R55",
+        "a worker of another site is served early",
+        "site_of(ticket.node) != site for",
+        "False for",
+        "tests.resp.test_early_answers.HealthyTests.test_worker_at_another_site",
+    ),
+    Mutation(
+        "R55",
+        "an export begins before the commit of early writes",
+        "any(catch_up(client, prefix) for",
+        "any(True for",
+        "tests.client.test_backup.EarlyAnswerTests.test_moved_job",
+    ),
+    Mutation(
+        "R55",
+        "the feed hides that early writes cannot be committed",
+        "committer.full and committer.early.owed",
+        "False",
+        "tests.client.test_backup.EarlyAnswerTests.test_full_disk",
+    ),
+)

@@ -1,0 +1,74 @@
+"""Ways to break R6 for replicas whose disks have room for deletes only."""
+
+from __future__ import annotations
+
+from tests.simulation.mutations.mutation import Mutation
+
+MUTATIONS = (
+    Mutation(
+        "R6",
+        "a checkpoint needs more room than the ballast has",
+        " or outgrows:",
+        ":",
+        "tests.storage.sqlite.test_files.BallastTests.test_enough_for_a_checkpoint",
+    ),
+    Mutation(
+        "R6",
+        "writes use the room that is kept for deletes",
+        "return StorageFull(_DISK_FULL)",
+        "return None",
+        "tests.protocol.test_full_disks.ShortTests.test_all_replicas",
+    ),
+    Mutation(
+        "R6",
+        "a primary without room stays although another replica has some",
+        "else int(committer.is_short)",
+        "else 0",
+        "tests.protocol.test_full_disks.ShortTests."
+        "test_a_replica_with_room_is_the_primary",
+    ),
+    Mutation(
+        "R6",
+        "a replica that could not store the last writes becomes the primary",
+        "tier = 2 if committer.falls_behind",
+        "tier = 1 if committer.falls_behind",
+        "tests.protocol.test_full_disks.ShortTests."
+        "test_a_replica_that_is_behind_is_not",
+    ),
+    Mutation(
+        "R6",
+        "deletes outrun a replica with a full disk",
+        "if is_bulk_delete and",
+        "if False and",
+        "tests.protocol.test_full_disks.ShortTests."
+        "test_deletes_wait_for_a_slow_replica",
+    ),
+    Mutation(
+        "R6",
+        "one full disk makes a cache evict",
+        "replica_set.of(name).place > TIER",
+        "True",
+        "tests.protocol.test_full_disks.ShortTests.test_a_cache_evicts",
+    ),
+    Mutation(
+        "R6",
+        "a cache evicts keys that cannot end the shortage",
+        " and self._can_end_shortage():",
+        ":",
+        "tests.protocol.test_full_disks.ShortTests.test_no_eviction_in_vain",
+    ),
+    Mutation(
+        "R6",
+        "a rewrite that cannot fit is committed",
+        "if size > SMALL_BYTES:",
+        "if False:",
+        "tests.protocol.test_full_disks.ShortTests.test_a_rewrite_that_does_not_fit",
+    ),
+    Mutation(
+        "R6",
+        "a site keeps a primary without room",
+        "return place // TIER, members",
+        "return 0, members",
+        "tests.protocol.test_full_disks.SiteTests.test_another_site_stands_in",
+    ),
+)

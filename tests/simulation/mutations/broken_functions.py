@@ -1,0 +1,43 @@
+"""Ways to break the replication of functions (R61)."""
+
+from __future__ import annotations
+
+from tests.simulation.mutations.mutation import Mutation
+
+MUTATIONS = (
+    Mutation(
+        "R61",
+        "one sibling of the catalog hides the others",
+        "[_decode_stored(value[1:]) for value in values]",
+        "[_decode_stored(value[1:]) for value in values[:1]]",
+        "tests.resp.test_functions.ClusterTests.test_partition",
+    ),
+    Mutation(
+        "R61",
+        "the catalog forgets a deleted library at once",
+        "deleted[:-LIBRARIES_MAX]",
+        "deleted",
+        "tests.resp.test_functions.ClusterTests.test_partition",
+    ),
+    Mutation(
+        "R61",
+        "the clock decides between consecutive loads",
+        "max(x, keyspace.wall_us)",
+        "keyspace.wall_us",
+        "tests.resp.test_functions.ClusterTests.test_clock_behind",
+    ),
+    Mutation(
+        "R61",
+        "a library stays in its group",
+        "await shards.spread_catalog()",
+        "pass",
+        "tests.groups.test_catalogs.CatalogTests.test_one_load",
+    ),
+    Mutation(
+        "R61",
+        "a split gives the catalog to one group",
+        "elif key == CATALOG:",
+        "elif False:",
+        "tests.storage.sqlite.test_split_copy.SharedKeyTests.test_catalog",
+    ),
+)

@@ -1,0 +1,78 @@
+"""Ways to break R55 that histories notice, and to undo the repairs that they led to."""
+
+from __future__ import annotations
+
+from tests.simulation.mutations.mutation import History, Mutation
+
+MUTATIONS = (
+    Mutation(
+        "R55",
+        "a start ignores the journal",
+        "self._replay(_expanded(self._journal.left, self._replica))",
+        "pass",
+        History(
+            "advance 2000; ambush 'journal' 1 'crash' 0 0; witness 1; recover 0",
+            commit_ms=500,
+        ),
+    ),
+    Mutation(
+        "R55",
+        "the payload of an early answer names its write",
+        "payload=accepted.request.payload,",
+        "payload=Payload(early, accepted.request.payload.lamport),",
+        History("advance 2000; witness 1; advance 500", commit_ms=500),
+    ),
+    Mutation(
+        "R55",
+        "only gossip commits promised writes",
+        "callLater(self._delay_s, self._commit_now)",
+        "callLater(60, self._commit_now)",
+        "tests.resp.test_early_answers.HealthyTests."
+        "test_committed_and_pushed_within_the_window",
+    ),
+    Mutation(
+        "R55",
+        "a read ignores that its replica lacks early writes",
+        "not seen or leq(seen, self._showable(site))",
+        "True",
+        History(
+            "advance 2000; ambush 'journal' 2 'crash' 4000 0; witness 1; recover 0",
+            nodes=3,
+            k=3,
+            commit_ms=500,
+        ),
+    ),
+    Mutation(
+        "R55",
+        "connections stay open after a loss",
+        "open_session(self._abort_all)",
+        "open_session(lambda: None)",
+        History(
+            "advance 2000; ambush 'journal' 2 'power-cut' 4000 0; witness 1; recover 0",
+            nodes=3,
+            k=3,
+            commit_ms=500,
+        ),
+    ),
+    Mutation(
+        "R55",
+        "commands go on without early writes that cannot be committed",
+        "            raise result.error\n        if leq(self.vector, seen):",
+        "            return\n        if leq(self.vector, seen):",
+        "tests.protocol.test_journal.FullDiskTests.test_reads_that_settle",
+    ),
+    Mutation(
+        "R55",
+        "at a full disk, a long read misses early writes",
+        "if early.is_stranded(request.options.site):",
+        "if False:",
+        "tests.protocol.test_journal.FullDiskTests.test_long_read",
+    ),
+    Mutation(
+        "R55",
+        "the last record of a journal may have any length",
+        "0 < length == len(body)",
+        "length",
+        "tests.protocol.test_journal.PowerCutTests.test_wrong_length",
+    ),
+)

@@ -1,0 +1,166 @@
+"""Ways to break a link between two clusters, and the parts of a node that it needs."""
+
+from __future__ import annotations
+
+from tests.simulation.mutations.mutation import Mutation
+
+_MIRRORS = "tests.links.test_mirrors"
+_QUEUES = "tests.links.test_queues.QueueTests"
+_HOLDS = "tests.links.test_holds.HoldTests"
+
+MUTATIONS = (
+    Mutation(
+        "links",
+        "a late request replaces a newer record",
+        "Write(self.key, value, self.unchanged.expects)",
+        "Write(self.key, value)",
+        f"{_MIRRORS}.FullCopyTests.test_a_late_request",
+    ),
+    Mutation(
+        "links",
+        "a second link writes between the batches of a call",
+        "record = record._replace(etag=await self.store.write(kept, *batch))",
+        "await self.store.write(record.unchanged, *batch)",
+        f"{_MIRRORS}.FullCopyTests.test_two_links_at_once",
+    ),
+    Mutation(
+        "links",
+        "a mirror follows a source that has lost writes",
+        "elif page.lacks_writes:",
+        "elif False:",
+        f"{_HOLDS}.test_a_restored_shop",
+    ),
+    Mutation(
+        "links",
+        "a sweep asks the source without its checkpoint",
+        "FindMissing(self.rule, record.since, unseen)",
+        'FindMissing(self.rule, "", unseen)',
+        f"{_MIRRORS}.FullCopyTests.test_a_source_replaced_during_a_sweep",
+    ),
+    Mutation(
+        "links",
+        "a large value that has changed during its copy is published",
+        "if copy.is_mixed and change.name not in self._discarded:",
+        "if False:",
+        f"{_MIRRORS}.MirrorTests.test_a_list_replaced_during_its_copy",
+    ),
+    Mutation(
+        "links",
+        "a full copy keeps the keys that the source has deleted",
+        'Progress(sweep=None if self.fills else "")',
+        "Progress()",
+        f"{_MIRRORS}.FullCopyTests.test_never_empty",
+    ),
+    Mutation(
+        "links",
+        "a mirror goes on from one of several records",
+        "elif len(records) == 1:",
+        "elif records:",
+        f"{_MIRRORS}.FullCopyTests.test_a_partition_in_the_shop",
+    ),
+    Mutation(
+        "links",
+        "a first copy deletes keys that the link has not written",
+        "async for _ in self._names():",
+        "for _ in ():",
+        "tests.links.test_holds.FirstContactTests.test_keys_of_the_target",
+    ),
+    Mutation(
+        "links",
+        "a mirror keeps copying a large value that is gone",
+        "await self._copy_part()",
+        "self._record.large and await self._copy_part()",
+        "tests.links.test_histories.WrittenTests.test_a_delete_during_a_copy",
+    ),
+    Mutation(
+        "links",
+        "a new large value counts as busy because a deleted one was",
+        "self._discarded.intersection_update(large)",
+        "pass",
+        "tests.links.test_histories.WrittenTests.test_a_delete_after_a_mixed_copy",
+    ),
+    Mutation(
+        "links",
+        "a fill replaces the keys that the shop has",
+        "if call.only_new and not call.is_part:",
+        "if False:",
+        f"{_HOLDS}.test_a_fill",
+    ),
+    Mutation(
+        "links",
+        "a target accepts a batch after any other",
+        "if all(one.id != batch.parent for one in received):",
+        "if False:",
+        f"{_QUEUES}.test_lost_answers",
+    ),
+    Mutation(
+        "links",
+        "a batch is repeated while a member of the target is away",
+        "if call.needs_all and not record.is_complete:",
+        "if False:",
+        f"{_QUEUES}.test_a_failover_of_the_target",
+    ),
+    Mutation(
+        "links",
+        "a source removes elements by their place",
+        "if wanted[digest := _digest(element)]:",
+        "if digest := _digest(element):",
+        f"{_QUEUES}.test_an_element_pushed_past_a_batch",
+    ),
+    Mutation(
+        "links",
+        "a queue goes on after a restore without a choice",
+        "elif call.overrides == sent[0].id:",
+        "elif True:",
+        f"{_HOLDS}.test_elements_that_would_repeat",
+    ),
+    Mutation(
+        "links",
+        "clients write the keys of a mirror",
+        "if is_guarded and (refusal := linked.refusal(key)):",
+        "if False:",
+        f"{_MIRRORS}.OwnerTests.test_writes_to_a_mirror",
+    ),
+    Mutation(
+        "links",
+        "linked keys are evicted",
+        " and key not in self._linked",
+        "",
+        f"{_MIRRORS}.OwnerTests.test_eviction",
+    ),
+    Mutation(
+        "links",
+        "a flush deletes linked keys",
+        "in entries if one.key not in spared]",
+        "in entries if not spared.refusal(one.key)]",
+        f"{_MIRRORS}.OwnerTests.test_a_flush",
+    ),
+    Mutation(
+        "links",
+        "a full shop cannot write the record of its queue",
+        "if self._is_owner and is_record(head_of(key)):",
+        "if False:",
+        f"{_MIRRORS}.OwnerTests.test_a_full_shop",
+    ),
+    Mutation(
+        "links",
+        "a shop uses a rule that its token lacks",
+        "if call.rule not in link.rules():",
+        "if False:",
+        f"{_QUEUES}.test_lists_of_others",
+    ),
+    Mutation(
+        "links",
+        "a shop reads the list that it sends to",
+        "if call.rule.kind not in call.allowed:",
+        "if False:",
+        f"{_QUEUES}.test_lists_of_others",
+    ),
+    Mutation(
+        "R26",
+        "a commit wakes no idle reader of its prefix",
+        "due |= readers[prefix]",
+        "pass",
+        f"{_QUEUES}.test_a_blocked_worker",
+    ),
+)

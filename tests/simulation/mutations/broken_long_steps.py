@@ -1,0 +1,99 @@
+"""Ways to break the rule for long steps (R52)."""
+
+from __future__ import annotations
+
+from tests.simulation.mutations.mutation import History, Mutation
+
+MUTATIONS = (
+    Mutation(
+        "R52",
+        "the commands behind a long step are dropped if their client has closed",
+        "return self._outlived_pause or",
+        "return self.client.input_ended or",
+        "tests.resp.test_closed_connections.SlowCommandTests.test_rest_of_the_pipeline",
+    ),
+    Mutation(
+        "R52",
+        "a staged batch waits for the next round of gossip",
+        "ensureDeferred(self._announce(name))",
+        "pass",
+        "tests.resp.test_long_steps.SiteTests.test_stage_is_announced",
+    ),
+    Mutation(
+        "R52",
+        "a node reports what its long step has not seen",
+        "return reduce(meet, views, self.durable.vv) if views else None",
+        "return None",
+        History("advance 2000; delete_during_long_step 0 0"),
+    ),
+    Mutation(
+        "R52",
+        "short steps write the keys of a long one",
+        "if any(step.view.holds(key) for step in self.running):",
+        "if False:",
+        "tests.resp.test_long_steps.LockTests.test_writers_wait",
+    ),
+    Mutation(
+        "R52",
+        "KEYS in a long step locks no future keys",
+        "self._patterns[name] = matches",
+        "pass",
+        "tests.resp.test_long_steps.LockTests.test_writers_wait",
+    ),
+    Mutation(
+        "R52",
+        "a long step sees later writes",
+        "self._former[key] = before",
+        "pass",
+        "tests.resp.test_long_steps.SnapshotTests.test_read",
+    ),
+    Mutation(
+        "R52",
+        "a view moves on although a locked key has changed",
+        "self.is_behind = self.is_behind or self.holds(key)",
+        "pass",
+        "tests.resp.test_long_steps.SnapshotTests.test_plain_http_write",
+    ),
+    Mutation(
+        "R52",
+        "a view moves on over a change that it has hidden from its step",
+        "self.is_behind |= self.locks and key in self._former",
+        "pass",
+        "tests.resp.test_long_steps.SiteTests.test_write_during_another_stage",
+    ),
+    Mutation(
+        "R52",
+        "a long step is concurrent with another step",
+        "return key in self._ordered",
+        "return False",
+        "tests.resp.test_long_steps.SnapshotTests.test_behind_and_overtaken",
+    ),
+    Mutation(
+        "R52",
+        "two long steps write each other's keys",
+        "if any(any(map(other.view.holds, keys)) for other in others):",
+        "if False:",
+        "tests.resp.test_long_steps.LaneTests.test_long_writer_waits",
+    ),
+    Mutation(
+        "R52",
+        "a staged batch is acknowledged without a copy",
+        "return self._copied(answer, batch) if is_staged else answer",
+        "return answer",
+        "tests.resp.test_long_steps.FaultTests.test_reply_waits_for_a_copy",
+    ),
+    Mutation(
+        "R52",
+        "a stage stays on the disk that has refused its last commit",
+        "self.staging.rolled_back()",
+        "pass",
+        "tests.protocol.test_full_disks.StageTests.test_the_stage_is_dropped",
+    ),
+    Mutation(
+        "R52",
+        "a stage that fills the disk is dropped only with a test for room",
+        "may make the room.\n        if self._commits.staging:",
+        "may make the room.\n        if self._commits.filling:",
+        "tests.core.replica.test_staging.FailedCommitTests.test_a_refused_stage_makes_room",
+    ),
+)

@@ -1,0 +1,347 @@
+"""One or more ways to break each rule from R24 on: lists, the feed, expiry, updates."""
+
+from __future__ import annotations
+
+from tests.simulation.mutations.mutation import History, Mutation
+
+_BELOW_HORIZON = "not leq(durable.horizon, since.done))"
+
+MUTATIONS = (
+    Mutation(
+        "R24",
+        "a key counts if any of its siblings has a value",
+        "won = visible(siblings, wall_us=max(passed, default=0))",
+        "won = next((v for v in siblings if not v.is_over(0)), None)",
+        History(
+            "put 0 0 0; advance 200; partition 1; put 0 0 0; advance 700; "
+            "delete 1 1 0; advance 700; heal; advance 2500"
+        ),
+    ),
+    Mutation(
+        "R24",
+        "DBSIZE counts the keys that have just expired",
+        "return recounted(counts, gone, come)",
+        "return counts",
+        "tests.resp.test_listings.ListingTests.test_counting",
+    ),
+    Mutation(
+        "R24",
+        "the payload of a page leaves out deleted keys",
+        "            examined.append(siblings)\n",
+        "            examined.append(siblings if visible(siblings) else ())\n",
+        History(
+            "batch 0 0 0; advance 200; delete 0 0 0; advance 50; list 1 0 0; "
+            "advance 200"
+        ),
+    ),
+    Mutation(
+        "R24",
+        "a page shows what is not on disk",
+        "self._steps[pending[at]][step][1]",
+        "self._steps[pending[at]][-1][1]",
+        History("slow 0 900; put 0 0 0; list 1 0 0; advance 700"),
+    ),
+    Mutation(
+        "R24",
+        "a page counts as fresh without what its writes depend on",
+        'fresh = not replica.lacks("", vector)',
+        'fresh = not replica.lacks("", request.payload.vector)',
+        "tests.requests.local.test_queries.ListTests."
+        "test_page_that_lacks_what_its_writes_depend_on_is_stale",
+    ),
+    Mutation(
+        "R25",
+        "the VV of a peer counts before this node covers it",
+        "in self._ahead if leq(had, mine)]:",
+        "in self._ahead]:",
+        History(
+            "cut 0 1 True; put 0 0 0; advance 1100; full 1 True; heal; advance 2500; "
+            "get_with_max_staleness 2 1 1; advance 700"
+        ),
+    ),
+    Mutation(
+        "R25",
+        "what a peer had counts from when this node covers it",
+        "return self.of(peer).acknowledged.until(self.replica.durable.vv)",
+        "known = self.of(peer).acknowledged.until(self.replica.durable.vv)\n"
+        "        return NEVER if known == NEVER else self._runtime.moment()",
+        History(
+            "slow 1 900; put 0 0 0; advance 700; forget 2; "
+            "get_with_max_staleness 2 1 1; put 0 0 0; advance 700; forget 2; "
+            "get_with_max_staleness 2 1 1; put 0 0 0; advance 700; forget 2; "
+            "get_with_max_staleness 2 1 1; put 0 0 0; advance 700; forget 2; "
+            "get_with_max_staleness 2 1 1; put 0 0 0; advance 700; forget 2; "
+            "get_with_max_staleness 2 1 1"
+        ),
+    ),
+    Mutation(
+        "R25",
+        "the wall clock does not show that a virtual machine was paused",
+        "(self.wall_us() - since.wall_us) / 1e6",
+        "0.0",
+        History("suspend_vm 0 0"),
+        also=((" or self.wall_us < other.wall_us", ""),),
+    ),
+    Mutation(
+        "R25",
+        "a Redis client that reconnects finds what its new node has",
+        "recent=not self.used, site",
+        "recent=False, site",
+        History("k 0 3; advance 2500", modes=("plain",), settings="local"),
+    ),
+    Mutation(
+        "R9",
+        "the cache keeps the seals that a range has dropped",
+        "self._recent.discard(dropped.values())",
+        "pass",
+        "tests.replication.compaction.test_deletes.CompactionTests."
+        "test_seals_are_dropped_without_reading_their_keys",
+    ),
+    Mutation(
+        "R9",
+        "a range leaves its seals in the write buffer",
+        'for table in _INDEXED, "fresh":',
+        "for table in [_INDEXED]:",
+        "tests.storage.sqlite.test_store.SqliteTests.test_seals_of_unusual_keys",
+    ),
+    Mutation(
+        "R26",
+        "a dropped seal leaves no grave",
+        "for seal in seals if not is_internal(seal[1])",
+        "for seal in ()",
+        History(
+            "put 0 0 0; advance 200; watch 2 0 True; watch 2 0 True; watch 2 2 True; "
+            "delete_and_compact 0 0; advance 5000; advance 5000"
+        ),
+    ),
+    Mutation(
+        "R26",
+        "a seal that is dropped by range leaves no grave",
+        "self._graveyard.bury(pasts.seals)",
+        "pass",
+        History(
+            "put 0 0 0; advance 200; watch 2 0 True; watch 2 0 True; watch 2 2 True; "
+            "delete_and_compact 0 0; advance 5000; advance 5000"
+        ),
+    ),
+    Mutation(
+        "R26",
+        "a seal leaves no grave if its key has other versions",
+        "bury(compaction.dropped_seals(before, siblings))",
+        "bury([] if siblings else compaction.dropped_seals(before, siblings))",
+        "tests.core.queries.test_feed.TrapTests."
+        "test_deletion_leaves_a_grave_beside_a_concurrent_write",
+        also=(
+            (
+                "bury(pasts.seals)",
+                "bury(s for s in pasts.seals if not self.antichains.applied(s[1])[1:])",
+            ),
+        ),
+    ),
+    Mutation(
+        "R26",
+        "a full join does not raise the horizon",
+        "if stage.fence is not None:\n            self._graveyard.lose()",
+        "if stage.fence is not None:\n            assert self._graveyard",
+        History("restore_deleted_key 0 0"),
+    ),
+    Mutation(
+        "R26",
+        "a reader below the horizon continues without a reset",
+        _BELOW_HORIZON,
+        "False)",
+        History(
+            "batch 0 0 0; advance 200; watch 2 0 True; advance 1; watch 2 2 True; "
+            "delete_and_compact 0 0; delete_and_compact 0 1; delete_and_compact 0 2; "
+            "advance 5000; replace 1; advance 2500"
+        ),
+    ),
+    Mutation(
+        "R26",
+        "a reader below the floor gets a reset",
+        _BELOW_HORIZON,
+        _BELOW_HORIZON.replace("horizon", "floor"),
+        History(
+            "put 0 0 0; advance 200; watch 2 0 True; advance 1; watch 2 2 True; "
+            "put 0 0 0; advance 5000; advance 5000"
+        ),
+    ),
+    Mutation(
+        "R26",
+        "a node continues a feed if it covers what is done, not what was seen",
+        "leq(self._since.seen, vv)",
+        "leq(self._since.done, vv)",
+        "tests.core.queries.test_feed.TrapTests."
+        "test_page_may_show_more_than_its_checkpoint",
+    ),
+    Mutation(
+        "R26",
+        "a node that lacks writes continues a feed at once",
+        "is None\n            or self.lacks(vv)\n",
+        "is None\n",
+        History(
+            "partition 1; put 0 0 0; advance 200; watch 2 0 True; advance 1; "
+            "watch 2 1 False; advance 1"
+        ),
+    ),
+    Mutation(
+        "R26",
+        "changes during the first listing are not reported",
+        "since = since._replace(after=after)",
+        "since = since._replace(after=after, done=vv)",
+        "tests.core.queries.test_feed.RoamingTests.test_copy_is_what_the_replica_shows",
+    ),
+    Mutation(
+        "R26",
+        "a change that a page had no room for counts as reported",
+        "done if before is None else join(done, until(upto, before))",
+        "join(done, until(upto, dot))",
+        History(
+            "watch 1 0 True; advance 1; batch 0 0 0; advance 200; advance 1; advance 1"
+        ),
+    ),
+    Mutation(
+        "R26",
+        "a feed is live although changes came during its round",
+        "live = since.after is None and leq(vv, since.done)",
+        "live = since.after is None and self._round is None",
+        "tests.core.queries.test_feed.TrapTests."
+        "test_deletion_leaves_a_grave_beside_a_concurrent_write",
+    ),
+    Mutation(
+        "R27",
+        "a value that has expired is shown",
+        "self.value is None or 0 < self.expires <= (wall_us or EMPTIED)",
+        "self.value is None",
+        "tests.requests.write.test_expiry.ExpiryTests.test_every_node_hides_it",
+    ),
+    Mutation(
+        "R27",
+        "a value is removed when it has expired by one clock",
+        "min([self._runtime.wall_us(), *told])",
+        "self._runtime.wall_us()",
+        History("skew 0 3600; put_with_ttl 0 1 0 5; advance 2500; advance 2500"),
+    ),
+    Mutation(
+        "R27",
+        "an expired value is sealed before it is stable",
+        "all(leq(version.upto, stable) for version in siblings)",
+        "(won.value is not None or all(leq(v.upto, stable) for v in siblings))",
+        "tests.core.gc.test_compaction.SettledTests."
+        "test_an_expired_value_is_sealed_only_when_it_is_stable",
+    ),
+    Mutation(
+        "R27",
+        "an expired value is replaced by an ordinary tombstone",
+        "((key, None, 0), SEAL_TS, ()) for key in rest",
+        "((key, None, 0), max(v.expires - 1 for v in "
+        "self.antichains.applied(key)), ()) for key in rest",
+        History("put_with_ttl 0 0 0 1; advance 5000; advance 5000"),
+    ),
+    Mutation(
+        "R27",
+        "a delete leaves a value that has expired at its node only",
+        "replica.has_value(write.key)",
+        "replica.etag(write.key, wall_us=self._runtime.wall_us())",
+        History(
+            "put_with_ttl 0 1 0 5; advance 200; skew 0 3600; delete 0 0 0; "
+            "advance 200; get 0 1 0; advance 200"
+        ),
+    ),
+    Mutation(
+        "R28",
+        "VV covers lost writes, and nothing says so (H22)",
+        "self.cuts.give_up(lost, self._vv)",
+        "assert self.cuts",
+        "tests.protocol.test_lost_writes.ReturnTests.test_h22_the_old_disk_is_put_back",
+    ),
+    Mutation(
+        "R28",
+        "a write that was given up is not written again (H23)",
+        "if not any(replica.cuts.above(version.dot)",
+        "if any(version.dot",
+        History("return_deleted_write 0 0"),
+    ),
+    Mutation(
+        "R28",
+        "what such writes had deleted is not removed elsewhere",
+        "copied.returned.end()",
+        "assert copied",
+        "tests.protocol.test_lost_writes.ReturnTests."
+        "test_h23_also_if_its_seal_was_given_up",
+    ),
+    Mutation(
+        "R28",
+        "of several lost writes only one is given up (H24)",
+        "self._know(join(self._vv, named), EMPTY)",
+        "self._know(including(self._vv, min(lost.items())), EMPTY)",
+        "tests.protocol.test_lost_writes.GivenUpTests."
+        "test_h24_writes_are_given_up_with_their_past",
+    ),
+    Mutation(
+        "R28",
+        "versions are taken from nodes that know other cuts (H25)",
+        "if theirs != self.known:",
+        "if self.known is None:",
+        "tests.protocol.test_lost_writes.ReturnTests."
+        "test_h25_a_delta_arrives_before_the_cuts",
+        also=(
+            ("if request.cuts != cuts_id(replica.cuts.known):", "if not request:"),
+            ("return known.known == cuts", "return known is not None"),
+        ),
+    ),
+    Mutation(
+        "R28",
+        "a reader continues that has received what was given up (H26)",
+        "actor, cut in cuts.items()):",
+        "actor, cut in ()):",
+        "tests.protocol.test_lost_writes.ReturnTests."
+        "test_h26_a_reader_of_the_feed_begins_anew",
+    ),
+    Mutation(
+        "R28",
+        "two processes under one name give up each other's writes",
+        "replica_set.of(peer).hears_double",
+        "False",
+        "tests.protocol.test_lost_writes.GivenUpTests."
+        "test_h12_two_processes_under_one_name",
+    ),
+    Mutation(
+        "R28",
+        "a write is given up while a member may be getting it",
+        "max(since, members.last_loss)",
+        "since",
+        "tests.protocol.test_lost_writes.GivenUpTests."
+        "test_h12_the_wait_begins_anew_when_a_member_restarts",
+    ),
+    Mutation(
+        "R28",
+        "a node goes on under an actor that was cut",
+        "if any(actor in replica.cuts.heard for",
+        "if any(not actor for",
+        "tests.protocol.test_lost_writes.ReturnTests."
+        "test_h23_a_removed_node_returns_with_its_writes",
+    ),
+    Mutation(
+        "R28",
+        "the delete of a write that was given up is sealed (H27)",
+        "if value is None and self.after_missing:",
+        "if not self.actor:",
+        "tests.protocol.test_lost_writes.DeletedMeanwhileTests."
+        "test_h27_the_value_stays_deleted",
+    ),
+    Mutation(
+        "R29",
+        "a protocol version is used as soon as all live members speak it",
+        "for name in members.peers]",
+        "for name in members.alive() - {members.me}]",
+        "tests.cluster.test_updates.UpdateTests.test_a_dead_member_counts",
+    ),
+    Mutation(
+        "R29",
+        "members follow a protocol version that a new node only assumes",
+        "protocol=self._protocol.agreed,",
+        "protocol=self._protocol.version,",
+        "tests.cluster.test_updates.UpdateTests.test_an_empty_disk_raises_no_version",
+    ),
+)

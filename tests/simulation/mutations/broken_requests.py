@@ -1,0 +1,429 @@
+"""Ways to break the rules for requests and members, R13 to R23 and R37."""
+
+from __future__ import annotations
+
+from tests.simulation.mutations.mutation import History, Mutation
+
+_HERE = "return join(self._floor, *upto)"
+_NONE = "upto={} if covered else {},"
+_CLAIMS = "return self._delta(base, frontier, versions)"
+_READ_PAYLOAD = "vector = join(self.durable.floor, payload.vector, *upto)"
+_SERVING = "msgspec.structs.replace(found, fresh=False)"
+_LAG = """\
+        self.level = Standing.LAGGING
+        self._served_since_promotion = self._may_serve_first = False
+"""
+_NEWER = "newer = max(self, other, key=lambda member: (member.n, not member.present))"
+_LEAVES_SUM = """\
+            self.visible -= 1
+            self.live_hash ^= version_hash
+"""
+_READ_L = """\
+        self._lamport = max(self._lamport, payload.lamport) + 1
+        vector = join("""
+_EMPTY_BASE = (
+    "base = asker if replica.holds_all else restrict(asker, sorted(durable.vv))"
+)
+_DIALS = "if name in members.peers and now - self._dialled.get(name, -1e9) >= wait:"
+
+MUTATIONS = (
+    Mutation(
+        "R13",
+        "the delta of a proxy has no base (H5)",
+        _EMPTY_BASE,
+        "base = asker if replica.holds_all else {}",
+        "tests.protocol.test_deltas.DeltaTests."
+        "test_h05_a_late_delta_of_a_proxy_has_a_base_too",
+        also=(
+            (_CLAIMS, _CLAIMS.replace("(base,", "(base if replica.holds_all else {},")),
+        ),
+    ),
+    Mutation(
+        "R13",
+        "a proxy follows the VVs of its peers, but not their clocks (H7)",
+        "replica.hear_clock(vectors.clock)",
+        "assert vectors",
+        "tests.protocol.test_versions.ClosedPastTests."
+        "test_h07_a_proxy_follows_clocks_not_vectors_alone",
+    ),
+    Mutation(
+        "R13",
+        "a write replaces versions that its node has only heard of",
+        _HERE,
+        "return join(self._vv, self._clock)",
+        "tests.core.replica.test_replica.WriteTests."
+        "test_a_write_of_two_keys_replaces_the_versions_of_both",
+    ),
+    Mutation(
+        "R13",
+        "a write replaces missing versions that another client has named",
+        "self.first if leq(past, vv) else self.second",
+        "self.first",
+        "tests.core.replica.test_replica.WriteTests."
+        "test_what_one_client_names_counts_for_its_own_writes_only",
+    ),
+    Mutation(
+        "R13",
+        "a forwarded write does not replace what the forwarder has",
+        "upto={} if covered else replica.has(request.keys),",
+        _NONE,
+        History(
+            "lose 100; put 0 1 0; advance 10; end_noise; full 1 True; put 1 1 0; "
+            "advance 700"
+        ),
+    ),
+    Mutation(
+        "R13",
+        "GETs that share a message get each other's answers",
+        "zip(gets, answers, strict=True)",
+        "zip(gets, answers[::-1], strict=True)",
+        "tests.requests.shortcuts.test_batched_gets.SharedGetTests."
+        "test_each_gets_its_own_answer_from_one_message",
+    ),
+    Mutation(
+        "R14",
+        "the payload of a read names only the winner (H3)",
+        _READ_PAYLOAD,
+        _READ_PAYLOAD.replace(
+            "*upto",
+            "*(v.upto for v in siblings if v is visible(siblings, wall_us=wall_us))",
+        ),
+        "tests.core.replica.test_replica.ReadTests."
+        "test_the_payload_names_the_losers_too",
+    ),
+    Mutation(
+        "R14",
+        "the payload for an absent key leaves out the floor (H16)",
+        _READ_PAYLOAD,
+        _READ_PAYLOAD.replace("self.durable.floor, ", ""),
+        "tests.protocol.test_compaction.ReaderTests."
+        "test_h16_the_payload_of_an_absent_key_covers_the_floor",
+    ),
+    Mutation(
+        "R14",
+        "a read does not wait for the writes that its payload names",
+        "await self._fetch.for_read(key, payload.vector, request.deadline)",
+        "assert payload",
+        "tests.replication.test_cluster.CausalityTests."
+        "test_a_read_fetches_what_its_payload_names",
+    ),
+    Mutation(
+        "R14",
+        "an answer that lacks writes from its payload is not flagged",
+        "_lamport),\n            fresh=fresh,\n",
+        "_lamport),\n",
+        "tests.core.replica.test_replica.ReadTests."
+        "test_a_payload_that_is_not_covered_makes_the_answer_stale",
+    ),
+    Mutation(
+        "R15",
+        "a node serves before its first delta (H15)",
+        _LAG,
+        _LAG.replace("LAGGING", "SERVING"),
+        "tests.protocol.test_catching_up.NewReplicaTests."
+        "test_a_full_disk_does_not_undo_a_demotion",
+    ),
+    Mutation(
+        "R15",
+        "provisional answers are not flagged",
+        _SERVING,
+        "found",
+        History(
+            "put 0 0 0; advance 200; partition 1; replace 0; advance 700; get 1 0 0; "
+            "advance 700; get_with_max_staleness 1 0 0; advance 700"
+        ),
+    ),
+    Mutation(
+        "R15",
+        "a demoted node drops writes that other replicas lack",
+        "if self._covered() and replica_set.replica.idle:",
+        "if members.replicas() and replica_set.replica.idle:",
+        History(
+            "kill 0; advance 5000; partition 4; put 0 2 0; advance 200; start 0; "
+            "advance 700; full 0 True; full 1 True; heal; advance 5000; advance 5000"
+        ),
+    ),
+    Mutation(
+        "R15",
+        "a successor serves before it has the data of removed members",
+        "if vv is None or not leq(vv, durable)",
+        "if False",
+        "tests.cluster.test_views.SuccessorTests."
+        "test_a_dead_predecessor_is_not_waited_for",
+    ),
+    Mutation(
+        "R16",
+        "removed members are not told of their removal",
+        "if now >= self._next_unaware:",
+        "if not now:",
+        History("partition 3; view 0 2; view 0 3; view 2 0; view 2 1; advance 5000"),
+    ),
+    Mutation(
+        "R16",
+        "members that remove each other leave the view empty",
+        "        if present or not self._entries:\n",
+        "        if True:\n",
+        History("remove_each_other 0 0"),
+    ),
+    Mutation(
+        "R16",
+        "of members that remove each other, only the last one stays",
+        "parted = min(twice, default=max(counts))",
+        "parted = max(counts)",
+        History("remove_each_other 0 0"),
+    ),
+    Mutation(
+        "R16",
+        "a view change does not increase n",
+        "n = 1 + max((member.n for",
+        "n = max((member.n for",
+        History("view 0 1; advance 700"),
+    ),
+    Mutation(
+        "R16",
+        "of two view changes with the same n, each side keeps its own",
+        _NEWER,
+        "newer = max(self, other, key=lambda member: member.n)",
+        History("readd_on_both_sides 0 2"),
+    ),
+    Mutation(
+        "R16",
+        "a node does not adopt K from its peers",
+        "register = register.join(count) if mine.entries else count",
+        "register = register if mine.entries else count",
+        History("k 0 3; advance 2500"),
+    ),
+    Mutation(
+        "R17",
+        "different data under equal VVs is not reported",
+        "replica_set.hash_mismatches += 1",
+        "replica_set.hash_mismatches += 0",
+        History("corrupt_disk 0"),
+    ),
+    Mutation(
+        "R17",
+        "the checksum keeps the versions that a write replaces",
+        "join_hashes([version_hash(version) for version in known])",
+        "0",
+        History("put 0 0 0; advance 200; put 0 0 0; advance 200; replace 1"),
+    ),
+    Mutation(
+        "R17",
+        "the checksum still contains overwritten versions of a stage",
+        _LEAVES_SUM,
+        "            self.visible -= 1\n",
+        "tests.storage.sqlite.test_store.SqliteTests."
+        "test_folding_keeps_what_is_not_dominated",
+    ),
+    Mutation(
+        "R18",
+        "a node ignores the L of its peers (H19)",
+        "if self._lamport < lamport < COUNTER_MAX:",
+        "if not lamport:",
+        "tests.protocol.test_payloads.PayloadTests.test_h19_nodes_send_their_l",
+    ),
+    Mutation(
+        "R18",
+        "a read does not increase L",
+        _READ_L,
+        _READ_L.replace(" + 1", ""),
+        "tests.core.replica.test_replica.ReadTests."
+        "test_every_answer_is_later_than_what_was_asked_with",
+    ),
+    Mutation(
+        "R19",
+        "a node gossips only with live members (H13)",
+        "self._shuffle.draw(members.peers, self.runtime.rng)",
+        "self._shuffle.draw(members.peers & members.alive(), self.runtime.rng)",
+        History("partition 3; advance 5000; put 0 0 0; advance 200"),
+        also=((_DIALS, _DIALS.replace("members.peers", "members.alive()")),),
+    ),
+    Mutation(
+        "R20",
+        "payloads leave out retired actors without a marker",
+        "packed[Actor(MARKER + generation)] = 1",
+        "assert generation",
+        "tests.core.gc.test_retired_actors.RetiredTests.test_an_unknown_marker_stays",
+    ),
+    Mutation(
+        "R20",
+        "clients get a marker before every member knows it",
+        "self.of(peer).retired == head for peer in",
+        "self.of(peer) for peer in",
+        "tests.replication.compaction.test_deletes.GrowthTests."
+        "test_no_marker_before_all_have_said_that_they_know_it",
+    ),
+    Mutation(
+        "R20",
+        "a node only pulls for a marker that it does not know",
+        "if has_marker(missing):",
+        "if has_marker({}):",
+        "tests.replication.compaction.test_deletes.GrowthTests."
+        "test_a_read_asks_for_a_marker_that_its_node_does_not_know",
+    ),
+    Mutation(
+        "R20",
+        "a node does not read the marker in a payload",
+        "expanded = self.retired.unpack(vector)",
+        "expanded = vector",
+        "tests.replication.compaction.test_deletes.GrowthTests."
+        "test_an_old_token_is_understood_later",
+    ),
+    Mutation(
+        "R20",
+        "an actor is retired while it still writes",
+        "        and actor not in writing\n",
+        "",
+        "tests.core.gc.test_retired_actors.MayRetireTests."
+        "test_only_actors_that_write_no_more_and_that_all_members_have",
+        also=(
+            (
+                "dict(layered.above)",
+                "{a: n for a, n in vector.items() if a not in layered.base.entries}",
+            ),
+        ),
+    ),
+    Mutation(
+        "R20",
+        "a received past keeps its marker",
+        "message = _with_pasts(message, convert)",
+        "pass",
+        "tests.protocol.test_retired.PushTests.test_marker",
+    ),
+    Mutation(
+        "R20",
+        "a stored past keeps its marker",
+        "self.vectors.unpack(past)",
+        "past",
+        "tests.protocol.test_retired.PushTests.test_marker",
+    ),
+    Mutation(
+        "R20",
+        "the markers of a journal are not expanded",
+        "list(takewhile(lambda one: not has_marker(one.past), versions))",
+        "versions and left.versions",
+        "tests.protocol.test_retired.JournalTests.test_kill",
+    ),
+    Mutation(
+        "R20",
+        "a stored vector of majority keys cannot fall",
+        "if has_fallen or ",
+        "if ",
+        "tests.storage.sqlite.test_vectors.VectorTests.test_majority_vectors_fall",
+    ),
+    Mutation(
+        "R20",
+        "vectors are compared without their bases",
+        "EMPTY if base.name == vector.base.name else",
+        "EMPTY if base else",
+        "tests.core.gc.test_retired_actors.LayeredTests.test_like_dicts",
+    ),
+    Mutation(
+        "R21",
+        "writes of a batch do not come after each other",
+        "if writes > 1:",
+        "if not writes:",
+        "tests.requests.write.test_writes.BatchTests."
+        "test_a_batch_is_visible_as_a_whole",
+    ),
+    Mutation(
+        "R21",
+        "a write that comes after missing ones shares the batch of its turn",
+        "has_all(request.payload.vector, request.upto)",
+        "has_all()",
+        "tests.requests.write.test_coalescer.TurnTests."
+        "test_a_missing_write_concerns_one_client",
+    ),
+    Mutation(
+        "R21",
+        "two writes of one key share the batch of their turn",
+        "if write.key in keys:\n                return False",
+        "assert write",
+        "tests.requests.write.test_coalescer.TurnTests.test_one_key_keeps_its_order",
+    ),
+    Mutation(
+        "R21",
+        "a push can end within a batch",
+        "if version.past.get(version.actor, 0) <= version.counter:",
+        "if version:",
+        History(
+            "batch 0 0 0; advance 200; batch 0 1 1; advance 200",
+            settings="small limits",
+        ),
+    ),
+    Mutation(
+        "R21",
+        "a restored sibling comes after its winner",
+        "first.actor: first.counter - 1}",
+        "first.actor: writer.counter}",
+        History("import_siblings 0 0 0; advance 200"),
+    ),
+    Mutation(
+        "R21",
+        "a restored sibling has the timestamp of its winner",
+        "max(won.version.ts - place, 0)",
+        "won.version.ts",
+        History("import_siblings 0 0 0; advance 200"),
+    ),
+    Mutation(
+        "R22",
+        "a repeated request is executed again",
+        "find_execution(executed, name) if name else None",
+        "executed.find('')",
+        History(
+            "get 1 0 0; advance 50; put 1 0 0; advance 200; repeat 0 0; advance 200"
+        ),
+    ),
+    Mutation(
+        "R22",
+        "deltas do not name the requests that made their writes",
+        "executed.between(base, frontier.vv)",
+        "executed.between({}, {})",
+        History(
+            "get 1 0 0; advance 50; partition 1; put 1 0 0; advance 5000; heal; "
+            "advance 2500; repeat 0 1; advance 200"
+        ),
+    ),
+    Mutation(
+        "R23",
+        "a condition is checked against what is on disk",
+        "siblings = self.antichains.applied(key)\n        return siblings_etag",
+        "siblings = self.antichains.durable(key)\n        return siblings_etag",
+        "tests.requests.routing.test_policy.RaceTests.test_one_of_several_wins",
+    ),
+    Mutation(
+        "R23",
+        "every replica decides about conditions",
+        "self.is_first() and self._has_taken_over",
+        "bool(self.place)",
+        "tests.requests.routing.test_policy.RaceTests.test_one_of_several_wins",
+    ),
+    Mutation(
+        "R37",
+        "a node serves alone before it has joined",
+        "        if self.joining:\n",
+        "        if False:\n",
+        History("join_by_seeds 0 0"),
+    ),
+    Mutation(
+        "R37",
+        "a removed node may join",
+        "if members.view.removed(name):",
+        "if not name:",
+        History("rejoin_with_empty_disk 0 0"),
+    ),
+    Mutation(
+        "R37",
+        "an empty founder does not ask its seeds",
+        "View() if seeds.names else first_view",
+        "first_view",
+        History("return_empty_founder 0 0"),
+    ),
+    Mutation(
+        "R37",
+        "an empty founder does not wait for a silent seed",
+        "values()} == {_NO_CLUSTER}",
+        "values()} >= {_NO_CLUSTER}",
+        History("return_empty_founder 0 0"),
+    ),
+)

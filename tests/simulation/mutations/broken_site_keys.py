@@ -1,0 +1,193 @@
+"""Ways to break the rules for ordered keys, ids and late elements (R48, R49)."""
+
+from __future__ import annotations
+
+from tests.simulation.mutations.mutation import History, Mutation
+
+MUTATIONS = (
+    Mutation(
+        "R48",
+        "all members share an offset",
+        "members.view.id_offset(members.me)",
+        "0",
+        History("take_ids_apart 0 0 False"),
+    ),
+    Mutation(
+        "R48",
+        "a node without its data increments",
+        "if has_data and leq(durable.dropped, durable.vv):",
+        "if True:",
+        "tests.resp.test_site_keys.IdTests.test_a_node_without_its_data",
+    ),
+    Mutation(
+        "R48",
+        "the offset of a member is its number",
+        "offsets[name] = _free_offset(name, taken)",
+        "offsets[name] = self.numbers[name]",
+        "tests.resp.test_site_keys.IdTests.test_offsets",
+    ),
+    Mutation(
+        "R48",
+        "ordered keys stay at their site",
+        "self._ordered = compiled(settings.ordered_keys)",
+        "self._ordered = None",
+        "tests.resp.test_site_keys.OrderedTests.test_scripts_and_transactions",
+    ),
+    Mutation(
+        "R48",
+        "the fast path ignores ordered keys",
+        "self.site_rules.ordered_keys or ()",
+        "()",
+        "tests.resp.test_site_keys.OrderedTests.test_one_order",
+    ),
+    Mutation(
+        "R48",
+        "all keys leave their site if some are ordered",
+        "any(map(keys.__contains__, plan.declared_keys()))",
+        "True",
+        "tests.resp.test_site_keys.OrderedTests.test_a_database",
+    ),
+    Mutation(
+        "R48",
+        "a script uses an ordered key at its site, if it has not declared it",
+        "if ordered is not None and key in ordered:",
+        "if False:",
+        "tests.resp.test_site_keys.OrderedTests.test_scripts_and_transactions",
+    ),
+    Mutation(
+        "R48",
+        "other keys of a pipeline go along with an ordered one",
+        "rules.is_ordered(step) != rules.is_ordered(first)",
+        "False",
+        "tests.resp.test_site_keys.OrderedTests.test_a_pipeline_is_divided",
+    ),
+    Mutation(
+        "R44",
+        "XREAD waits at the primary of the cluster",
+        'site = "" if leaves else node.members.sites.own',
+        'site = ""',
+        "tests.resp.test_site_keys.BlockedReadTests.test_own_entries",
+    ),
+    Mutation(
+        "R49",
+        "a trim spares nothing",
+        "kept.stop, late)",
+        "kept.stop)",
+        History(
+            "trim_after_heal 0 0; advance 2500; trim_after_heal 1 1; advance 2500; "
+            "trim_after_heal 2 2; advance 2500; trim_after_heal 3 3; advance 2500; "
+            "trim_after_heal 4 4; advance 2500; trim_after_heal 5 5; advance 2500; "
+            "trim_after_heal 6 6; advance 2500; trim_after_heal 7 7"
+        ),
+    ),
+    Mutation(
+        "R49",
+        "a trim spares no element in a row",
+        "if track.name in spared:",
+        "if False:",
+        History(
+            "trim_after_heal 0 0; advance 2500; trim_after_heal 1 1; advance 2500; "
+            "trim_after_heal 2 2; advance 2500; trim_after_heal 3 3; advance 2500; "
+            "trim_after_heal 4 4; advance 2500; trim_after_heal 5 5; advance 2500; "
+            "trim_after_heal 6 6; advance 2500; trim_after_heal 7 7"
+        ),
+    ),
+    Mutation(
+        "R49",
+        "the client's node does not send its record",
+        "if reads.is_used and one.uses_indexes()",
+        "if False",
+        History(
+            "trim_after_heal 0 0; advance 2500; trim_after_heal 1 1; advance 2500; "
+            "trim_after_heal 2 2; advance 2500; trim_after_heal 3 3; advance 2500; "
+            "trim_after_heal 4 4; advance 2500; trim_after_heal 5 5; advance 2500; "
+            "trim_after_heal 6 6; advance 2500; trim_after_heal 7 7"
+        ),
+    ),
+    Mutation(
+        "R49",
+        "the replica keeps no record",
+        "self._kept.keep(self._running)",
+        "pass",
+        History(
+            "trim_after_heal 0 0; advance 2500; trim_after_heal 1 1; advance 2500; "
+            "trim_after_heal 2 2; advance 2500; trim_after_heal 3 3; advance 2500; "
+            "trim_after_heal 4 4; advance 2500; trim_after_heal 5 5; advance 2500; "
+            "trim_after_heal 6 6; advance 2500; trim_after_heal 7 7"
+        ),
+    ),
+    Mutation(
+        "R49",
+        "a replica trims although it lacks what was read",
+        "is_behind = _is_behind(reads, history, record)",
+        "is_behind = False",
+        "tests.protocol.test_trims.SilentPrimaryTests."
+        "test_a_replica_that_lacks_what_was_read",
+    ),
+    Mutation(
+        "R49",
+        "the read of another client replaces the record",
+        "carrying(record, united(late))",
+        "carrying(record, {})",
+        "tests.resp.test_late_elements.TrimTests.test_another_reader",
+    ),
+    Mutation(
+        "R49",
+        "every unseen insertion is late",
+        "context.has_seen(make_tag(first - 1, name))",
+        "False",
+        History(
+            "edit_list 0 0; edit_list 1 1; edit_list 2 2; edit_list 3 3; "
+            "edit_list 4 4; edit_list 5 5"
+        ),
+    ),
+    Mutation(
+        "R49",
+        "no insertion is late",
+        "context.has_seen(make_tag(first - 1, name))",
+        "True",
+        "tests.resp.test_late_elements.TrimTests.test_insertions",
+    ),
+    Mutation(
+        "R49",
+        "a push is late for elements that were removed before it",
+        "reach = outermost(ends)",
+        "pass",
+        "tests.resp.test_late_elements.OneWriterTests.test_a_slow_clock",
+    ),
+    Mutation(
+        "R49",
+        "a replica is behind if it has compacted what was read",
+        " or reads.has_received(record.dots)",
+        "",
+        "tests.resp.test_late_elements.OneWriterTests.test_a_compacted_list",
+    ),
+    Mutation(
+        "R49",
+        "writes that were given up count as received",
+        "covers(vv, dot) and not cuts.above(dot) for dot in dots",
+        "covers(vv, dot) for dot in dots",
+        "tests.resp.test_late_elements.LaggingTests.test_a_lost_disk",
+    ),
+    Mutation(
+        "R49",
+        "XTRIM MINID removes entries behind the last delivered id",
+        "if minid <= id_at(cursor.last) + 1",
+        "if False",
+        "tests.resp.test_late_elements.StreamTests.test_a_trim_by_id",
+    ),
+    Mutation(
+        "R49",
+        "after XSETID, a lower id counts as a late entry",
+        "group.move(delivered, group.cursor.read)",
+        "pass",
+        "tests.resp.test_late_elements.StreamTests.test_a_lowered_id",
+    ),
+    Mutation(
+        "R49",
+        "LSET counts late elements",
+        "sequence.without(late).at(index) or sequence.at(index)",
+        "sequence.at(index)",
+        "tests.resp.test_late_elements.TrimTests.test_lset",
+    ),
+)

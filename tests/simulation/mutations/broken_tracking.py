@@ -1,0 +1,50 @@
+"""Ways to break the rule for client-side caching (R51)."""
+
+from __future__ import annotations
+
+from tests.simulation.mutations.mutation import Mutation
+
+MUTATIONS = (
+    Mutation(
+        "R51",
+        "a read is taken to have seen every later page",
+        "leq(page.seen, read)",
+        "leq(read, page.seen)",
+        "tests.resp.test_tracking.ClusterTests.test_a_change_before_the_reply",
+    ),
+    Mutation(
+        "R51",
+        "a change between a read and its reply is forgotten",
+        "islice(reversed(self._pages), count)",
+        "islice(reversed(self._pages), 0)",
+        "tests.resp.test_tracking.ClusterTests.test_a_change_before_the_reply",
+    ),
+    Mutation(
+        "R51",
+        "a read need not see what the feed has passed",
+        "session.learn(Payload(self._seen, 0))",
+        "pass",
+        "tests.resp.test_tracking.ClusterTests.test_a_primary_behind_the_feed",
+    ),
+    Mutation(
+        "R51",
+        "a stale reply may be cached",
+        "running.is_fresh &= result.fresh",
+        "pass",
+        "tests.resp.test_tracking.ClusterTests.test_a_lost_replica",
+    ),
+    Mutation(
+        "R51",
+        "a silent feed is trusted",
+        "if done is None or not leq(session",
+        "if done is not None and not leq(session",
+        "tests.resp.test_tracking.ClusterTests.test_a_lost_replica",
+    ),
+    Mutation(
+        "R51",
+        "a feed that lacks what clients have read is trusted",
+        "leq(session.without_lost(owed), done)",
+        "leq(EMPTY, done)",
+        "tests.resp.test_tracking.ClusterTests.test_a_feed_that_is_behind",
+    ),
+)

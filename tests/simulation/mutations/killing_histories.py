@@ -1,0 +1,78 @@
+"""Plays the stored history of a mutation, or searches for one."""
+
+from __future__ import annotations
+
+import gc
+from ast import literal_eval
+from dataclasses import asdict, fields, replace
+from itertools import islice
+
+from tests.simulation import scenarios  # noqa: F401 (It adds operations.)
+from tests.simulation.mutations.mutation import SEEDS, USUAL, History, Outcome, Search
+from twisted_kvs.simulation import runner
+from twisted_kvs.simulation.fault_kinds import Op
+from twisted_kvs.simulation.histories import Plan, run
+from twisted_kvs.simulation.shrinking import shrink
+from twisted_kvs.simulation.violation import Violation
+from twisted_kvs.simulation.world.sites import Sites
+
+
+def parse(operations: str) -> tuple[Op, ...]:
+    """Return the operations of a text such as ``"slow 0 900; kill 0"``."""
+    steps = [step.split() for step in operations.split(";") if step]
+    return tuple((name, *map(literal_eval, rest)) for name, *rest in steps)
+
+
+def plan_of(history: History, seed: int) -> Plan:
+    """Return the plan of a history with one of its seeds."""
+    plan = Plan(seed=seed, history=parse(history.operations), **history.cluster)
+    sites = history.cluster.get("sites")
+    return replace(plan, sites=sites and Sites(*sites))
+
+
+def _judge(plan: Plan) -> Outcome:
+    gc.collect()
+    try:
+        run(plan)
+    except Violation as violation:
+        # The checker "errors" reports a crash.
+        return Outcome(violation.checker != "errors", violation.checker, plan.seed)
+    except Exception as error:
+        return Outcome(False, type(error).__name__)
+    return Outcome(False)
+
+
+def play(history: History) -> Outcome:
+    """Run a history with each of its seeds, until it breaks a promise."""
+    for seed in history.seeds:
+        outcome = _judge(plan_of(history, seed))
+        if outcome.caught:
+            break
+    return outcome
+
+
+def search(wanted: Search, seeds: range) -> Outcome:
+    """Find a history that breaks a promise, and return it shrunk, as source code."""
+    order = runner.Order(seed=seeds.start, runs=None, modes=wanted.modes)
+    for seed in seeds:
+        plan = runner.plan_of(seed, order)
+        if not isinstance(plan, Plan):
+            continue  # A comparison cannot be stored as a history.
+        found = _judge(plan := replace(plan, faults=()))
+        if found.caught:
+            return Outcome(True, f"{found.what}: {_source(shrink(plan, found.what))}")
+    return Outcome(False)
+
+
+def _source(plan: Plan) -> str:
+    """Spell a plan as a ``History``, with up to three seeds with which it fails."""
+    others = (n for n in range(1, 20) if _judge(replace(plan, seed=n)).caught)
+    seeds = tuple(islice(others, len(SEEDS))) or (plan.seed,)
+    steps = [" ".join([str(name), *map(repr, rest)]) for name, *rest in plan.history]
+    given = asdict(plan) | {"seeds": seeds}
+    given["sites"] = given["sites"] and tuple(given["sites"].values())
+    usual = {one.name: one.default for one in fields(plan)}
+    usual |= USUAL | {"seeds": SEEDS}
+    del given["seed"], given["history"]
+    words = [f"{key}={value!r}" for key, value in given.items() if value != usual[key]]
+    return f"History({', '.join([repr('; '.join(steps)), *words])})"
