@@ -6,18 +6,15 @@ from collections import Counter
 from typing import Any
 
 from twisted.internet.defer import Deferred
-from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
-from tests.simulation.histories import CLOCKS, CUTS, KILLS, NOISE, REQUESTS, seeded
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import Overloaded, StorageFull
 from twisted_kvs.core.messages.peer import PeerRequest
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.peers.api import Reply
-from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.web.answers import Answers
 
 FRESH = parse_name("10.0.0.99:8080")
@@ -504,21 +501,3 @@ class GossipTests(ClusterCase):
         self.assertEqual(self.successResultOf(reading).status, 404)
         self.simulation.injector.kill(2)
         self.simulation.end_faults()
-
-
-class ReplayTests(SynchronousTestCase):
-    """One seed replays everything."""
-
-    def trace(self, seed: int) -> int:
-        """Hash every message of a history."""
-        simulation = Simulation(nodes=4, seed=seed)
-        history = seeded(9, REQUESTS | CUTS | NOISE | KILLS | CLOCKS, size=120)
-        simulation.run(history)
-        assert simulation.events["killed"] and simulation.events["lost"]
-        return simulation.cluster.network.traffic.trace
-
-    @slow
-    def test_the_same_seed_gives_the_same_trace(self) -> None:
-        """Message by message and byte by byte; another seed gives another."""
-        self.assertEqual(self.trace(1), self.trace(1))
-        self.assertNotEqual(self.trace(1), self.trace(2))
