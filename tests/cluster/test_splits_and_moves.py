@@ -13,6 +13,7 @@ from twisted_kvs.core.names import parse_name
 from twisted_kvs.node import Node
 from twisted_kvs.simulation.fault_kinds import Op
 from twisted_kvs.simulation.histories import ORDINARY, SMALL
+from twisted_kvs.simulation.notation import parse
 from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.violation import Violation
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
@@ -43,14 +44,15 @@ class SplitTests(ExcuseCase):
 
     def test_a_backup_from_before_two_splits(self) -> None:
         """It is split at its start, and brings no deleted value back."""
-        history: list[Op] = [("batch", 0, 0, 0), ("advance", 50), ("backup", 0)]
-        history += [
-            ("split_all", 0, 2, 0),
-            ("delete_and_compact", 0, 0),
-            ("split_all", 1, 4, 60),
-        ]
+        history: list[Op] = list(
+            parse("batch node=n0; advance milliseconds=50; backup node=n0")
+        )
+        history += parse(
+            "split_all node=n0 groups=2 gap_ms=0; delete_and_compact; "
+            "split_all node=n1 groups=4 gap_ms=60"
+        )
         simulation = Simulation(SMALL, nodes=3, keys=1)
-        simulation.run([*history, ("restore", 0)], brief=True)
+        simulation.run([*history, *parse("restore node=n0")], brief=True)
         self.assertEqual(simulation.events["restored"], 1)
         self.assertEqual(simulation.cluster.versions(simulation.names[0]), {})
 
@@ -58,27 +60,24 @@ class SplitTests(ExcuseCase):
         """Its VIEW is turned for its group, but the order from before stays."""
         seed = next(n for n in range(9) if Placement(n).slot_range(2).number)
         simulation = Simulation(seed=seed, nodes=3, k=1).run(
-            [("split_all", 0, 2, 0), ("replace", 2)]
+            parse("split_all node=n0 groups=2 gap_ms=0; replace node=n2")
         )
         for node in simulation.cluster.nodes.values():
             self.assertEqual(node.members.view.order, tuple(simulation.names))
 
     def test_a_foreign_write_after_a_missing_one(self) -> None:
         """A peer covers it, and never hears of what it came after."""
-        history: list[Op] = [
-            ("change_crdts_at_all", 0),
-            ("wipe", 1),
-            ("rotate", 0, 0, 1),
-        ]
-        history += [
-            ("replace", 0),
-            ("change_crdts_at_all", 0),
-            ("use_any_group", 1, 0, 647),
-        ]
+        history: list[Op] = list(
+            parse("change_crdts_at_all; wipe node=n1; rotate at=n0 times=1")
+        )
+        history += parse(
+            "replace node=n0; change_crdts_at_all; "
+            "use_any_group client=1 node=n0 draw=647"
+        )
 
         def has_a_gap(seed: int) -> bool:
             simulation = Simulation(ORDINARY, seed=seed, nodes=2, keys=1)
-            for op in (*history, ("split_all", 0, 2, 0)):
+            for op in (*history, *parse("split_all node=n0 groups=2 gap_ms=0")):
                 simulation.step(op)
             simulation.end_faults()
             known, foreign = (
@@ -170,7 +169,9 @@ class MoveTests(ExcuseCase):
         for seed in range(3):
             simulation = Simulation(ORDINARY, seed=seed, nodes=3, k=1, keys=1)
             try:
-                for op in ("batch", 0, 0, 0), ("rotate", 0, 0, 6), ("advance", 50):
+                for op in parse(
+                    "batch node=n0; rotate at=n0 times=6; advance milliseconds=50"
+                ):
                     simulation.step(op)
             except Violation as violation:
                 self.fail(violation)

@@ -12,10 +12,11 @@ from twisted_kvs.core.versions import visible
 from twisted_kvs.simulation.checks.crdts import COUNTER, HASH, KEYS
 from twisted_kvs.simulation.histories import SETTINGS
 from twisted_kvs.simulation.model.crdt_spec import WRITTEN, Numbers, numbers_of
+from twisted_kvs.simulation.notation import parse
 from twisted_kvs.simulation.scenarios.evictions import CAP_BYTES
 from twisted_kvs.simulation.simulation import Simulation
 
-_STABLE_START_VALUE = [("overwrite_crdt", 0, 0), ("advance", 2500)]
+_STABLE_START_VALUE = list(parse("overwrite_crdt node=n0; advance milliseconds=2500"))
 _ONE_INCREMENT = ("change_crdt", 0, 6)
 
 
@@ -33,7 +34,10 @@ class StartValueTests(SynchronousTestCase):
             SETTINGS["ordinary"], nodes=2, k=k, keys=keys, older=False
         )
         self.patch(simulation.crdt_clients, "keys", KEYS[:keys])
-        for operation in (*history, ("advance", 1000), ("heal",), ("advance", 2500)):
+        for operation in (
+            *history,
+            *parse("advance milliseconds=1000; heal; advance milliseconds=2500"),
+        ):
             simulation.step(operation)
         testbed = simulation.testbed
         oracle = testbed.monitor.oracle
@@ -47,10 +51,10 @@ class StartValueTests(SynchronousTestCase):
     def test_written_over_http(self) -> None:
         """The only replica evicts the value of a PUT, which is then gone."""
         shown = self.shown_after(
-            ("batch", 0, 0, 0),
-            ("overwrite_crdt", 0, 0),
-            ("advance", 2500),
-            ("evict_crdts", 4),
+            *parse(
+                "batch node=n0; overwrite_crdt node=n0; advance milliseconds=2500; "
+                "evict_crdts node=n4"
+            ),
             k=1,
         )
         self.assertEqual(shown, {})
@@ -58,9 +62,10 @@ class StartValueTests(SynchronousTestCase):
     def test_written_after_increments(self) -> None:
         """A replica evicts the value of a pipeline that ends with SET."""
         shown = self.shown_after(
-            ("change_crdts_at_all", 316),
-            ("advance", 2500),
-            ("evict_crdts", 2),
+            *parse(
+                "change_crdts_at_all draw=316; advance milliseconds=2500; "
+                "evict_crdts node=n2"
+            ),
             k=3,
             keys=2,
         )
@@ -69,7 +74,7 @@ class StartValueTests(SynchronousTestCase):
     def test_later_increment(self) -> None:
         """An increment after the eviction starts from zero."""
         shown = self.shown_after(
-            *_STABLE_START_VALUE, ("evict_crdts", 0), _ONE_INCREMENT
+            *_STABLE_START_VALUE, *parse("evict_crdts node=n0"), _ONE_INCREMENT
         )
         self.assertEqual(shown, {"": 1})
 
@@ -77,8 +82,7 @@ class StartValueTests(SynchronousTestCase):
         """An increment that is concurrent with the eviction keeps the start value."""
         shown = self.shown_after(
             *_STABLE_START_VALUE,
-            ("partition", 1),
-            ("evict_crdts", 1),
+            *parse("partition members=n0; evict_crdts node=n1"),
             _ONE_INCREMENT,
         )
         self.assertEqual(shown, {"": WRITTEN + 1})
@@ -110,5 +114,5 @@ class DeleteTests(SynchronousTestCase):
 
     def test_while_a_page_folds(self) -> None:
         """The deleted count of an old writer does not return."""
-        simulation = self.play(HASH, ("delete_while_folding", 1))
+        simulation = self.play(HASH, *parse("delete_while_folding node=n1"))
         self.assertGreater(simulation.testbed.events["joins judged"], 0)

@@ -149,7 +149,10 @@ class FarCatchUpTests(SynchronousTestCase):
     @slow
     def test_a_site_loses_its_disks(self) -> None:
         """Two empty replicas do not serve before the far one has answered."""
-        history = "put 0 0 0; advance 1000; replace 0; replace 1; advance 2000"
+        history = (
+            "put node=n0; advance milliseconds=1000; replace node=n0; "
+            "replace node=n1; advance milliseconds=2000"
+        )
         play_at_sites(history, Sites("aab", 300), k=3)
         play_at_sites(history, Sites("aab", 300, named=False), k=3)
 

@@ -19,7 +19,9 @@ class DocumentedOutcomeTests(SynchronousTestCase):
 
     def test_a_pipeline_that_ends_with_a_delete(self) -> None:
         """Its tombstone is no increment."""
-        simulation = play("partition 4; advance 10000", nodes=3, k=3, keys=1)
+        simulation = play(
+            "partition members=n2; advance milliseconds=10000", nodes=3, k=3, keys=1
+        )
         counting = simulation.crdt_clients
         # The session names an increment that the last node lacks.
         counting.ask(0, "INCRBY key power", "m.counter")
@@ -40,7 +42,7 @@ class DocumentedOutcomeTests(SynchronousTestCase):
         """The increment may then count twice."""
 
         def counts_twice(seed: int) -> bool:
-            history = "duplicate 100; corrupt_messages 30"
+            history = "duplicate percent=100; corrupt_messages percent=30"
             simulation = play(history, settings=LOCAL, seed=seed, nodes=3, k=2, keys=1)
             for _ in range(4):
                 simulation.crdt_clients.ask(2, "HINCRBY key y power", "m.hash")
@@ -52,8 +54,9 @@ class DocumentedOutcomeTests(SynchronousTestCase):
     def test_a_delete_replaces_a_removal_that_its_node_lacks(self) -> None:
         """The removed field may then return."""
         history = (
-            "change_crdts_at_all 948; change_crdts_at_all 993; pause 3 4000; "
-            "pause 4 4000; change_crdts_at_all 389"
+            "change_crdts_at_all draw=948; change_crdts_at_all draw=993; "
+            "pause node=n3 milliseconds=4000; pause node=n4 milliseconds=4000; "
+            "change_crdts_at_all draw=389"
         )
 
         def undoes(seed: int) -> bool:
@@ -66,8 +69,8 @@ class DocumentedOutcomeTests(SynchronousTestCase):
     def test_siblings_that_were_compacted_before_they_met(self) -> None:
         """They stay on disk, and show no value."""
         history = (
-            "give_up_on_both_sides 0 0; empty_from_both_sides 0; "
-            "give_up_on_both_sides 0 0"
+            "give_up_on_both_sides alone=n0; empty_from_both_sides node=n0; "
+            "give_up_on_both_sides alone=n0"
         )
 
         def stay(seed: int) -> bool:

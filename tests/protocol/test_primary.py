@@ -19,7 +19,10 @@ class FarRestartTests(SynchronousTestCase):
 
     def test_restart_beside_a_stand_in(self) -> None:
         """A restarted replica finds a primary that stands in for a dead member."""
-        history = "kill 1; advance 6000; stop 2; advance 3000; start 2; advance 1500"
+        history = (
+            "kill node=n1; advance milliseconds=6000; stop node=n2; "
+            "advance milliseconds=3000; start node=n2; advance milliseconds=1500"
+        )
         simulation = play(history, nodes=4, k=3, sites=Sites("aabb", 140))
         dead, restarted, stand_in = simulation.names[1:]
         node = simulation.cluster.nodes[restarted]
@@ -29,7 +32,7 @@ class FarRestartTests(SynchronousTestCase):
 
     def test_order_through_restarts(self) -> None:
         """The primary of a site moves to another site and back, in one order."""
-        play_at_sites("restart_site 1 0", Sites("abbb", 20), k=1)
+        play_at_sites("restart_site node=n1", Sites("abbb", 20), k=1)
 
 
 @slow

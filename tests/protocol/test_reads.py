@@ -88,7 +88,10 @@ class FarReadTests(SynchronousTestCase):
     @slow
     def test_session_moves_to_a_far_proxy(self) -> None:
         """The proxy leaves its replica the time to fetch the session's writes."""
-        history = "put 0 1 0; advance 10; put 0 1 0; advance 10; get 0 2 0"
+        history = (
+            "put node=n1; advance milliseconds=10; put node=n1; "
+            "advance milliseconds=10; get node=n2"
+        )
         play_at_sites(history, Sites("abab", 300), k=2)
 
 

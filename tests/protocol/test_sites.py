@@ -16,18 +16,19 @@ class LocalReplyTests(SynchronousTestCase):
 
     def test_count_of_subscribers(self) -> None:
         """PUBLISH counts no subscriber of another site, however fast that answers."""
-        play_at_sites("publish 72", Sites("aabb", 0), k=3)
+        play_at_sites("publish draw=72", Sites("aabb", 0), k=3)
 
     def test_plain_command_after_a_far_decision(self) -> None:
         """With ``KVS_REDIS_LOCAL``, a decision delays no plain command."""
-        history = "; ".join(f"race {draw} 0 0" for draw in range(6))
+        history = "; ".join(f"race draw={draw} apart=False" for draw in range(6))
         play_at_sites(history, Sites("abbb", 250), k=1, settings=LOCAL)
 
     def test_writes_of_two_far_nodes(self) -> None:
         """No client waits because a far write has overtaken the one before it."""
         history = (
-            "put 0 0 0; advance 20; put 0 0 0; advance 10; put 0 1 1; advance 160; "
-            "renew 1; renew 0"
+            "put node=n0; advance milliseconds=20; put node=n0; "
+            "advance milliseconds=10; put node=n1 key=1; "
+            "advance milliseconds=160; renew key=1; renew"
         )
         play_at_sites(history, Sites("aab", 300), k=3)
 

@@ -28,15 +28,16 @@ class RoundTripTests(SynchronousTestCase):
     def test_far_condition_that_fails(self) -> None:
         """A far client that has just written gets 412 in time, and not 504."""
         history = (
-            "put 0 1 0; advance 10; put 0 1 0; advance 10; get 0 1 0; put 1 0 0; "
-            "compare_and_set 0 1 0"
+            "put node=n1; advance milliseconds=10; put node=n1; "
+            "advance milliseconds=10; get node=n1; put client=1 node=n0; "
+            "compare_and_set node=n1"
         )
         play_at_sites(history, Sites("ab", 300), k=2)
 
     def test_round_trips_are_known_soon(self) -> None:
         """Seconds after its start, a far proxy sends no write a second time."""
         sites = Sites("aaabb", 300, named=False)
-        play_at_sites("reconnect_and_read 2 0", sites, k=1, settings=LOCAL)
+        play_at_sites("reconnect_and_read node=n2", sites, k=1, settings=LOCAL)
 
 
 @slow

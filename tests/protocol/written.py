@@ -1,10 +1,11 @@
-"""Runs written histories, such as ``"slow 0 900; kill 0"``, under the checkers."""
+"""Runs written histories, such as ``"kill node=n0; heal"``, under the checkers."""
 
 from __future__ import annotations
 
 from typing import Any
 
 from twisted_kvs.simulation.histories import SETTINGS
+from twisted_kvs.simulation.notation import parse
 from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world.sites import Sites
 
@@ -19,8 +20,8 @@ def play(history: str, *, settings: str = "ordinary", **cluster: Any) -> Simulat
     :raises Violation: if a promise is broken.
     """
     simulation = Simulation(SETTINGS[settings], **cluster)
-    for name, *numbers in map(str.split, history.split(";")):
-        simulation.step((name, *map(int, numbers)))
+    for op in parse(history):
+        simulation.step(op)
     simulation.clients.finish()
     return simulation
 

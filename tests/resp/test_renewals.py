@@ -132,7 +132,9 @@ class RenewalTests(RedisCase):
     def test_at_a_node_that_is_being_removed(self) -> None:
         """Its client hears of the removal, and not of a missing replica."""
         for seed in range(4):
-            history = "batch 0 0 0; advance 100; view 0 0; renew 0"
+            history = (
+                "batch node=n0; advance milliseconds=100; view at=n0 target=n0; renew"
+            )
             play(history, settings=LOCAL, seed=seed, nodes=2, k=2, keys=1)
 
 

@@ -11,6 +11,7 @@ from twisted_kvs.simulation.drawing import draw
 from twisted_kvs.simulation.faults.group_splits import MOMENTS
 from twisted_kvs.simulation.histories import SMALL
 from twisted_kvs.simulation.modes import LEADS_TO
+from twisted_kvs.simulation.notation import parse
 from twisted_kvs.simulation.report import command
 from twisted_kvs.simulation.runner import Order
 from twisted_kvs.simulation.simulation import Simulation
@@ -48,5 +49,5 @@ class FamilyTests(ExcuseCase):
         simulation.step(("split_at_state", "fence", 2, 0))
         simulation.step(("advance", 700))
         self.assertEqual(simulation.events["split"], 0)
-        simulation.run([("restore_deleted_key", 0, 0)], brief=True)
+        simulation.run(parse("restore_deleted_key node=n0"), brief=True)
         self.assertEqual(simulation.events["split at: fence"], 1)

@@ -18,6 +18,7 @@ from twisted_kvs.simulation.fault_kinds import Op
 from twisted_kvs.simulation.histories import SETTINGS
 from twisted_kvs.simulation.model.jobs import MOVED, QUEUE, Act, QueueCall
 from twisted_kvs.simulation.modes import MODES
+from twisted_kvs.simulation.notation import parse
 from twisted_kvs.simulation.report import command
 from twisted_kvs.simulation.runner import Order, run_seeds
 from twisted_kvs.simulation.simulation import Simulation
@@ -59,9 +60,16 @@ class QueueHistoryTests(SynchronousTestCase):
             903001095,
             Sites("abab", 80),
         )
-        work: list[Op] = [("work_queue", 963), ("work_off", seed), ("line_up", 115)]
-        work += ("advance", 1200), ("slow", 1, 900), ("advance", 700)
-        work += ("work_queue", 646), ("advance", 750)
+        work: list[Op] = [
+            *parse("work_queue draw=963"),
+            ("work_off", seed),
+            *parse("line_up draw=115"),
+        ]
+        work += parse(
+            "advance milliseconds=1200; slow node=n1 delay_ms=900; "
+            "advance milliseconds=700"
+        )
+        work += parse("work_queue draw=646; advance milliseconds=750")
         Simulation(settings, seed=seed, k=2, sites=sites).run(work)
 
 
@@ -142,11 +150,20 @@ class AllowedOutcomeTests(SynchronousTestCase):
     def test_a_stall_before_the_confirmation(self) -> None:
         """A pause counts from its start if it becomes a partition."""
         simulation = Simulation(SETTINGS["brisk"], nodes=2, k=1)
-        work: list[Op] = [("work_queue", 720), ("produce", 2, 525)]
-        simulation.run([*work, ("pause", 3, 4000), ("advance", 4000)])
+        work: list[Op] = list(parse("work_queue draw=720; produce node=n2 draw=525"))
+        simulation.run(
+            [
+                *work,
+                *parse("pause node=n3 milliseconds=4000; advance milliseconds=4000"),
+            ]
+        )
 
     def test_disks_that_were_full_a_moment_ago(self) -> None:
         """The last pops wait until a node has tried its disk again."""
         simulation = Simulation(SETTINGS["brisk"], seed=1, nodes=2, k=1)
-        work: list[Op] = [("produce", 0, 1), ("advance", 2500)]
-        simulation.run([*work, ("full", 0, True), ("produce", 0, 2)])
+        work: list[Op] = list(
+            parse("produce node=n0 draw=1; advance milliseconds=2500")
+        )
+        simulation.run(
+            [*work, *parse("full node=n0 full=True; produce node=n0 draw=2")]
+        )

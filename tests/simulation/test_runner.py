@@ -27,11 +27,11 @@ from twisted_kvs.simulation.fault_kinds import FAULTS, MESSAGES, Op
 from twisted_kvs.simulation.histories import Plan, run
 from twisted_kvs.simulation.model.jobs import ID_KEYS
 from twisted_kvs.simulation.modes import MODES
+from twisted_kvs.simulation.notation import parse, spell
 from twisted_kvs.simulation.report import command, mode_lines, violation
 from twisted_kvs.simulation.runner import Broken, Order, explain, run_all
 from twisted_kvs.simulation.shrinking import shrink, shrunk
 from twisted_kvs.simulation.simulation import FaultMissing, Simulation
-from twisted_kvs.simulation.testbed import spell
 from twisted_kvs.simulation.violation import Violation
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
@@ -72,11 +72,9 @@ class RestTests(SynchronousTestCase):
 
         self.patch(simulation, "demand_converged", compare_slowly)
         simulation.run(
-            [
-                ("put", 0, 0, 0),
-                ("delete_and_compact", 0, 0),
-                ("put_with_ttl", 0, 0, 2, 12),
-            ]
+            parse(
+                "put node=n0; delete_and_compact; put_with_ttl node=n0 key=2 seconds=12"
+            )
         )
         self.assertEqual(simulation.events["rested"], 1)
         self.assertEqual(simulation.events["sealed"], 2)
@@ -87,8 +85,10 @@ class SuccessionTests(SynchronousTestCase):
 
     def test_a_suspended_replica_is_not_waited_for(self) -> None:
         """Its successor may serve without its last write."""
-        history = [("put", 0, 0, 0), ("kill", 1), ("advance", 2000), ("start", 1)]
-        history += [("pause", 0, 4000), ("remove_all_replicas", 0, 0)]
+        history = list(
+            parse("put node=n0; kill node=n1; advance milliseconds=2000; start node=n1")
+        )
+        history += parse("pause node=n0 milliseconds=4000; remove_all_replicas at=n0")
         Simulation(nodes=2, k=1, keys=1).run(history)
 
 
@@ -121,7 +121,7 @@ class DrawTests(SynchronousTestCase):
     def test_every_operation_can_be_spelled(self) -> None:
         """A history is read by people: each argument has a name."""
         for name, arguments, _, _ in FORMS:
-            words = spell((name, *(values[0] for values in arguments))).split()
+            words = spell((name, *(1 for _ in arguments))).split()
             self.assertEqual(len(words), 1 + len(arguments), words)
 
     def test_all_modes_meet(self) -> None:
@@ -209,7 +209,7 @@ class CheckerTests(SynchronousTestCase):
     def test_a_lost_write(self) -> None:
         """An acknowledged write whose disks go behind the back of all is missed."""
         simulation = Simulation(nodes=3)
-        for op in (("write_at_all_nodes", 0), ("advance", 1000)):
+        for op in parse("write_at_all_nodes; advance milliseconds=1000"):
             simulation.step(op)
         for name in simulation.names:
             simulation.cluster.kill(name)
@@ -230,7 +230,7 @@ class CheckerTests(SynchronousTestCase):
         """A node that gets nothing, and is not known to stand still, is too slow."""
         simulation = Simulation(nodes=3)
         simulation.cluster.network.pause(simulation.cluster.processes[0].boot_id)
-        history: list[Op] = [("put", 0, 0, 0), ("advance", 1500)]
+        history: list[Op] = list(parse("put node=n0; advance milliseconds=1500"))
         self.assertEqual(self.violated(simulation, history), "answers")
 
     def test_an_unsure_answer_in_health(self) -> None:
@@ -243,7 +243,9 @@ class CheckerTests(SynchronousTestCase):
         for name in simulation.names[1:]:
             other = simulation.cluster.nodes[name]
             other.pushes._kick = lambda peer, queue: None  # type: ignore[method-assign] # as above
-        history: list[Op] = [("put", 0, 1, 0), ("advance", 100), ("get", 0, 0, 0)]
+        history: list[Op] = list(
+            parse("put node=n1; advance milliseconds=100; get node=n0")
+        )
         self.assertEqual(self.violated(simulation, history), "staleness")
 
 
@@ -281,6 +283,7 @@ class ShrinkTests(SynchronousTestCase):
         ):
             self.assertIn(words, text)
         self.assertIn("kvs simulate --runs 1 --seed 3 --only loss --only views", text)
+        self.assertIn(f"history=parse({spell(*shorter.plan.history)!r}))", text)
         self.assertTrue(any("Hello" in line for line in trace))
         self.assertEqual(command(Order(seed=1, runs=1), 9).split()[-1], "9")
 

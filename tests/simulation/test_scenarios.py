@@ -35,7 +35,10 @@ class FounderTests(SynchronousTestCase):
 
     def test_seeds_are_members(self) -> None:
         """A standalone node is not used as a seed: it would found a second cluster."""
-        history = "kill 0; add_new_node 0; repair_nodes; return_empty_founder 1 0"
+        history = (
+            "kill node=n0; add_new_node at=n0; repair_nodes; "
+            "return_empty_founder node=n1"
+        )
         simulation = play(history, nodes=3, k=3)
         never_added = simulation.testbed.new_nodes[0]
         seeds = simulation.cluster.seeds

@@ -11,6 +11,7 @@ from tests.simulation.command import ask
 from twisted_kvs.simulation.checks.monitor import Monitor
 from twisted_kvs.simulation.fault_kinds import FAULTS
 from twisted_kvs.simulation.histories import BRISK, SMALL_HISTORY, Plan, run
+from twisted_kvs.simulation.notation import parse
 from twisted_kvs.simulation.runner import LARGE_EVERY, LARGE_HISTORY, Order, plan_of
 from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.small_histories import SMALL_FORMS, STRIKES, draw_small
@@ -25,7 +26,7 @@ class AmbushTests(SynchronousTestCase):
         self.cluster, self.names = self.simulation.cluster, self.simulation.names
 
     def put(self, *ambush: object) -> None:
-        for op in ("ambush", *ambush), ("put", 0, 1, 0), ("advance", 100):
+        for op in ("ambush", *ambush), *parse("put node=n1; advance milliseconds=100"):
             self.simulation.step(op)
 
     def test_it_strikes_a_commit_in_flight(self) -> None:
@@ -44,7 +45,9 @@ class AmbushTests(SynchronousTestCase):
     def test_it_can_miss(self) -> None:
         """Then it does not strike later either."""
         self.put("commit", 3, "crash", 500, 0)
-        self.simulation.run([("recover", 0), ("put", 0, 1, 0), ("advance", 100)])
+        self.simulation.run(
+            parse("recover milliseconds=0; put node=n1; advance milliseconds=100")
+        )
         self.assertEqual(self.simulation.events["ambush"], 0)
 
     def test_a_rollback_in_the_step_of_an_early_answer(self) -> None:
@@ -67,7 +70,7 @@ class AmbushTests(SynchronousTestCase):
         self.cluster.network.late.append(
             lambda: seen.extend(map(self.cluster.versions, self.names))
         )
-        self.simulation.run([("recover", 3000), ("delete_all",)], brief=True)
+        self.simulation.run(parse("recover milliseconds=3000; delete_all"), brief=True)
         self.assertEqual(seen, [{}, {}])
         self.assertGreater(self.simulation.events["delivered late"], 1)
         self.assertEqual(self.simulation.events["deleted"], 1)
@@ -117,14 +120,18 @@ class StrikeTests(SynchronousTestCase):
         """The counter of its kind shows an effect, and the history ends well."""
         events = {"deaf": "lost", "mute": "lost", "power-cut": "journal damaged"}
         for how, kind in STRIKES.items():
-            history = ("ambush", "commit", 1, how, 1100, 0), ("witness", 1)
+            history = ("ambush", "commit", 1, how, 1100, 0), *parse("witness draw=1")
             plan = Plan(
                 seed=1,
                 modes=(SMALL_HISTORY,),
                 nodes=3,
                 k=3,
                 commit_ms=50,
-                history=(("advance", 2000), *history, ("recover", 3000)),
+                history=(
+                    *parse("advance milliseconds=2000"),
+                    *history,
+                    *parse("recover milliseconds=3000"),
+                ),
             )
             event = events.get(how, FAULTS[kind].event)
             self.assertGreater(run(plan).events[event], 0, how)

@@ -16,10 +16,10 @@ from .fault_kinds import Op
 from .knobs import Knobs, turned
 from .model.jobs import ID_KEYS
 from .modes import GROUPS, MAJORITY, MERGING, PLAIN
+from .notation import spell
 from .scenarios.evictions import CAP_BYTES
 from .scenarios.majority_clients import PATTERNS
 from .simulation import Simulation
-from .testbed import spell
 from .violation import Violation
 from .world.sites import Sites
 

@@ -13,6 +13,7 @@ from .excuses.events import Event
 from .fault_kinds import FAULTS, MODE_FAULTS
 from .histories import SMALL_HISTORY
 from .modes import MODES
+from .notation import spell
 from .runner import Broken, Order, Result, Totals
 
 TRACE_SHOWN = 40
@@ -131,7 +132,7 @@ def violation(broken: Broken, trace: Sequence[str], order: Order) -> list[str]:
     again = f"to run the original history again: {command(order, broken.plan.seed)}"
     if isinstance(broken.plan, ComparisonPlan):
         return [*head, again]
-    has_sites = broken.plan.sites is not None
+    has_sites, history = broken.plan.sites is not None, broken.plan.history
     return [
         *head,
         "shortest history found that breaks the same promise:",
@@ -142,8 +143,11 @@ def violation(broken: Broken, trace: Sequence[str], order: Order) -> list[str]:
         "",
         "to run this history again:",
         "from twisted_kvs.simulation.histories import Plan, run",
+        "from twisted_kvs.simulation.notation import parse",
         *["from twisted_kvs.simulation.world.sites import Sites"] * has_sites,
-        f"run({broken.plan!r})",
+        f"run({broken.plan!r})".replace(
+            f"history={history!r}", f"history=parse({spell(*history)!r})"
+        ),
         again,
     ]
 

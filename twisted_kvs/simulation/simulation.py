@@ -40,6 +40,7 @@ from .faults.quiet_periods import QuietPeriods
 from .faults.shifting_partitions import ShiftingPartitions
 from .faults.site_faults import SiteFaults
 from .model.oracle import Write
+from .notation import spell
 from .scenarios.absences import AbsenceScenarios
 from .scenarios.crdt_compaction import CrdtScenarios
 from .scenarios.evictions import CACHE_KEYS, EvictionScenarios
@@ -49,7 +50,7 @@ from .scenarios.pages import PageScenarios
 from .scenarios.releases import ReleaseScenarios
 from .scenarios.replication import Scenarios
 from .scenarios.returned_writes import ReturnScenarios
-from .testbed import LOOK_S, OPERATIONS, Testbed, operation, spell
+from .testbed import LOOK_S, OPERATIONS, Testbed, operation
 from .violation import checking
 from .workloads.caching_clients import CachingClients
 from .workloads.clients import PATIENCE_S, Clients

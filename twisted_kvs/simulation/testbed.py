@@ -23,7 +23,6 @@ from twisted_kvs.core.settings import Settings
 from twisted_kvs.node import Node
 
 from .checks.monitor import Monitor
-from .fault_kinds import Op
 from .model.oracle import joined
 from .violation import Violation
 from .world.cluster import Died, Process, SimulatedCluster
@@ -45,15 +44,6 @@ def operation(method: _Method) -> _Method:
     assert method.__name__ not in OPERATIONS, f"two operations {method.__name__}"
     OPERATIONS[method.__name__] = method
     return method
-
-
-def spell(op: Op) -> str:
-    """Format an operation for a trace, as in ``get client=0 node=1 key=0``."""
-    name, *arguments = op
-    code = OPERATIONS[str(name)].__code__
-    names = code.co_varnames[1 : code.co_argcount]
-    pairs = zip(names, arguments, strict=False)
-    return " ".join([str(name), *(f"{n}={a}" for n, a in pairs)])
 
 
 class Testbed:

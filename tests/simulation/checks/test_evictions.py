@@ -12,6 +12,7 @@ from twisted_kvs.eviction.outdated import OutdatedWrites
 from twisted_kvs.replication.compaction import during_outage as outage_compaction
 from twisted_kvs.replication.compaction.during_outage import AbsenceCompaction
 from twisted_kvs.simulation.histories import SMALL
+from twisted_kvs.simulation.notation import parse
 from twisted_kvs.simulation.scenarios.evictions import CAP_BYTES
 from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.violation import Violation
@@ -26,14 +27,10 @@ class ForgottenTests(ClusterCase):
         self.patch(outage_compaction, "EVICTIONS_SHARE", 10_000)
         settings = replace(SMALL, data_bytes_max=CAP_BYTES, eviction_policy=policy)
         simulation = Simulation(settings, nodes=2)
-        for op in (
-            ("partition", 1),
-            ("put", 0, 0, 0),
-            ("advance", 1000),
-            ("put_with_ttl", 1, 1, 0, 3600),
-            ("advance", 1000),
-            ("evict", 1, 0),
-            ("advance", 6000),
+        for op in parse(
+            "partition members=n0; put node=n0; advance milliseconds=1000; "
+            "put_with_ttl client=1 node=n1 seconds=3600; "
+            "advance milliseconds=1000; evict node=n1; advance milliseconds=6000"
         ):
             simulation.step(op)
         self.assertIsNotNone(simulation.oracle.winner("k0", simulation.testbed.known()))

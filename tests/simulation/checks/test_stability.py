@@ -8,8 +8,11 @@ from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.simulation.violation import Violation
 
-STANDS_IN = "partition 1; put 0 1 0; advance 6000; heal"
-RESTARTS_APART = "partition 8; put 0 1 0; advance 100; restart 3; advance 9000"
+STANDS_IN = "partition members=n0; put node=n1; advance milliseconds=6000; heal"
+RESTARTS_APART = (
+    "partition members=n3; put node=n1; advance milliseconds=100; "
+    "restart node=n3; advance milliseconds=9000"
+)
 
 
 @slow
@@ -28,4 +31,4 @@ class ResumeTests(ClusterCase):
         """It was demoted before the restart, and is caught if it resumes."""
         self.patch(OwnStanding, "_may_resume", lambda _: True)
         with self.assertRaisesRegex(Violation, "but all replicas had"):
-            play(f"{STANDS_IN}; advance 5000; {RESTARTS_APART}", nodes=4)
+            play(f"{STANDS_IN}; advance milliseconds=5000; {RESTARTS_APART}", nodes=4)

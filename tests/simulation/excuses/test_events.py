@@ -26,6 +26,7 @@ from twisted_kvs.simulation.checks.refusals import Requires
 from twisted_kvs.simulation.excuses.events import Cause, Event
 from twisted_kvs.simulation.excuses.reply_limits import reply_limit_s
 from twisted_kvs.simulation.model.jobs import ID_KEYS
+from twisted_kvs.simulation.notation import parse
 from twisted_kvs.simulation.report import too_lenient, verdict_lines
 from twisted_kvs.simulation.runner import Totals
 from twisted_kvs.simulation.simulation import Simulation
@@ -254,28 +255,26 @@ class CountTests(ExcuseCase):
         """One that counts nothing could not fail the gate."""
         self.older = True
         simulation = self.start(3)
-        history = [
-            ("import_siblings", 0, 0, 0),
-            ("race", 0, 0, False),
-            ("change_crdts_at_all", 0),
-        ]
-        history += [("put", 1, 0, 0), ("advance", 50), ("repeat", 1, 1), ("renew", 0)]
-        history += [
-            ("watch", 0, 0, True),
-            ("race_compare_and_set", 0, 0),
-            ("update", 0),
-        ]
-        history += [
-            ("publish", 0),
-            ("evict_in_partition", 0, 0, True),
-            ("work_queue", 0),
-        ]
+        history = list(
+            parse("import_siblings node=n0; race apart=False; change_crdts_at_all")
+        )
+        history += parse(
+            "put client=1 node=n0; advance milliseconds=50; "
+            "repeat client=1 node=n1; renew"
+        )
+        history += parse(
+            "watch reader=0 node=n0 waits=True; race_compare_and_set; update node=n0"
+        )
+        history += parse(
+            "publish; evict_in_partition node=n0 is_newer=True; work_queue"
+        )
         simulation.run(
             [
                 *history,
-                ("join_by_seeds", 0, 0),
-                ("remove_and_move", 0, False),
-                ("split_one", 0, 2),
+                *parse(
+                    "join_by_seeds seed=0; remove_and_move alone=n0 healed=False; "
+                    "split_one node=n0 groups=2"
+                ),
             ]
         )
         settings = Settings(

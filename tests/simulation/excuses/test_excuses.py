@@ -200,11 +200,17 @@ class DestructionTests(ClusterCase):
     def test_strict_histories(self) -> None:
         """Disks are lost and members removed, and another node has their writes."""
         for history in (
-            "put 0 0 0; advance 1000; replace 0",
-            "keep_only_copies; partition 1; put 0 0 0; advance 1000; wipe 0",
-            "put 0 0 0; advance 1000; view 1 0; advance 5000; join 1 0; advance 2000; "
-            "put 0 0 0",
-            "add_new_node 0; advance 1000; put 0 3 0",
+            "put node=n0; advance milliseconds=1000; replace node=n0",
+            (
+                "keep_only_copies; partition members=n0; put node=n0; "
+                "advance milliseconds=1000; wipe node=n0"
+            ),
+            (
+                "put node=n0; advance milliseconds=1000; view at=n1 target=n0; "
+                "advance milliseconds=5000; join at=n1 target=n0; "
+                "advance milliseconds=2000; put node=n0"
+            ),
+            "add_new_node at=n0; advance milliseconds=1000; put node=n3",
         ):
             simulation = play(history, settings="brisk", nodes=3).run([])
             self.assertTrue(simulation.monitor.is_strict, history)
@@ -212,12 +218,21 @@ class DestructionTests(ClusterCase):
     def test_destructive_histories(self) -> None:
         """Each has its cause, and its replicas agree in the end."""
         for cause, history in {
-            Cause.ONLY_COPY: "partition 1; put 0 0 0; advance 1000; wipe 0",
-            Cause.EXILE: "partition 1; put 0 0 0; view 1 0; advance 5000",
-            Cause.OLD_DISK: "rollback 0",
-            Cause.TWIN: "twin 0 0",
-            Cause.RAN_ALONE: "kill 0; add_new_node 0; put 0 3 0",
-            Cause.OLD_COPY: "partition 1; view 1 0; put 0 1 0; advance 5000; put 1 0 0",
+            Cause.ONLY_COPY: (
+                "partition members=n0; put node=n0; advance milliseconds=1000; "
+                "wipe node=n0"
+            ),
+            Cause.EXILE: (
+                "partition members=n0; put node=n0; view at=n1 target=n0; "
+                "advance milliseconds=5000"
+            ),
+            Cause.OLD_DISK: "rollback node=n0",
+            Cause.TWIN: "twin node=n0 clone=0",
+            Cause.RAN_ALONE: "kill node=n0; add_new_node at=n0; put node=n3",
+            Cause.OLD_COPY: (
+                "partition members=n0; view at=n1 target=n0; put node=n1; "
+                "advance milliseconds=5000; put client=1 node=n0"
+            ),
         }.items():
             simulation = play(history, settings="brisk", nodes=3).run([])
             self.assertIs(simulation.testbed.timeline.destroyed_by, cause)
@@ -227,6 +242,9 @@ class DestructionTests(ClusterCase):
 
     def test_a_removal_lasts_while_values_expire(self) -> None:
         """The checkers then look in the middle of a step; the time out still counts."""
-        history = "partition 1; put_with_ttl 0 0 0 1; view 1 0; advance 32000"
+        history = (
+            "partition members=n0; put_with_ttl node=n0 seconds=1; "
+            "view at=n1 target=n0; advance milliseconds=32000"
+        )
         simulation = play(history, nodes=2, k=2)
         self.assertIs(simulation.testbed.timeline.destroyed_by, Cause.EXILE)

@@ -11,7 +11,8 @@ MUTATIONS = (
         "group.advance(new)",
         "pass",
         History(
-            "work_stream 0 1; advance 2500; work_stream 1 2; work_stream_apart 0 3"
+            "work_stream node=n0 draw=1; advance milliseconds=2500; "
+            "work_stream node=n1 draw=2; work_stream_apart node=n0 draw=3"
         ),
     ),
     Mutation(
@@ -20,10 +21,12 @@ MUTATIONS = (
         "rest.walk(after(id_at(floor)) if floor else None)",
         "rest.walk(after(id_at(self.cursor.last)))",
         History(
-            "work_stream_apart 0 0; advance 2500; work_stream_apart 1 1; "
-            "advance 2500; work_stream_apart 2 2; advance 2500; "
-            "work_stream_apart 3 3; advance 2500; work_stream_apart 4 4; "
-            "advance 2500; work_stream_apart 5 5"
+            "work_stream_apart node=n0; advance milliseconds=2500; "
+            "work_stream_apart node=n1 draw=1; advance milliseconds=2500; "
+            "work_stream_apart node=n2 draw=2; advance milliseconds=2500; "
+            "work_stream_apart node=n3 draw=3; advance milliseconds=2500; "
+            "work_stream_apart node=n4 draw=4; advance milliseconds=2500; "
+            "work_stream_apart node=n5 draw=5"
         ),
     ),
     Mutation(
@@ -32,7 +35,8 @@ MUTATIONS = (
         "group.put_pending(entry_id, Pending(self.consumer, self.delivered_ms, count))",
         "group.drop_pending(entry_id)",
         History(
-            "work_stream 0 1; advance 2500; work_stream 1 2; work_stream_apart 0 3"
+            "work_stream node=n0 draw=1; advance milliseconds=2500; "
+            "work_stream node=n1 draw=2; work_stream_apart node=n0 draw=3"
         ),
     ),
     Mutation(
@@ -41,7 +45,8 @@ MUTATIONS = (
         "self._changing.draft.remove([item])",
         "pass",
         History(
-            "work_stream 0 1; advance 2500; work_stream 1 2; work_stream_apart 0 3"
+            "work_stream node=n0 draw=1; advance milliseconds=2500; "
+            "work_stream node=n1 draw=2; work_stream_apart node=n0 draw=3"
         ),
     ),
     Mutation(

@@ -57,7 +57,7 @@ MUTATIONS = (
         "a string that has lost has a say in the TTL",
         "any(s.history.strict_ttl for s in states)",
         "False",
-        History("race_ttls 0 2"),
+        History("race_ttls node=n0 draw=2"),
     ),
     Mutation(
         "R45",
@@ -94,7 +94,7 @@ MUTATIONS = (
         "removals are forgotten before they are stable",
         "if not covers(known.stable, sweep.dot):",
         "if not known:",
-        History("count_during_delete 0 0"),
+        History("count_during_delete node=n0"),
     ),
     Mutation(
         "R34",
@@ -109,7 +109,7 @@ MUTATIONS = (
         "folding does not raise the horizon",
         "history.horizon = max(history.horizon, *stamps)",
         "assert stamps",
-        History("fold_in_partition 0 0"),
+        History("fold_in_partition node=n0"),
     ),
     Mutation(
         "R34",
@@ -123,14 +123,14 @@ MUTATIONS = (
         "siblings that have emptied each other forget their pasts",
         "awaited = len(siblings) > 1 and _is_emptied(winner(siblings))",
         "awaited = False",
-        History("empty_with_dead_member 0 0"),
+        History("empty_with_dead_member node=n0 other=n0"),
     ),
     Mutation(
         "R12",
         "a proxy that stores writes reports its clock",
         PROXY_REPORTS_CLOCK[0],
         PROXY_REPORTS_CLOCK[1],
-        History("count_at_isolated_proxy 0 0"),
+        History("count_at_isolated_proxy node=n0"),
     ),
     Mutation(
         "R34",

@@ -229,14 +229,20 @@ MUTATIONS = (
         "an eviction does not name its value",
         "below, _names(siblings)",
         "below, ()",
-        History("advance 2000; evict_beside_slow_clock 0 0", policy="allkeys-lru"),
+        History(
+            "advance milliseconds=2000; evict_beside_slow_clock node=n0",
+            policy="allkeys-lru",
+        ),
     ),
     Mutation(
         "R45",
         "compaction forgets the pasts beside an eviction",
         "awaited or has_eviction(siblings)",
         "awaited",
-        History("advance 2000; evict_beside_slow_clock 0 0", policy="allkeys-lru"),
+        History(
+            "advance milliseconds=2000; evict_beside_slow_clock node=n0",
+            policy="allkeys-lru",
+        ),
     ),
     Mutation(
         "R45",

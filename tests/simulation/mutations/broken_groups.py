@@ -106,8 +106,8 @@ MUTATIONS = (
         _COPY,
         _COPY_WITH.format("floor={}"),
         History(
-            "put 0 0 0; delete_and_compact 0 0; advance 5000; split_all 0 2 0; "
-            "advance 700"
+            "put node=n0; delete_and_compact; advance milliseconds=5000; "
+            "split_all node=n0 groups=2 gap_ms=0; advance milliseconds=700"
         ),
     ),
     Mutation(

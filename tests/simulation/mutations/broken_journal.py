@@ -11,7 +11,9 @@ MUTATIONS = (
         "self._replay(_expanded(self._journal.left, self._replica))",
         "pass",
         History(
-            "advance 2000; ambush 'journal' 1 'crash' 0 0; witness 1; recover 0",
+            "advance milliseconds=2000; "
+            "ambush event='journal' nth=1 how='crash' milliseconds=0 offset=0; "
+            "witness draw=1; recover milliseconds=0",
             commit_ms=500,
         ),
     ),
@@ -20,7 +22,10 @@ MUTATIONS = (
         "the payload of an early answer names its write",
         "payload=accepted.request.payload,",
         "payload=Payload(early, accepted.request.payload.lamport),",
-        History("advance 2000; witness 1; advance 500", commit_ms=500),
+        History(
+            "advance milliseconds=2000; witness draw=1; advance milliseconds=500",
+            commit_ms=500,
+        ),
     ),
     Mutation(
         "R55",
@@ -36,7 +41,9 @@ MUTATIONS = (
         "not seen or leq(seen, self._showable(site))",
         "True",
         History(
-            "advance 2000; ambush 'journal' 2 'crash' 4000 0; witness 1; recover 0",
+            "advance milliseconds=2000; "
+            "ambush event='journal' nth=2 how='crash' milliseconds=4000 offset=0; "
+            "witness draw=1; recover milliseconds=0",
             nodes=3,
             k=3,
             commit_ms=500,
@@ -48,7 +55,9 @@ MUTATIONS = (
         "open_session(self._abort_all)",
         "open_session(lambda: None)",
         History(
-            "advance 2000; ambush 'journal' 2 'power-cut' 4000 0; witness 1; recover 0",
+            "advance milliseconds=2000; "
+            "ambush event='journal' nth=2 how='power-cut' milliseconds=4000 offset=0; "
+            "witness draw=1; recover milliseconds=0",
             nodes=3,
             k=3,
             commit_ms=500,

@@ -24,7 +24,7 @@ MUTATIONS = (
         "a node reports what its long step has not seen",
         "return reduce(meet, views, self.durable.vv) if views else None",
         "return None",
-        History("advance 2000; delete_during_long_step 0 0"),
+        History("advance milliseconds=2000; delete_during_long_step node=n0"),
     ),
     Mutation(
         "R52",

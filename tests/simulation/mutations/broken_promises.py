@@ -12,7 +12,11 @@ MUTATIONS = (
         "                self._journal.clear()\n        return True",
         "        if self._journal is not None:\n"
         "            self._journal.clear()\n        return True",
-        History("advance 2000; race 0 0 False; slow 0 50; race 1 0 False", commit_ms=5),
+        History(
+            "advance milliseconds=2000; race apart=False; "
+            "slow node=n0 delay_ms=50; race draw=1 apart=False",
+            commit_ms=5,
+        ),
     ),
     Mutation(
         "R52",
@@ -33,7 +37,7 @@ MUTATIONS = (
         "a push is acknowledged before its commit",
         "on_applied()\n        try:\n            await stored",
         "on_applied()\n        try:\n            stored.addErrback(repr)",
-        History("slow 1 900; put 0 0 0; advance 200"),
+        History("slow node=n1 delay_ms=900; put node=n0; advance milliseconds=200"),
         also=(
             (
                 "restrict(replica.durable.vv, sorted(",
@@ -46,7 +50,10 @@ MUTATIONS = (
         "a node reports writes before their commit",
         "    vv=durable.vv,",
         "    vv=dict(replica.applied.vv),",
-        History("slow 1 900; put 0 0 0; advance 700; put 0 0 0; advance 700"),
+        History(
+            "slow node=n1 delay_ms=900; put node=n0; advance milliseconds=700; "
+            "put node=n0; advance milliseconds=700"
+        ),
     ),
     Mutation(
         "R53",

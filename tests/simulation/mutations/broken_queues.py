@@ -193,6 +193,6 @@ MUTATIONS = (
         "a push is placed by the clock alone",
         "max(distance + 1, int.from_bytes(tag[:STAMP_BYTES]))",
         "int.from_bytes(tag[:STAMP_BYTES])",
-        History("advance 2000; push_behind_clock 1"),
+        History("advance milliseconds=2000; push_behind_clock draw=1"),
     ),
 )

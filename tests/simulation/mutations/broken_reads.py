@@ -13,8 +13,9 @@ MUTATIONS = (
         "won = visible(siblings, wall_us=max(passed, default=0))",
         "won = next((v for v in siblings if not v.is_over(0)), None)",
         History(
-            "put 0 0 0; advance 200; partition 1; put 0 0 0; advance 700; "
-            "delete 1 1 0; advance 700; heal; advance 2500"
+            "put node=n0; advance milliseconds=200; partition members=n0; "
+            "put node=n0; advance milliseconds=700; delete client=1 node=n1; "
+            "advance milliseconds=700; heal; advance milliseconds=2500"
         ),
     ),
     Mutation(
@@ -30,8 +31,9 @@ MUTATIONS = (
         "            examined.append(siblings)\n",
         "            examined.append(siblings if visible(siblings) else ())\n",
         History(
-            "batch 0 0 0; advance 200; delete 0 0 0; advance 50; list 1 0 0; "
-            "advance 200"
+            "batch node=n0; advance milliseconds=200; delete node=n0; "
+            "advance milliseconds=50; list client=1 node=n0; "
+            "advance milliseconds=200"
         ),
     ),
     Mutation(
@@ -39,7 +41,10 @@ MUTATIONS = (
         "a page shows what is not on disk",
         "self._steps[pending[at]][step][1]",
         "self._steps[pending[at]][-1][1]",
-        History("slow 0 900; put 0 0 0; list 1 0 0; advance 700"),
+        History(
+            "slow node=n0 delay_ms=900; put node=n0; list client=1 node=n0; "
+            "advance milliseconds=700"
+        ),
     ),
     Mutation(
         "R24",
@@ -55,8 +60,11 @@ MUTATIONS = (
         "in self._ahead if leq(had, mine)]:",
         "in self._ahead]:",
         History(
-            "cut 0 1 True; put 0 0 0; advance 1100; full 1 True; heal; advance 2500; "
-            "get_with_max_staleness 2 1 1; advance 700"
+            "cut one=n0 other=n1 both=True; put node=n0; "
+            "advance milliseconds=1100; full node=n1 full=True; heal; "
+            "advance milliseconds=2500; "
+            "get_with_max_staleness client=2 node=n1 key=1; "
+            "advance milliseconds=700"
         ),
     ),
     Mutation(
@@ -66,12 +74,16 @@ MUTATIONS = (
         "known = self.of(peer).acknowledged.until(self.replica.durable.vv)\n"
         "        return NEVER if known == NEVER else self._runtime.moment()",
         History(
-            "slow 1 900; put 0 0 0; advance 700; forget 2; "
-            "get_with_max_staleness 2 1 1; put 0 0 0; advance 700; forget 2; "
-            "get_with_max_staleness 2 1 1; put 0 0 0; advance 700; forget 2; "
-            "get_with_max_staleness 2 1 1; put 0 0 0; advance 700; forget 2; "
-            "get_with_max_staleness 2 1 1; put 0 0 0; advance 700; forget 2; "
-            "get_with_max_staleness 2 1 1"
+            "slow node=n1 delay_ms=900; put node=n0; advance milliseconds=700; "
+            "forget client=2; get_with_max_staleness client=2 node=n1 key=1; "
+            "put node=n0; advance milliseconds=700; forget client=2; "
+            "get_with_max_staleness client=2 node=n1 key=1; put node=n0; "
+            "advance milliseconds=700; forget client=2; "
+            "get_with_max_staleness client=2 node=n1 key=1; put node=n0; "
+            "advance milliseconds=700; forget client=2; "
+            "get_with_max_staleness client=2 node=n1 key=1; put node=n0; "
+            "advance milliseconds=700; forget client=2; "
+            "get_with_max_staleness client=2 node=n1 key=1"
         ),
     ),
     Mutation(
@@ -79,7 +91,7 @@ MUTATIONS = (
         "the wall clock does not show that a virtual machine was paused",
         "(self.wall_us() - since.wall_us) / 1e6",
         "0.0",
-        History("suspend_vm 0 0"),
+        History("suspend_vm node=n0"),
         also=((" or self.wall_us < other.wall_us", ""),),
     ),
     Mutation(
@@ -87,7 +99,11 @@ MUTATIONS = (
         "a Redis client that reconnects finds what its new node has",
         "recent=not self.used, site",
         "recent=False, site",
-        History("k 0 3; advance 2500", modes=("plain",), settings="local"),
+        History(
+            "k node=n0 k=3; advance milliseconds=2500",
+            modes=("plain",),
+            settings="local",
+        ),
     ),
     Mutation(
         "R9",
@@ -110,8 +126,11 @@ MUTATIONS = (
         "for seal in seals if not is_internal(seal[1])",
         "for seal in ()",
         History(
-            "put 0 0 0; advance 200; watch 2 0 True; watch 2 0 True; watch 2 2 True; "
-            "delete_and_compact 0 0; advance 5000; advance 5000"
+            "put node=n0; advance milliseconds=200; "
+            "watch reader=2 node=n0 waits=True; "
+            "watch reader=2 node=n0 waits=True; "
+            "watch reader=2 node=n2 waits=True; delete_and_compact; "
+            "advance milliseconds=5000; advance milliseconds=5000"
         ),
     ),
     Mutation(
@@ -120,8 +139,11 @@ MUTATIONS = (
         "self._graveyard.bury(pasts.seals)",
         "pass",
         History(
-            "put 0 0 0; advance 200; watch 2 0 True; watch 2 0 True; watch 2 2 True; "
-            "delete_and_compact 0 0; advance 5000; advance 5000"
+            "put node=n0; advance milliseconds=200; "
+            "watch reader=2 node=n0 waits=True; "
+            "watch reader=2 node=n0 waits=True; "
+            "watch reader=2 node=n2 waits=True; delete_and_compact; "
+            "advance milliseconds=5000; advance milliseconds=5000"
         ),
     ),
     Mutation(
@@ -143,7 +165,7 @@ MUTATIONS = (
         "a full join does not raise the horizon",
         "if stage.fence is not None:\n            self._graveyard.lose()",
         "if stage.fence is not None:\n            assert self._graveyard",
-        History("restore_deleted_key 0 0"),
+        History("restore_deleted_key node=n0"),
     ),
     Mutation(
         "R26",
@@ -151,9 +173,11 @@ MUTATIONS = (
         _BELOW_HORIZON,
         "False)",
         History(
-            "batch 0 0 0; advance 200; watch 2 0 True; advance 1; watch 2 2 True; "
-            "delete_and_compact 0 0; delete_and_compact 0 1; delete_and_compact 0 2; "
-            "advance 5000; replace 1; advance 2500"
+            "batch node=n0; advance milliseconds=200; "
+            "watch reader=2 node=n0 waits=True; advance milliseconds=1; "
+            "watch reader=2 node=n2 waits=True; delete_and_compact; "
+            "delete_and_compact key=1; delete_and_compact key=2; "
+            "advance milliseconds=5000; replace node=n1; advance milliseconds=2500"
         ),
     ),
     Mutation(
@@ -162,8 +186,10 @@ MUTATIONS = (
         _BELOW_HORIZON,
         _BELOW_HORIZON.replace("horizon", "floor"),
         History(
-            "put 0 0 0; advance 200; watch 2 0 True; advance 1; watch 2 2 True; "
-            "put 0 0 0; advance 5000; advance 5000"
+            "put node=n0; advance milliseconds=200; "
+            "watch reader=2 node=n0 waits=True; advance milliseconds=1; "
+            "watch reader=2 node=n2 waits=True; put node=n0; "
+            "advance milliseconds=5000; advance milliseconds=5000"
         ),
     ),
     Mutation(
@@ -180,8 +206,9 @@ MUTATIONS = (
         "is None\n            or self.lacks(vv)\n",
         "is None\n",
         History(
-            "partition 1; put 0 0 0; advance 200; watch 2 0 True; advance 1; "
-            "watch 2 1 False; advance 1"
+            "partition members=n0; put node=n0; advance milliseconds=200; "
+            "watch reader=2 node=n0 waits=True; advance milliseconds=1; "
+            "watch reader=2 node=n1 waits=False; advance milliseconds=1"
         ),
     ),
     Mutation(
@@ -197,7 +224,9 @@ MUTATIONS = (
         "done if before is None else join(done, until(upto, before))",
         "join(done, until(upto, dot))",
         History(
-            "watch 1 0 True; advance 1; batch 0 0 0; advance 200; advance 1; advance 1"
+            "watch reader=1 node=n0 waits=True; advance milliseconds=1; "
+            "batch node=n0; advance milliseconds=200; advance milliseconds=1; "
+            "advance milliseconds=1"
         ),
     ),
     Mutation(
@@ -220,7 +249,10 @@ MUTATIONS = (
         "a value is removed when it has expired by one clock",
         "min([self._runtime.wall_us(), *told])",
         "self._runtime.wall_us()",
-        History("skew 0 3600; put_with_ttl 0 1 0 5; advance 2500; advance 2500"),
+        History(
+            "skew node=n0 seconds=3600; put_with_ttl node=n1 seconds=5; "
+            "advance milliseconds=2500; advance milliseconds=2500"
+        ),
     ),
     Mutation(
         "R27",
@@ -236,7 +268,10 @@ MUTATIONS = (
         "((key, None, 0), SEAL_TS, ()) for key in rest",
         "((key, None, 0), max(v.expires - 1 for v in "
         "self.antichains.applied(key)), ()) for key in rest",
-        History("put_with_ttl 0 0 0 1; advance 5000; advance 5000"),
+        History(
+            "put_with_ttl node=n0 seconds=1; advance milliseconds=5000; "
+            "advance milliseconds=5000"
+        ),
     ),
     Mutation(
         "R27",
@@ -244,8 +279,9 @@ MUTATIONS = (
         "replica.has_value(write.key)",
         "replica.etag(write.key, wall_us=self._runtime.wall_us())",
         History(
-            "put_with_ttl 0 1 0 5; advance 200; skew 0 3600; delete 0 0 0; "
-            "advance 200; get 0 1 0; advance 200"
+            "put_with_ttl node=n1 seconds=5; advance milliseconds=200; "
+            "skew node=n0 seconds=3600; delete node=n0; advance milliseconds=200; "
+            "get node=n1; advance milliseconds=200"
         ),
     ),
     Mutation(
@@ -260,7 +296,7 @@ MUTATIONS = (
         "a write that was given up is not written again (H23)",
         "if not any(replica.cuts.above(version.dot)",
         "if any(version.dot",
-        History("return_deleted_write 0 0"),
+        History("return_deleted_write node=n0"),
     ),
     Mutation(
         "R28",

@@ -68,8 +68,9 @@ MUTATIONS = (
         "upto={} if covered else replica.has(request.keys),",
         _NONE,
         History(
-            "lose 100; put 0 1 0; advance 10; end_noise; full 1 True; put 1 1 0; "
-            "advance 700"
+            "lose percent=100; put node=n1; advance milliseconds=10; end_noise; "
+            "full node=n1 full=True; put client=1 node=n1; "
+            "advance milliseconds=700"
         ),
     ),
     Mutation(
@@ -129,8 +130,10 @@ MUTATIONS = (
         _SERVING,
         "found",
         History(
-            "put 0 0 0; advance 200; partition 1; replace 0; advance 700; get 1 0 0; "
-            "advance 700; get_with_max_staleness 1 0 0; advance 700"
+            "put node=n0; advance milliseconds=200; partition members=n0; "
+            "replace node=n0; advance milliseconds=700; get client=1 node=n0; "
+            "advance milliseconds=700; get_with_max_staleness client=1 node=n0; "
+            "advance milliseconds=700"
         ),
     ),
     Mutation(
@@ -139,8 +142,11 @@ MUTATIONS = (
         "if self._covered() and replica_set.replica.idle:",
         "if members.replicas() and replica_set.replica.idle:",
         History(
-            "kill 0; advance 5000; partition 4; put 0 2 0; advance 200; start 0; "
-            "advance 700; full 0 True; full 1 True; heal; advance 5000; advance 5000"
+            "kill node=n0; advance milliseconds=5000; partition members=n2; "
+            "put node=n2; advance milliseconds=200; start node=n0; "
+            "advance milliseconds=700; full node=n0 full=True; "
+            "full node=n1 full=True; heal; advance milliseconds=5000; "
+            "advance milliseconds=5000"
         ),
     ),
     Mutation(
@@ -156,56 +162,62 @@ MUTATIONS = (
         "removed members are not told of their removal",
         "if now >= self._next_unaware:",
         "if not now:",
-        History("partition 3; view 0 2; view 0 3; view 2 0; view 2 1; advance 5000"),
+        History(
+            "partition members=n0,n1; view at=n0 target=n2; view at=n0 target=n3; "
+            "view at=n2 target=n0; view at=n2 target=n1; advance milliseconds=5000"
+        ),
     ),
     Mutation(
         "R16",
         "members that remove each other leave the view empty",
         "        if present or not self._entries:\n",
         "        if True:\n",
-        History("remove_each_other 0 0"),
+        History("remove_each_other alone=n0 dead=n0"),
     ),
     Mutation(
         "R16",
         "of members that remove each other, only the last one stays",
         "parted = min(twice, default=max(counts))",
         "parted = max(counts)",
-        History("remove_each_other 0 0"),
+        History("remove_each_other alone=n0 dead=n0"),
     ),
     Mutation(
         "R16",
         "a view change does not increase n",
         "n = 1 + max((member.n for",
         "n = max((member.n for",
-        History("view 0 1; advance 700"),
+        History("view at=n0 target=n1; advance milliseconds=700"),
     ),
     Mutation(
         "R16",
         "of two view changes with the same n, each side keeps its own",
         _NEWER,
         "newer = max(self, other, key=lambda member: member.n)",
-        History("readd_on_both_sides 0 2"),
+        History("readd_on_both_sides one=n0 target=n2"),
     ),
     Mutation(
         "R16",
         "a node does not adopt K from its peers",
         "register = register.join(count) if mine.entries else count",
         "register = register if mine.entries else count",
-        History("k 0 3; advance 2500"),
+        History("k node=n0 k=3; advance milliseconds=2500"),
     ),
     Mutation(
         "R17",
         "different data under equal VVs is not reported",
         "replica_set.hash_mismatches += 1",
         "replica_set.hash_mismatches += 0",
-        History("corrupt_disk 0"),
+        History("corrupt_disk node=n0"),
     ),
     Mutation(
         "R17",
         "the checksum keeps the versions that a write replaces",
         "join_hashes([version_hash(version) for version in known])",
         "0",
-        History("put 0 0 0; advance 200; put 0 0 0; advance 200; replace 1"),
+        History(
+            "put node=n0; advance milliseconds=200; put node=n0; "
+            "advance milliseconds=200; replace node=n1"
+        ),
     ),
     Mutation(
         "R17",
@@ -235,7 +247,10 @@ MUTATIONS = (
         "a node gossips only with live members (H13)",
         "self._shuffle.draw(members.peers, self.runtime.rng)",
         "self._shuffle.draw(members.peers & members.alive(), self.runtime.rng)",
-        History("partition 3; advance 5000; put 0 0 0; advance 200"),
+        History(
+            "partition members=n0,n1; advance milliseconds=5000; put node=n0; "
+            "advance milliseconds=200"
+        ),
         also=((_DIALS, _DIALS.replace("members.peers", "members.alive()")),),
     ),
     Mutation(
@@ -347,7 +362,8 @@ MUTATIONS = (
         "if version.past.get(version.actor, 0) <= version.counter:",
         "if version:",
         History(
-            "batch 0 0 0; advance 200; batch 0 1 1; advance 200",
+            "batch node=n0; advance milliseconds=200; batch node=n1 key=1; "
+            "advance milliseconds=200",
             settings="small limits",
         ),
     ),
@@ -356,14 +372,14 @@ MUTATIONS = (
         "a restored sibling comes after its winner",
         "first.actor: first.counter - 1}",
         "first.actor: writer.counter}",
-        History("import_siblings 0 0 0; advance 200"),
+        History("import_siblings node=n0; advance milliseconds=200"),
     ),
     Mutation(
         "R21",
         "a restored sibling has the timestamp of its winner",
         "max(won.version.ts - place, 0)",
         "won.version.ts",
-        History("import_siblings 0 0 0; advance 200"),
+        History("import_siblings node=n0; advance milliseconds=200"),
     ),
     Mutation(
         "R22",
@@ -371,7 +387,8 @@ MUTATIONS = (
         "find_execution(executed, name) if name else None",
         "executed.find('')",
         History(
-            "get 1 0 0; advance 50; put 1 0 0; advance 200; repeat 0 0; advance 200"
+            "get client=1 node=n0; advance milliseconds=50; put client=1 node=n0; "
+            "advance milliseconds=200; repeat node=n0; advance milliseconds=200"
         ),
     ),
     Mutation(
@@ -380,8 +397,9 @@ MUTATIONS = (
         "executed.between(base, frontier.vv)",
         "executed.between({}, {})",
         History(
-            "get 1 0 0; advance 50; partition 1; put 1 0 0; advance 5000; heal; "
-            "advance 2500; repeat 0 1; advance 200"
+            "get client=1 node=n0; advance milliseconds=50; partition members=n0; "
+            "put client=1 node=n0; advance milliseconds=5000; heal; "
+            "advance milliseconds=2500; repeat node=n1; advance milliseconds=200"
         ),
     ),
     Mutation(
@@ -403,27 +421,27 @@ MUTATIONS = (
         "a node serves alone before it has joined",
         "        if self.joining:\n",
         "        if False:\n",
-        History("join_by_seeds 0 0"),
+        History("join_by_seeds seed=0"),
     ),
     Mutation(
         "R37",
         "a removed node may join",
         "if members.view.removed(name):",
         "if not name:",
-        History("rejoin_with_empty_disk 0 0"),
+        History("rejoin_with_empty_disk seed=0"),
     ),
     Mutation(
         "R37",
         "an empty founder does not ask its seeds",
         "View() if seeds.names else first_view",
         "first_view",
-        History("return_empty_founder 0 0"),
+        History("return_empty_founder node=n0"),
     ),
     Mutation(
         "R37",
         "an empty founder does not wait for a silent seed",
         "values()} == {_NO_CLUSTER}",
         "values()} >= {_NO_CLUSTER}",
-        History("return_empty_founder 0 0"),
+        History("return_empty_founder node=n0"),
     ),
 )

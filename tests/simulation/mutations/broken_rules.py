@@ -75,7 +75,7 @@ MUTATIONS = (
         "a write is acknowledged before it is on disk",
         _WAITS_FOR_DISK,
         "self.replica_set.committer.durable(commit).addErrback(lambda _: None)",
-        History("slow 0 900; put 0 0 0; advance 200"),
+        History("slow node=n0 delay_ms=900; put node=n0; advance milliseconds=200"),
     ),
     Mutation(
         "R3",
@@ -131,8 +131,9 @@ MUTATIONS = (
         _CLAIMS,
         _CLAIMS.replace("frontier", "replica.applied"),
         History(
-            "partition 1; put 0 0 0; advance 1100; slow 0 900; put 1 0 0; advance 50; "
-            "heal; get 0 1 0; advance 700"
+            "partition members=n0; put node=n0; advance milliseconds=1100; "
+            "slow node=n0 delay_ms=900; put client=1 node=n0; "
+            "advance milliseconds=50; heal; get node=n1; advance milliseconds=700"
         ),
     ),
     Mutation(
@@ -306,7 +307,7 @@ MUTATIONS = (
         "the last writes of removed members are ignored",
         _IS_LEAVING,
         "if False:",
-        History("remove_during_write 0 0"),
+        History("remove_during_write node=n0"),
     ),
     Mutation(
         "R12",
@@ -320,7 +321,7 @@ MUTATIONS = (
         "any VV that a peer sends counts as its report (H17)",
         _IS_REPORT,
         "if vectors:",
-        History("send_only_vectors 0 0"),
+        History("send_only_vectors node=n0"),
     ),
     Mutation(
         "R12",

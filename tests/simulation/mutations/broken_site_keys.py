@@ -10,7 +10,7 @@ MUTATIONS = (
         "all members share an offset",
         "members.view.id_offset(members.me)",
         "0",
-        History("take_ids_apart 0 0 False"),
+        History("take_ids_apart node=n0 loses_disk=False"),
     ),
     Mutation(
         "R48",
@@ -74,10 +74,14 @@ MUTATIONS = (
         "kept.stop, late)",
         "kept.stop)",
         History(
-            "trim_after_heal 0 0; advance 2500; trim_after_heal 1 1; advance 2500; "
-            "trim_after_heal 2 2; advance 2500; trim_after_heal 3 3; advance 2500; "
-            "trim_after_heal 4 4; advance 2500; trim_after_heal 5 5; advance 2500; "
-            "trim_after_heal 6 6; advance 2500; trim_after_heal 7 7"
+            "trim_after_heal node=n0; advance milliseconds=2500; "
+            "trim_after_heal node=n1 draw=1; advance milliseconds=2500; "
+            "trim_after_heal node=n2 draw=2; advance milliseconds=2500; "
+            "trim_after_heal node=n3 draw=3; advance milliseconds=2500; "
+            "trim_after_heal node=n4 draw=4; advance milliseconds=2500; "
+            "trim_after_heal node=n5 draw=5; advance milliseconds=2500; "
+            "trim_after_heal node=n6 draw=6; advance milliseconds=2500; "
+            "trim_after_heal node=n7 draw=7"
         ),
     ),
     Mutation(
@@ -86,10 +90,14 @@ MUTATIONS = (
         "if track.name in spared:",
         "if False:",
         History(
-            "trim_after_heal 0 0; advance 2500; trim_after_heal 1 1; advance 2500; "
-            "trim_after_heal 2 2; advance 2500; trim_after_heal 3 3; advance 2500; "
-            "trim_after_heal 4 4; advance 2500; trim_after_heal 5 5; advance 2500; "
-            "trim_after_heal 6 6; advance 2500; trim_after_heal 7 7"
+            "trim_after_heal node=n0; advance milliseconds=2500; "
+            "trim_after_heal node=n1 draw=1; advance milliseconds=2500; "
+            "trim_after_heal node=n2 draw=2; advance milliseconds=2500; "
+            "trim_after_heal node=n3 draw=3; advance milliseconds=2500; "
+            "trim_after_heal node=n4 draw=4; advance milliseconds=2500; "
+            "trim_after_heal node=n5 draw=5; advance milliseconds=2500; "
+            "trim_after_heal node=n6 draw=6; advance milliseconds=2500; "
+            "trim_after_heal node=n7 draw=7"
         ),
     ),
     Mutation(
@@ -98,10 +106,14 @@ MUTATIONS = (
         "if reads.is_used and one.uses_indexes()",
         "if False",
         History(
-            "trim_after_heal 0 0; advance 2500; trim_after_heal 1 1; advance 2500; "
-            "trim_after_heal 2 2; advance 2500; trim_after_heal 3 3; advance 2500; "
-            "trim_after_heal 4 4; advance 2500; trim_after_heal 5 5; advance 2500; "
-            "trim_after_heal 6 6; advance 2500; trim_after_heal 7 7"
+            "trim_after_heal node=n0; advance milliseconds=2500; "
+            "trim_after_heal node=n1 draw=1; advance milliseconds=2500; "
+            "trim_after_heal node=n2 draw=2; advance milliseconds=2500; "
+            "trim_after_heal node=n3 draw=3; advance milliseconds=2500; "
+            "trim_after_heal node=n4 draw=4; advance milliseconds=2500; "
+            "trim_after_heal node=n5 draw=5; advance milliseconds=2500; "
+            "trim_after_heal node=n6 draw=6; advance milliseconds=2500; "
+            "trim_after_heal node=n7 draw=7"
         ),
     ),
     Mutation(
@@ -110,10 +122,14 @@ MUTATIONS = (
         "self._kept.keep(self._running)",
         "pass",
         History(
-            "trim_after_heal 0 0; advance 2500; trim_after_heal 1 1; advance 2500; "
-            "trim_after_heal 2 2; advance 2500; trim_after_heal 3 3; advance 2500; "
-            "trim_after_heal 4 4; advance 2500; trim_after_heal 5 5; advance 2500; "
-            "trim_after_heal 6 6; advance 2500; trim_after_heal 7 7"
+            "trim_after_heal node=n0; advance milliseconds=2500; "
+            "trim_after_heal node=n1 draw=1; advance milliseconds=2500; "
+            "trim_after_heal node=n2 draw=2; advance milliseconds=2500; "
+            "trim_after_heal node=n3 draw=3; advance milliseconds=2500; "
+            "trim_after_heal node=n4 draw=4; advance milliseconds=2500; "
+            "trim_after_heal node=n5 draw=5; advance milliseconds=2500; "
+            "trim_after_heal node=n6 draw=6; advance milliseconds=2500; "
+            "trim_after_heal node=n7 draw=7"
         ),
     ),
     Mutation(
@@ -137,8 +153,9 @@ MUTATIONS = (
         "context.has_seen(make_tag(first - 1, name))",
         "False",
         History(
-            "edit_list 0 0; edit_list 1 1; edit_list 2 2; edit_list 3 3; "
-            "edit_list 4 4; edit_list 5 5"
+            "edit_list node=n0; edit_list node=n1 draw=1; "
+            "edit_list node=n2 draw=2; edit_list node=n3 draw=3; "
+            "edit_list node=n4 draw=4; edit_list node=n5 draw=5"
         ),
     ),
     Mutation(

@@ -35,7 +35,7 @@ MUTATIONS = (
         "a site gets no replica of its own",
         "if site and at >= k and",
         "if False and",
-        History("put 0 0 0", sites=("aabb", 80)),
+        History("put node=n0", sites=("aabb", 80)),
     ),
     Mutation(
         "R39",
@@ -49,7 +49,7 @@ MUTATIONS = (
         "each replica of a site runs commands by itself",
         "ordered = not (stays or sites.is_solitary)",
         "ordered = not (stays or sites.is_solitary or sites.own)",
-        History("race 0 0 False; race 1 0 False", k=4, sites=("aabb", 80)),
+        History("race apart=False; race draw=1 apart=False", k=4, sites=("aabb", 80)),
     ),
     Mutation(
         "R39",
@@ -57,7 +57,8 @@ MUTATIONS = (
         _ORDER_OF,
         f"{_ORDER_OF}        site = site or self._members.sites.own\n",
         History(
-            "put 0 0 0; advance 700; race_compare_and_set 0 0; advance 700",
+            "put node=n0; advance milliseconds=700; race_compare_and_set; "
+            "advance milliseconds=700",
             sites=("aabb", 80),
         ),
         also=(
@@ -93,7 +94,7 @@ MUTATIONS = (
         "PUBLISH waits for other sites",
         "filter(members.sites.is_local, queues)",
         "queues",
-        History("publish 0; publish 1", sites=("aabb", 80)),
+        History("publish; publish draw=1", sites=("aabb", 80)),
     ),
     Mutation(
         "R39",

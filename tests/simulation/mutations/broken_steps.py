@@ -63,14 +63,14 @@ MUTATIONS = (
         "reads stay at their node",
         _STAYS,
         "stays = needs is StepKind.READS",
-        History("race 0 0 False; race 1 0 False; race 2 0 True"),
+        History("race apart=False; race draw=1 apart=False; race draw=2 apart=True"),
     ),
     Mutation(
         "R30",
         "blind writes stay at their node",
         _STAYS,
         "stays = needs not in (StepKind.READS, StepKind.DECISION)",
-        History("race 0 0 False; race 1 0 False; race 2 0 True"),
+        History("race apart=False; race draw=1 apart=False; race draw=2 apart=True"),
     ),
     Mutation(
         "R30",
@@ -84,7 +84,9 @@ MUTATIONS = (
         "a step does not see the earlier ones of its request",
         "edits,\n            step.token,",
         "{}, step.token,",
-        History("race 0 0 False; race 1 0 False; change_crdts_at_all 2"),
+        History(
+            "race apart=False; race draw=1 apart=False; change_crdts_at_all draw=2"
+        ),
     ),
     Mutation(
         "R60",
@@ -106,7 +108,7 @@ MUTATIONS = (
         "a renewal gets a new timestamp",
         "stamp=renewed.get(key, ts) if renewed else ts",
         "stamp=ts",
-        History("put 0 0 0; advance 200; renew 0"),
+        History("put node=n0; advance milliseconds=200; renew"),
     ),
     Mutation(
         "R31",
@@ -127,14 +129,17 @@ MUTATIONS = (
         "the shortest renewal wins",
         "return version.expires or COUNTER_MAX + 1, rank(version)",
         "return -(version.expires or COUNTER_MAX + 1), rank(version)",
-        History("put 0 0 0; advance 700; partition 1; advance 4000; renew 0; heal"),
+        History(
+            "put node=n0; advance milliseconds=700; partition members=n0; "
+            "advance milliseconds=4000; renew; heal"
+        ),
     ),
     Mutation(
         "R31",
         "the past of a renewal exceeds VV",
         "if derived and not leq(past, self._vv):",
         "if derived and not self._vv:",
-        History("renew_deleted_value 0 0"),
+        History("renew_deleted_value node=n0"),
     ),
     Mutation(
         "R31",
@@ -220,7 +225,7 @@ MUTATIONS = (
         "a stopping primary goes on deciding",
         "return self._is_primary\n",
         "return self._is_primary or (self._resigned and self.last_decision > 0)\n",
-        History("restart_primary 0 True; restart_primary 1 True"),
+        History("restart_primary drains=True; restart_primary draw=1 drains=True"),
     ),
     Mutation(
         "R38",
@@ -288,8 +293,9 @@ MUTATIONS = (
         _PEER,
         f"{_PEER}        peer.silent |= self.runtime.rng.random() < 0.1\n",
         History(
-            "race 0 0 False; race 1 0 False; race 2 0 False; race 3 0 False; "
-            "race 4 0 False; race 5 0 False",
+            "race apart=False; race draw=1 apart=False; race draw=2 apart=False; "
+            "race draw=3 apart=False; race draw=4 apart=False; "
+            "race draw=5 apart=False",
             k=3,
             settings="ordinary",
         ),

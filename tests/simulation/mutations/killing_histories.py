@@ -3,24 +3,17 @@
 from __future__ import annotations
 
 import gc
-from ast import literal_eval
 from dataclasses import asdict, fields, replace
 from itertools import islice
 
 from tests.simulation import scenarios  # noqa: F401 (It adds operations.)
 from tests.simulation.mutations.mutation import SEEDS, USUAL, History, Outcome, Search
 from twisted_kvs.simulation import runner
-from twisted_kvs.simulation.fault_kinds import Op
 from twisted_kvs.simulation.histories import Plan, run
+from twisted_kvs.simulation.notation import parse, spell
 from twisted_kvs.simulation.shrinking import shrink
 from twisted_kvs.simulation.violation import Violation
 from twisted_kvs.simulation.world.sites import Sites
-
-
-def parse(operations: str) -> tuple[Op, ...]:
-    """Return the operations of a text such as ``"slow 0 900; kill 0"``."""
-    steps = [step.split() for step in operations.split(";") if step]
-    return tuple((name, *map(literal_eval, rest)) for name, *rest in steps)
 
 
 def plan_of(history: History, seed: int) -> Plan:
@@ -68,11 +61,10 @@ def _source(plan: Plan) -> str:
     """Spell a plan as a ``History``, with up to three seeds with which it fails."""
     others = (n for n in range(1, 20) if _judge(replace(plan, seed=n)).caught)
     seeds = tuple(islice(others, len(SEEDS))) or (plan.seed,)
-    steps = [" ".join([str(name), *map(repr, rest)]) for name, *rest in plan.history]
     given = asdict(plan) | {"seeds": seeds}
     given["sites"] = given["sites"] and tuple(given["sites"].values())
     usual = {one.name: one.default for one in fields(plan)}
     usual |= USUAL | {"seeds": SEEDS}
     del given["seed"], given["history"]
     words = [f"{key}={value!r}" for key, value in given.items() if value != usual[key]]
-    return f"History({', '.join([repr('; '.join(steps)), *words])})"
+    return f"History({', '.join([repr(spell(*plan.history)), *words])})"

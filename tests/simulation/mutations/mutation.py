@@ -18,7 +18,7 @@ USUAL: dict[str, Any] = {"nodes": 4, "k": 2, "settings": "brisk", "modes": ()}
 
 
 class History:
-    """A ``Plan`` of the simulator, with operations such as ``"slow 0 900; kill 0"``."""
+    """A ``Plan`` of the simulator, with operations such as ``"kill node=n0"``."""
 
     def __init__(
         self, operations: str, *, seeds: tuple[int, ...] = SEEDS, **cluster: Any

@@ -76,14 +76,14 @@ class VerdictTests(SynchronousTestCase):
     def test_harmless_patch(self) -> None:
         """A patch that changes nothing survives a test and a history."""
         mutation = named("the clock decides between consecutive loads")
-        for killer in (mutation.killer, History("put 0 0 0", seeds=(1,))):
+        for killer in (mutation.killer, History("put node=n0", seeds=(1,))):
             outcome = check(replace(mutation, new=mutation.old, killer=killer))
             self.assertEqual((outcome.caught, outcome.what), (False, ""))
 
     def test_faulty_patch(self) -> None:
         """A patch that only raises an error survives, and the outcome has the error."""
         mutation = named("a write does not come after its client's payload")
-        killer = History("put 0 0 0", seeds=(1,))
+        killer = History("put node=n0", seeds=(1,))
         for new in ("past = unknown_name", "past = = 1"):
             outcome = check(replace(mutation, new=new, killer=killer))
             self.assertFalse(outcome.caught, outcome)

@@ -8,7 +8,11 @@ from tests.protocol.written import play
 from twisted_kvs.commands.scripts import catalog
 from twisted_kvs.simulation.violation import Violation
 
-APART = "partition 1; advance 4000; use_functions 0 9; use_functions 1 1; advance 500"
+APART = (
+    "partition members=n0; advance milliseconds=4000; "
+    "use_functions node=n0 draw=9; use_functions node=n1 draw=1; "
+    "advance milliseconds=500"
+)
 
 
 class PartitionTests(SynchronousTestCase):
