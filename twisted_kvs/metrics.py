@@ -1,9 +1,13 @@
 """
 The metrics of a node: plain numbers, incremented where the work is done.
 
-``metrics_api.py`` turns them into Prometheus metrics at each scrape, so counting
-costs a request only a few additions.  The core counts nothing: its results say what it
-did, and its callers count.
+A part declares its metrics in a method ``metrics``, which yields the name, the help
+text and the current value of each.  Only a scrape calls it, so counting costs a request
+only a few additions.  Nothing is registered: a scrape finds the method on each part
+that ``Assembly`` keeps as an attribute, and on those that ``web/root.py`` lists.  The
+owner of any other part yields that part's metrics with its own.
+
+The core counts nothing: its results say what it did, and its callers count.
 
 Invariants: totals only grow.  The number of counters depends on the program and the
 cluster's members, never on what clients send; ``limits/refused_commands.py`` has those
@@ -19,6 +23,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from enum import StrEnum
 from itertools import pairwise
 from operator import itemgetter
+from typing import Literal, NamedTuple, Protocol, TypeAlias
 
 from .core.causality import Actor, Name, VersionVector, own_writes
 from .core.versions import Version
@@ -57,6 +62,48 @@ class Histogram:
         for bound, count in zip((*self.bounds, float("inf")), self.counts, strict=True):
             values += count
             yield bound, values
+
+
+class ByLabels(Protocol):
+    """A mapping from the value of a label, or a tuple of several, to a measurement."""
+
+    def items(self) -> Iterable[tuple[str | tuple[str, ...], float | Histogram]]: ...
+
+
+Measured: TypeAlias = float | Histogram | ByLabels
+"""The value of a metric: ``ByLabels`` if, and only if, the metric has labels."""
+
+
+class Metric(NamedTuple):
+    """A metric and its value at one scrape."""
+
+    kind: Literal["counter", "gauge", "histogram"]
+    name: str
+    help_text: str
+    value: Measured
+    labels: tuple[str, ...]
+
+
+def counter(name: str, help_text: str, value: Measured, *labels: str) -> Metric:
+    """Return a total that only grows; its published name ends with ``_total``."""
+    return Metric("counter", name, help_text, value, labels)
+
+
+def gauge(name: str, help_text: str, value: Measured, *labels: str) -> Metric:
+    """Return a value that may rise and fall; True is published as 1."""
+    return Metric("gauge", name, help_text, value, labels)
+
+
+def histogram(name: str, help_text: str, value: Measured, *labels: str) -> Metric:
+    """Return a distribution, whose measurements are of the type ``Histogram``."""
+    return Metric("histogram", name, help_text, value, labels)
+
+
+def metrics_of(parts: Iterable[object]) -> Iterator[Metric]:
+    """Yield the metrics of those parts that have a method ``metrics``."""
+    for part in parts:
+        if hasattr(part, "metrics"):
+            yield from part.metrics()
 
 
 class Kind(StrEnum):
@@ -126,6 +173,29 @@ class RequestMetrics:
         if seconds is not None:
             of_kind.seconds.observe(seconds)
 
+    def metrics(self) -> Iterator[Metric]:
+        used = {kind: one for kind, one in self.kinds.items() if one.statuses}
+        counts = {
+            (kind, str(status)): count
+            for kind, one in used.items()
+            for status, count in sorted(one.statuses.items())
+        }
+        yield counter(
+            "kvs_requests",
+            "Requests answered; streams count when they end.",
+            counts,
+            "kind",
+            "status",
+        )
+        yield histogram(
+            "kvs_request_duration_seconds",
+            "Time from the last byte of a request to its answer; without streams, and "
+            "without requests that were refused because of overload or before their "
+            "last byte.",
+            {kind: one.seconds for kind, one in used.items()},
+            "kind",
+        )
+
 
 class Traffic:
     """Bytes of message bodies between nodes, as sent: compressed, without headers."""
@@ -148,20 +218,6 @@ class Fallback(StrEnum):
     """This node is not the primary, lacks writes, or is storing more than versions."""
     COMMAND = "command"
     """It has made an id, or has served a blocked client of another site."""
-
-
-class CommitMetrics:
-    """
-    Sizes and durations of the commits to disk, and the conflicts that they stored.
-    """
-
-    def __init__(self) -> None:
-        self.versions = Histogram(VERSIONS)
-        self.seconds = Histogram(SECONDS)
-        self.conflicts = 0
-        """How often a commit added a version to a key and left it with siblings."""
-        self.early_answers = self.early_losses = 0
-        self.fallbacks = dict.fromkeys(Fallback, 0)
 
 
 class Outcome(StrEnum):
@@ -208,18 +264,18 @@ class WriteAges:
 
         :param stored: the version vector that is on disk when the process starts.
         """
-        for actor, counter in own_writes(stored, me).items():
-            self._last[actor] = counter
+        for actor, last in own_writes(stored, me).items():
+            self._last[actor] = last
             self._marks[actor] = [(1, now)]
 
     def durable(self, minted: Iterable[Version], now: float) -> None:
         """Record that writes of this node have reached the disk now; oldest first."""
         for version in minted:
-            actor, counter = version.actor, version.counter
-            self._last[actor] = counter
+            actor, last = version.actor, version.counter
+            self._last[actor] = last
             marks = self._marks.setdefault(actor, [])
             if not marks or now - marks[-1][1] >= self.STEP_S:
-                marks.append((counter, now))
+                marks.append((last, now))
                 if len(marks) > self.MARKS_MAX:
                     self._marks[actor] = self._thinned(marks, now)
 

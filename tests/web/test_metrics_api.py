@@ -177,7 +177,7 @@ class FormatTests(MetricsCase):
     def test_a_bug(self) -> None:
         """A bug is a 500 without details, which are in the log."""
         self.open()
-        del self.node(0).reports
+        del self.node(0).pulls.pulls
         answer = self.ask(b"GET", b"/metrics")
         self.assertEqual(answer.status, 500)
         self.assertEqual(set(answer.json), {"result", "msg"})

@@ -11,6 +11,7 @@ R37, nodes that join by themselves; R39, sites; R58, a busy or silent primary.
 from __future__ import annotations
 
 import math
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -22,6 +23,7 @@ from twisted_kvs.core.cluster.view import View
 from twisted_kvs.core.errors import NotServing, Removed
 from twisted_kvs.core.formats.protocol import PROTOCOL_MIN
 from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.metrics import Metric, gauge
 
 from .runtime import Runtime
 from .sites import Sites
@@ -495,6 +497,41 @@ class Members:
     def believed_dead(self, name: Name) -> None:
         """Record that a peer's silence explains the messages that have failed."""
         self.peer(name).fails_alive_since = math.inf
+
+    def metrics(self) -> Iterator[Metric]:
+        members, peers = self.view.members or {self.me}, sorted(self.peers)
+        yield gauge("kvs_members", "Members of the cluster.", len(members))
+        yield gauge(
+            "kvs_members_alive",
+            "Members of the cluster that this node believes alive, itself included.",
+            len(self.alive() & members),
+        )
+        yield gauge(
+            "kvs_role",
+            "1 for the current role of this node, 0 for the other.",
+            {"replica": self.is_replica, "proxy": not self.is_replica},
+            "role",
+        )
+        yield gauge(
+            "kvs_round_trip_seconds",
+            "The shortest recent round trip to a member.",
+            {peer: s for peer in peers if (s := self.sites.round_trip_s(peer))},
+            "peer",
+        )
+        yield gauge(
+            "kvs_peer_undiallable",
+            "1 for a live member to which this node cannot connect.",
+            {peer: peer in self.undiallable() for peer in peers},
+            "peer",
+        )
+        own = self._runtime.settings.site
+        yield gauge(
+            "kvs_site", "1 for the site of this node.", {own: 1} if own else {}, "site"
+        )
+        sites = {(peer, site): 1 for peer in peers if (site := self.site_of(peer))}
+        yield gauge(
+            "kvs_peer_site", "1 for the site of a member.", sites, "peer", "site"
+        )
 
     def _detect_undiallable(self, name: Name, peer: Peer) -> None:
         # Neither a crash nor the end of a partition shows both for so long.

@@ -37,6 +37,7 @@ from twisted_kvs.core.replica.operations.eviction import (
 from twisted_kvs.core.settings import MIB
 from twisted_kvs.core.values import EMPTIED, merges
 from twisted_kvs.core.versions import Antichain, Version, visible
+from twisted_kvs.metrics import Metric, counter, gauge
 from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.compaction.compactor import Compactor
 from twisted_kvs.replication.messaging.messenger import Messenger
@@ -468,6 +469,31 @@ class Evictor:
             for peer in sorted(self.members.peers)
             if of(peer).release is not None and of(peer).cap != own
         }
+
+    def metrics(self) -> Iterator[Metric]:
+        yield from self.outdated.metrics()
+        yield gauge(
+            "kvs_data_bytes",
+            "Size of the keys and values that clients can read.",
+            self.data_bytes,
+        )
+        yield gauge(
+            "kvs_data_max_bytes",
+            "The cap on kvs_data_bytes, or 0; with groups, the share of a group.",
+            {self._settings.eviction_policy: self._cap},
+            "policy",
+        )
+        yield counter(
+            "kvs_evicted_keys", "Keys that this node has evicted.", self.evicted
+        )
+        yield gauge(
+            "kvs_cap_reached", "1 while the cap makes writes fail.", self.refuses
+        )
+        yield gauge(
+            "kvs_cap_mismatches",
+            "Members with another cap or eviction policy than this node.",
+            len(self.other_caps()),
+        )
 
     def _log_trouble(self) -> None:
         logged, self._logged_caps = self._logged_caps, self.other_caps()

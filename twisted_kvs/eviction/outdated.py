@@ -10,7 +10,7 @@ Rules: R6, knowledge, applied and durable; R46, absent members.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 from functools import partial
@@ -31,6 +31,7 @@ from twisted_kvs.core.messages.peer import (
     Evicted,
 )
 from twisted_kvs.core.versions import Version, has_crdt
+from twisted_kvs.metrics import Metric, counter
 from twisted_kvs.replication.compaction.during_outage import AbsenceCompaction
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.replica_set import ReplicaSet
@@ -81,6 +82,14 @@ class OutdatedWrites:
         replica = self.replica_set.replica
         keys = asked.keys if replica.bypass else []
         return Evicted([key for key in keys if may_have(replica.forgotten, key)])
+
+    def metrics(self) -> Iterator[Metric]:
+        yield counter(
+            "kvs_outdated_writes_dropped",
+            "Writes of a partition that this node has dropped, because the other side "
+            "had evicted more keys than it could remember.",
+            self.dropped,
+        )
 
     async def _run(self) -> None:
         replica_set, replica = self.replica_set, self.replica_set.replica

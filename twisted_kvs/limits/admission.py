@@ -14,13 +14,14 @@ promised second.
 from __future__ import annotations
 
 import sys
+from collections.abc import Iterator
 
 from twisted.internet.interfaces import IReactorTime
 
 from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.core.settings import MIB, Settings
 from twisted_kvs.core.values import VALUE_BYTES_MAX
-from twisted_kvs.metrics import RequestMetrics
+from twisted_kvs.metrics import Metric, RequestMetrics, gauge, metrics_of
 
 from .connection_limit import ConnectionLimit, CountedConnection
 from .refused_commands import RefusedCommands
@@ -208,3 +209,25 @@ class PortState:
         Streams and bulk loads end within a second.
         """
         self.draining = True
+
+    def metrics(self) -> Iterator[Metric]:
+        yield from metrics_of(
+            [self.requests, self.refused_writes, self.refused_commands]
+        )
+        yield gauge(
+            "kvs_requests_in_flight",
+            "Requests whose headers have arrived and which are not answered yet.",
+            {"clients": self.clients.requests.used, "peers": self.peers.requests.used},
+            "asker",
+        )
+        yield gauge(
+            "kvs_connections",
+            "Open connections to this node's port.",
+            self.connection_limit.taken,
+        )
+        yield gauge(
+            "kvs_streams", "Streams that are open to clients.", self.streams.used
+        )
+        yield gauge(
+            "kvs_bulk_loads", "Bulk loads in progress.", self.loads.requests.used
+        )

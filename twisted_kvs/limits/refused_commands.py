@@ -14,13 +14,14 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 import msgspec
 from twisted.logger import Logger
 
 from twisted_kvs.commands.refusals import REASONS
 from twisted_kvs.core.errors import BadRequest, KVSError, Unauthorized
+from twisted_kvs.metrics import Metric, counter
 
 from .refused_writes import CAUSES
 
@@ -136,3 +137,12 @@ class RefusedCommands:
             Refusal(command=key[0], cause=key[1], reason=self._reasons[key], count=n)
             for key, n in self._counts.most_common()
         ]
+
+    def metrics(self) -> Iterator[Metric]:
+        yield counter(
+            "kvs_redis_commands_refused",
+            "Commands of this node's Redis clients that were refused.",
+            self._counts,
+            "command",
+            "cause",
+        )

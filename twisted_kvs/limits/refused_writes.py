@@ -6,10 +6,12 @@ Cache libraries hide such errors, and their application goes on reading the old 
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
-from twisted_kvs.metrics import Kind
+from twisted_kvs.metrics import Kind, Metric, counter
 
 CAUSES = {403: "forbidden", 413: "too_large", 503: "unavailable", 507: "full"}
 """The cause of a refusal, by its HTTP status.  A failed condition or an invalid command
@@ -45,3 +47,11 @@ class RefusedWrites:
                 cause=cause,
                 count=self.counts[cause],
             )
+
+    def metrics(self) -> Iterator[Metric]:
+        yield counter(
+            "kvs_writes_refused",
+            "Writes of this node's clients that were refused, on both ports.",
+            self.counts,
+            "cause",
+        )

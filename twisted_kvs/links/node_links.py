@@ -11,10 +11,11 @@ from twisted.internet.defer import DeferredLock, ensureDeferred
 from twisted_kvs.core.auth.access_tokens import bearer
 from twisted_kvs.core.auth.link_tokens import decode_link_token, link_id
 from twisted_kvs.core.errors import BadRequest, ConditionFailed, KVSError
+from twisted_kvs.metrics import Metric, gauge
 from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.service.auth_file import AuthFile
 from twisted_kvs.web.api import Answer, Stream
-from twisted_kvs.web.link_api import LinkFigures, Resume
+from twisted_kvs.web.link_api import Resume
 
 from .ends.reports import LinkStatus, Reports
 from .ends.store import Store
@@ -90,11 +91,29 @@ class NodeLinks:
             shop = name if link.end == "office" else ""
             await self._reports.choose(shop, chosen, asked.choice)
 
-    def figures(self) -> Iterator[LinkFigures]:
-        for one in self._links:
-            yield LinkFigures(
-                one.name, one.end, one.state, one.last_contact, one.waiting
-            )
+    def metrics(self) -> Iterator[Metric]:
+        if not (links := self._links):
+            return
+        labels = "link", "end"
+        yield gauge(
+            "kvs_link_state",
+            "1 for the state of each link: live, behind, cut or held.",
+            {(one.name, one.end, one.state): 1 for one in links},
+            *labels,
+            "state",
+        )
+        yield gauge(
+            "kvs_link_last_contact_timestamp_seconds",
+            "When the shop has last reported to head office; 0: never.",
+            {(one.name, one.end): one.last_contact or 0 for one in links},
+            *labels,
+        )
+        yield gauge(
+            "kvs_link_waiting",
+            "The elements of lists, and the large values, that wait for the link.",
+            {(one.name, one.end): one.waiting for one in links},
+            *labels,
+        )
 
 
 def _without_keys(link: LinkStatus) -> LinkStatus:

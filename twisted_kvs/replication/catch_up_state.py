@@ -21,7 +21,7 @@ Rules: R15, roles; R28, lost writes; R40, round trips; R55, early answers.
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from twisted.internet.defer import Deferred, DeferredQueue, succeed
@@ -33,6 +33,7 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.view_changes import ViewChange
 from twisted_kvs.core.causality import Name, VersionVector, actor_name, leq
 from twisted_kvs.core.messages.peer import Standing
+from twisted_kvs.metrics import Metric, gauge
 
 from .replica_set import ReplicaSet
 
@@ -582,3 +583,13 @@ class OwnStanding:
             replica_set.replica.forget_all(self._runtime.rng)
             replica_set.forget_reports()
             replica_set.committer.kick()
+
+    def metrics(self) -> Iterator[Metric]:
+        yield gauge(
+            "kvs_standing",
+            "1 for the current standing of this node, 0 for the others: lagging "
+            "(catching up, forwards requests), provisional (answers may be stale) or "
+            "serving.",
+            {one.name.lower(): one is self.level for one in Standing},
+            "standing",
+        )

@@ -13,6 +13,7 @@ R38, failover and handover; R40, round trips; R45, eviction; R46, absent members
 from __future__ import annotations
 
 import math
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from attrs import define
@@ -42,7 +43,7 @@ from twisted_kvs.core.messages.peer import (
     Vectors,
 )
 from twisted_kvs.core.replica.replica import Replica
-from twisted_kvs.metrics import WriteAges
+from twisted_kvs.metrics import Metric, WriteAges, counter, gauge
 from twisted_kvs.storage.committer import Committer
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 
@@ -469,3 +470,17 @@ class ReplicaSet:
             # clones survive.
             self.replica.cuts.hear(clashes)
             self.clashed = True
+
+    def metrics(self) -> Iterator[Metric]:
+        yield counter(
+            "kvs_hash_mismatches",
+            "Times that a peer had received the same writes but had different data: a "
+            "broken disk or a bug; see the log.",
+            self.hash_mismatches,
+        )
+        yield gauge(
+            "kvs_clock_ahead_seconds",
+            "How far the wall clock of a member is ahead of this node's, about.",
+            {peer: self.of(peer).clock_ahead_s for peer in sorted(self._members.peers)},
+            "peer",
+        )

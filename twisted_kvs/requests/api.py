@@ -8,7 +8,7 @@ from importing ``node``, ``replication`` or ``cluster``.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Protocol
 
 from twisted.internet.defer import Deferred
@@ -27,6 +27,7 @@ from twisted_kvs.core.payload import Payload, PayloadCodec
 from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.lua.process import LuaProcess
+from twisted_kvs.metrics import Metric
 
 from .feed.watching import CHECKPOINT_S, Watch
 from .freshness.session_past import SessionPast
@@ -165,6 +166,9 @@ class NodeApi(Protocol):
     @property
     def door(self) -> DoorApi:
         """Says whether a shortcut may use this node's store."""
+
+    def metrics(self) -> Iterator[Metric]:
+        """Yield the metrics of the node's parts, with their current values."""
 
     def open_session(self, on_lost: Callable[[], None]) -> RedisSession:
         """Return the session for the clients of a new Redis port."""

@@ -14,7 +14,7 @@ Rule: G8, split.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import suppress
 from typing import Any, Never, TypeAlias
 
@@ -32,6 +32,7 @@ from twisted_kvs.core.errors import BadRequest, PeerError, PeerUnreachable
 from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.messages.peer import Hello, Join, PeerRequest
 from twisted_kvs.core.names import split_name
+from twisted_kvs.metrics import Metric, gauge
 from twisted_kvs.peers.api import PeerTransport, Reply
 from twisted_kvs.peers.sockets.addresses import AddressBook, thread_lookup
 from twisted_kvs.peers.sockets.certificates import Certificates
@@ -125,6 +126,14 @@ class GroupCounts:
 
         refused.trap(BadRequest)
         return self._count(name, ADDING_LIMIT_S).addCallback(refuse)
+
+    def metrics(self) -> Iterator[Metric]:
+        yield gauge("kvs_groups", "Groups of this machine.", self.slot_range.groups)
+        yield gauge(
+            "kvs_group_count_mismatches",
+            "Members that are silent because they have another number of groups.",
+            len(self.others),
+        )
 
 
 class ExplainingTransport:

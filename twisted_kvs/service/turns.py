@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from twisted.application.service import Service
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
+
+from twisted_kvs.metrics import Metric, gauge
 
 
 class TurnProbe(Service):
@@ -53,6 +55,14 @@ class TurnProbe(Service):
         if self._pending is not None:
             self._pending.cancel()
             self._pending = None
+
+    def metrics(self) -> Iterator[Metric]:
+        yield gauge(
+            "kvs_reactor_turn_longest_seconds",
+            "Longest time in the last minute for which the event loop was blocked, by "
+            "its own work or by waiting for a CPU; probed every 0.05 s while busy.",
+            self.longest_s,
+        )
 
     def _next(self) -> None:
         used_s, self._used_s = self._used_s, self._cpu_s()

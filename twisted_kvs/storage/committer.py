@@ -26,7 +26,15 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit, CommitResult, ReplicaState
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.versions import Version
-from twisted_kvs.metrics import CommitMetrics
+from twisted_kvs.metrics import (
+    SECONDS,
+    VERSIONS,
+    Histogram,
+    Metric,
+    counter,
+    gauge,
+    histogram,
+)
 
 from .early_writes import EarlyWrites
 from .sqlite.store import SqliteStorage
@@ -110,7 +118,9 @@ class Committer:
         """When a delta did not fit while the disk was short of room, and its claim."""
         self.result = self.storage.result
         self.commits = 0
-        self.metrics = CommitMetrics()
+        self._sizes, self._durations = Histogram(VERSIONS), Histogram(SECONDS)
+        self._conflicts = 0
+        """How often a commit added a version to a key and left it with siblings."""
         self._began = 0.0
         self._has_logged_count_fault = False
         self.storage.when_broken(self._broken)
@@ -374,6 +384,55 @@ class Committer:
         # A forwarded write may still arrive, and must not cancel this timer again.
         self._starting = None
 
+    def metrics(self) -> Iterator[Metric]:
+        yield histogram(
+            "kvs_commit_versions", "Versions stored by a commit.", self._sizes
+        )
+        yield histogram(
+            "kvs_commit_duration_seconds",
+            "Time that the store takes to make a commit durable.",
+            self._durations,
+        )
+        yield counter(
+            "kvs_conflicts",
+            "Writes that were concurrent with another one of the same key, so that the "
+            "timestamp decides which is shown; without those in large deltas.",
+            self._conflicts,
+        )
+        yield gauge(
+            "kvs_disk_full",
+            "1 while the disk is full and this node takes no new data.",
+            self.disk_full,
+        )
+        yield gauge(
+            "kvs_keys",
+            "Stored versions: one for each key, plus concurrent versions, overwritten "
+            "ones that are not removed yet, deletions that are not compacted yet, and "
+            "the rows of long lists and streams.",
+            self.storage.count(),
+        )
+        yield gauge(
+            "kvs_store_bytes",
+            "Size of the store on disk; for a store in memory, of its keys and values.",
+            self.storage.size_bytes,
+        )
+        yield gauge(
+            "kvs_tombstone_bytes",
+            "Size of the deletions and evictions that are not compacted yet, about.",
+            self.storage.usage.tombstones,
+        )
+        yield gauge(
+            "kvs_damaged_values",
+            "Stored values that the disk has changed, as far as they were read since "
+            "the start; see the log.",
+            self.storage.damaged,
+        )
+        free, total = self.storage.disk_space() or (0, 0)
+        yield gauge("kvs_disk_free_bytes", "Free space on the disk of the store.", free)
+        yield gauge(
+            "kvs_disk_bytes", "Size of the disk; 0 for a store in memory.", total
+        )
+
     def _done(self, result: CommitResult, commit: Commit) -> None:
         self._flying, self.waited_s = False, 0.0
         self.stored = commit.state
@@ -403,9 +462,9 @@ class Committer:
 
     def _count(self, commit: Commit, took_s: float) -> None:
         staged = 0 if commit.stage is None else len(commit.stage.versions)
-        self.metrics.versions.observe(len(commit.insert) + staged)
-        self.metrics.seconds.observe(took_s)
-        self.metrics.conflicts += commit.conflicts
+        self._sizes.observe(len(commit.insert) + staged)
+        self._durations.observe(took_s)
+        self._conflicts += commit.conflicts
         if self.storage.count_fault and not self._has_logged_count_fault:
             self._has_logged_count_fault = True
             self._log.error(

@@ -9,7 +9,7 @@ Rule: G5, payloads with parts.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 
 import msgspec
@@ -43,6 +43,7 @@ from twisted_kvs.core.messages.results import (
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.values import from_stored, media_type_of, unpack
 from twisted_kvs.core.versions import etag_of_name
+from twisted_kvs.metrics import Metric, counter
 from twisted_kvs.requests.api import NodeApi
 
 from .api import Answer, Stream, error_answer
@@ -237,6 +238,13 @@ class Answers:
             assert isinstance(result, Listed), result
             body = listing_of(result, token)
         return Answer(200, to_json(body), tuple(self._headers(result, token)))
+
+    def metrics(self) -> Iterator[Metric]:
+        yield counter(
+            "kvs_stale_answers",
+            "Answers about a key that may be stale, marked with KVS-Stale.",
+            self.stale,
+        )
 
     def _of_read(self, key: str, read: Read, options: RequestOptions) -> Answer:
         token, version = self._encode(read.payload), read.version

@@ -1,18 +1,16 @@
-"""The Klein routes and the metrics of links; the package ``links`` does their work."""
+"""The Klein routes of links; the package ``links`` does their work."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Literal, NamedTuple, Protocol
+from typing import Literal, Protocol
 
 import msgspec
-from prometheus_client.core import GaugeMetricFamily, Metric
-from prometheus_client.registry import Collector
 from twisted.internet.defer import Deferred, ensureDeferred
 
 from twisted_kvs.core.errors import BadRequest
-from twisted_kvs.metrics import Kind
+from twisted_kvs.metrics import Kind, Metric
 
 from .api import Answer, Stream
 from .app import answers, app
@@ -34,16 +32,6 @@ class Resume(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     choice: Literal["continue", "fill"]
 
 
-class LinkFigures(NamedTuple):
-    """What the metrics show of one link."""
-
-    name: str
-    end: str
-    state: str
-    last_contact: float | None
-    waiting: int
-
-
 class LinksApi(Protocol):
     """What the port needs of the links of its cluster."""
 
@@ -56,12 +44,12 @@ class LinksApi(Protocol):
     async def resume(self, asked: Resume) -> None:
         """Store an operator's choice, which the shops then fetch."""
 
-    def figures(self) -> Iterable[LinkFigures]:
-        """Return the status as it was some seconds ago."""
+    def metrics(self) -> Iterator[Metric]:
+        """Yield the metrics of the links, as they were some seconds ago."""
 
 
 @dataclass(eq=False)
-class LinkApi(Collector):
+class LinkApi:
     """The endpoints for shops, and for their operators."""
 
     app = app
@@ -110,32 +98,3 @@ class LinkApi(Collector):
             raise BadRequest(f"expected JSON with holds and choice: {error}") from None
         resuming = ensureDeferred(self._links().resume(asked))
         return resuming.addCallback(lambda _: Answer(200, to_json(Success())))
-
-    def describe(self) -> Iterable[Metric]:
-        """Return nothing: the registry calls this before the node has started."""
-        return ()
-
-    def collect(self) -> Iterator[Metric]:
-        if not (found := [*self.links.figures()] if self.links else []):
-            return
-        labels = ["link", "end"]
-        state = GaugeMetricFamily(
-            "kvs_link_state",
-            "1 for the state of each link: live, behind, cut or held.",
-            labels=[*labels, "state"],
-        )
-        contact = GaugeMetricFamily(
-            "kvs_link_last_contact_timestamp_seconds",
-            "When the shop has last reported to head office; 0: never.",
-            labels=labels,
-        )
-        waiting = GaugeMetricFamily(
-            "kvs_link_waiting",
-            "The elements of lists, and the large values, that wait for the link.",
-            labels=labels,
-        )
-        for one in found:
-            state.add_metric([one.name, one.end, one.state], 1)
-            contact.add_metric([one.name, one.end], one.last_contact or 0)
-            waiting.add_metric([one.name, one.end], one.waiting)
-        yield from (state, contact, waiting)

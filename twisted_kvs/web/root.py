@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Iterator, Sequence
 
 from twisted_kvs.limits.admission import PortState
-from twisted_kvs.metrics import Traffic
+from twisted_kvs.metrics import Metric, Traffic, counter, gauge, metrics_of
 from twisted_kvs.peers.gate import PeerGate
 from twisted_kvs.peers.sockets.certificates import Certificates
 from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.service.auth_file import AuthFile
 from twisted_kvs.service.group_counts import GroupCounts
+from twisted_kvs.service.log.queue import LogQueue
 from twisted_kvs.service.turns import TurnProbe
 
 from .answers import Answers
@@ -37,7 +38,7 @@ def make_port(
     turns: TurnProbe,
     activity: ActivityApi,
     counts: GroupCounts,
-    dropped_lines: Callable[[], int] = lambda: 0,
+    log: LogQueue | None = None,
     auth_file: AuthFile | None = None,
     origins: Sequence[str] = (),
     logs_requests: bool = False,
@@ -57,7 +58,7 @@ def make_port(
     :param activity: serves ``/kvs/activity``; the caller schedules its samples.
     :param counts: this machine's and the members' numbers of groups; the caller keeps
         it up to date.
-    :param dropped_lines: returns how many lines the log has lost.
+    :param log: that of the process, for its metrics; None: it has lost no line.
     :param certificates: for TLS; None: the port speaks plain HTTP only.
     :param origins: web origins whose pages may use the node; ``*``: all.
     :param auth_file: verifies the access tokens of clients; None: they need none.
@@ -76,25 +77,21 @@ def make_port(
         sites = node.members.sites
         return sites.is_solitary or node.primary_order.of(sites.own).is_primary
 
-    collector = NodeCollector(
-        node,
-        port=state,
-        traffic=traffic,
-        turns=turns,
-        answers=answers,
-        counts=counts,
-        ready=lambda: obstacle() is None,
-        dropped_lines=dropped_lines,
-        certificates=certificates,
-    )
     client_gate = None
     if auth_file is not None:
         client_gate = ClientGate(
             auth_file.decode, node.runtime.wall_us, auth_file.decode_link
         )
     backlogs = BacklogCollector(node.backlogs)
-    link_api = LinkApi(links)
-    metrics = MetricsApi(collector, backlogs, link_api, slot_range=counts.slot_range)
+    health = HealthApi(obstacle, is_primary)
+    log = log or LogQueue()
+    measured = node, state, answers, turns, counts, backlogs, links, health, log
+
+    def collect() -> Iterator[Metric]:
+        yield from metrics_of(measured)
+        yield from _peer_metrics(traffic, certificates)
+
+    metrics = MetricsApi(NodeCollector(collect), slot_range=counts.slot_range)
     dispatcher = Dispatcher(
         ClientApi(
             node,
@@ -106,8 +103,8 @@ def make_port(
             counts=counts,
         ),
         PeerApi(node, gate=gate),
-        HealthApi(obstacle, is_primary),
-        link_api,
+        health,
+        LinkApi(links),
         OperatorApi(
             node, state, counts, activity, metrics, backlogs, client_gate, run_command
         ),
@@ -122,3 +119,26 @@ def make_port(
         reactor=node.runtime.clock,
         logs_requests=logs_requests,
     )
+
+
+def _peer_metrics(
+    traffic: tuple[Traffic, ...], certificates: Certificates | None
+) -> Iterator[Metric]:
+    """Yield the metrics that the port and the transport to the peers share."""
+    yield counter(
+        "kvs_peer_sent_bytes",
+        "Bytes sent to other nodes, compressed, without HTTP headers.",
+        sum(one.sent for one in traffic),
+    )
+    yield counter(
+        "kvs_peer_received_bytes",
+        "Bytes received from other nodes, compressed, without HTTP headers.",
+        sum(one.received for one in traffic),
+    )
+    if certificates is not None:
+        yield gauge(
+            "kvs_certificate_expires_timestamp_seconds",
+            "When the first certificate of this node's TLS chain expires, the CA "
+            "included, in seconds since the epoch; 0 if it had when it was read.",
+            certificates.expires(),
+        )

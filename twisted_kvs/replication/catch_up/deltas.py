@@ -14,6 +14,7 @@ R15, roles; R28, lost writes; R41, links between sites.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import KW_ONLY, dataclass
 
 from msgspec.structs import replace
@@ -45,6 +46,7 @@ from twisted_kvs.core.messages.peer import (
 )
 from twisted_kvs.core.replica.outcomes import Frontier, Stage
 from twisted_kvs.core.versions import Version
+from twisted_kvs.metrics import Metric, counter
 from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.messaging.polls import Polls
@@ -533,6 +535,14 @@ class Pulls:
         else:
             self._start(peer, [waiter], connect_s, large=large)
         return waiter
+
+    def metrics(self) -> Iterator[Metric]:
+        yield counter(
+            "kvs_pulls",
+            "Deltas that this node has requested outside regular gossip, to fetch "
+            "missing versions at once.",
+            self.pulls,
+        )
 
     def _start(
         self,

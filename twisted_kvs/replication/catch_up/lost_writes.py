@@ -12,6 +12,7 @@ Rule: R28, lost writes.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import KW_ONLY, dataclass
 from typing import NamedTuple
 
@@ -28,6 +29,7 @@ from twisted_kvs.core.names import name_order
 from twisted_kvs.core.queries.feed import until
 from twisted_kvs.core.replica.operations.returned_writes import ReturnedWrites
 from twisted_kvs.core.replica.records.lost_ranges import below
+from twisted_kvs.metrics import Metric, counter
 from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.replica_set import ReplicaSet
 
@@ -209,6 +211,14 @@ class LostWrites:
             "gave up {writes}: no member has these writes any more; their node has "
             "lost its disk, or was removed before it had sent them",
             writes=", ".join(f"{actor}:{n}" for actor, n in sorted(lost.items())),
+        )
+
+    def metrics(self) -> Iterator[Metric]:
+        yield counter(
+            "kvs_lost_writes",
+            "Writes that this node has given up, because no member had them any more; "
+            "see the log.",
+            self.given_up,
         )
 
     def _all_named(self) -> VersionVector:

@@ -14,6 +14,7 @@ R34, garbage collection in CRDTs.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import lru_cache, partial
 
 from attrs import define
@@ -42,6 +43,7 @@ from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.core.names import name_order
 from twisted_kvs.core.replica.crdt_editor import Forgettable, process_of, writer_of
 from twisted_kvs.core.replica.state import Commit
+from twisted_kvs.metrics import Metric, counter, gauge
 from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.api import START, Expiry
@@ -409,6 +411,31 @@ class Compactor:
 
     def stop(self) -> None:
         self._passes.stop()
+
+    def metrics(self) -> Iterator[Metric]:
+        yield counter(
+            "kvs_compacted_keys",
+            "Keys that compaction has changed: it dropped metadata, or worked on a "
+            "deletion.",
+            self.compacted,
+        )
+        yield counter(
+            "kvs_seals",
+            "Deletions that this node has prepared for removal from all replicas.",
+            self.seals,
+        )
+        yield counter(
+            "kvs_doubted_merges",
+            "Versions of counters and collections of which increments or members may "
+            "have been ignored; see the log.",
+            self.doubted,
+        )
+        yield gauge(
+            "kvs_missing_writers",
+            "Writers with missing writes that later writes depend on; blocks "
+            "compaction; see the log.",
+            len(self.missing()),
+        )
 
 
 def _processes(actors: list[Actor]) -> set[bytes]:

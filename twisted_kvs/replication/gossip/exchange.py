@@ -14,7 +14,7 @@ R41, links between sites.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 
@@ -65,7 +65,7 @@ from twisted_kvs.core.messages.peer import (
 )
 from twisted_kvs.core.replica.records.lost_ranges import cuts_id
 from twisted_kvs.core.versions import Version
-from twisted_kvs.metrics import Outcome
+from twisted_kvs.metrics import Metric, Outcome, counter
 from twisted_kvs.replication.catch_up.deltas import DeltaReceiver, DeltaSender, Pulls
 from twisted_kvs.replication.catch_up.lost_writes import LostWrites
 from twisted_kvs.replication.catch_up_state import ExchangeWanted, OwnStanding
@@ -594,6 +594,21 @@ class Exchanges:
             self._log.warn(
                 "message to or from {peer} failed: {error}", peer=peer, error=error
             )
+
+    def metrics(self) -> Iterator[Metric]:
+        yield counter(
+            "kvs_exchanges",
+            "Gossip exchanges that this node has started, by outcome.",
+            self.outcomes,
+            "outcome",
+        )
+        yield counter(
+            "kvs_versions_applied",
+            "Versions received from other nodes and applied: pushed right after the "
+            "write, or fetched later in a delta.",
+            {"push": self.pushed, "delta": self.receiver.applied},
+            "by",
+        )
 
     def _may_log(self, what: str, peer: Name, *, every_s: float) -> bool:
         now = self.runtime.now()

@@ -9,6 +9,7 @@ Rules: R3, write; R55, early answers.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 
@@ -28,7 +29,7 @@ from twisted_kvs.core.errors import DiskFull, WritesLost
 from twisted_kvs.core.formats.wire import WireVector
 from twisted_kvs.core.messages.requests import RequestOptions
 from twisted_kvs.core.messages.results import Rejected
-from twisted_kvs.metrics import Fallback
+from twisted_kvs.metrics import Fallback, Metric, counter
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.pushes.sender import Pushes
 from twisted_kvs.replication.replica_set import ReplicaSet
@@ -53,7 +54,8 @@ class EarlyAnswers:
     def __post_init__(self) -> None:
         self._replica = self.replica_set.replica
         self._committer = committer = self.replica_set.committer
-        self._writes, self._metrics = committer.early, committer.metrics
+        self._writes = committer.early
+        self.answered, self.fallbacks = 0, dict.fromkeys(Fallback, 0)
         self.owed = self._writes.owed
         """Not empty while clients know of writes that are not durable."""
 
@@ -72,9 +74,9 @@ class EarlyAnswers:
         if not self._writes.window_s:
             return None
         if fallback := self._promise(site) if may else Fallback.COMMAND:
-            self._metrics.fallbacks[fallback] += 1
+            self.fallbacks[fallback] += 1
             return None
-        self._metrics.early_answers += 1
+        self.answered += 1
         return self._writes.promised
 
     def for_read(self, site: str) -> WireVector | None:
@@ -180,3 +182,16 @@ class EarlyAnswers:
             for dot in own_writes(seen, self.runtime.me).items():
                 if self.replica_set.copies(dot) < 2:
                     await self.pushes.acknowledged(dot)
+
+    def metrics(self) -> Iterator[Metric]:
+        yield counter(
+            "kvs_early_answers",
+            "Batches of Redis writes that were answered before their commit.",
+            self.answered,
+        )
+        yield counter(
+            "kvs_early_fallbacks",
+            "Those that have waited for their commit in spite of KVS_REDIS_COMMIT_MS.",
+            self.fallbacks,
+            "reason",
+        )

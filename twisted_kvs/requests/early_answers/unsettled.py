@@ -11,7 +11,7 @@ Rule: R55, early answers.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 
@@ -25,7 +25,7 @@ from twisted_kvs.core.formats.wire import WireVector
 from twisted_kvs.core.messages.requests import RequestOptions
 from twisted_kvs.core.messages.results import Rejected, Replied, Result, WriteOutcome
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.metrics import CommitMetrics
+from twisted_kvs.metrics import Metric, counter
 
 
 @dataclass(eq=False, repr=False)
@@ -38,11 +38,11 @@ class UnsettledWrites:
     _: KW_ONLY
     ask: Callable[[RequestOptions], Deferred[Result]]
     """Routes a read of no keys."""
-    metrics: CommitMetrics
 
     def __post_init__(self) -> None:
         self.vector: VersionVector = EMPTY
         self.losses = 0
+        """How often this node has closed its connections because writes were lost."""
         self.on_settled: list[Callable[[VersionVector], None]] = []
         self.on_lost: list[Callable[[], None]] = []
         self._is_wanted = bool(self.runtime.settings.redis_commit_ms)
@@ -72,7 +72,6 @@ class UnsettledWrites:
             self.add(result.early)
         elif isinstance(result, Rejected) and result.code == WritesLost.code:
             self.vector, self.losses = EMPTY, losses + 1
-            self.metrics.early_losses += 1
             self._log.warn(
                 "closing all Redis connections: after a failover, writes that were "
                 "answered before their commit are missing; they return with the old "
@@ -124,3 +123,11 @@ class UnsettledWrites:
         settled: Deferred[bool] = Deferred()
         ensureDeferred(self._try_settle()).chainDeferred(settled)
         return settled.addTimeout(limit_s, self.runtime.clock, lambda *_: False)
+
+    def metrics(self) -> Iterator[Metric]:
+        yield counter(
+            "kvs_early_losses",
+            "Times that this node has closed its Redis connections, because a failover "
+            "has left out writes that were answered before their commit.",
+            self.losses,
+        )

@@ -14,6 +14,7 @@ Rules: R26, feed; R51, client-side caching; R55, early answers.
 from __future__ import annotations
 
 import math
+from collections.abc import Iterator
 from typing import NamedTuple
 
 import msgspec
@@ -37,6 +38,7 @@ from twisted_kvs.core.messages.results import Entry, Rejected, Watched
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Checkpoint, Payload, join_payloads
 from twisted_kvs.core.queries.feed import Feed, FeedPage, Place, from_reader
 from twisted_kvs.core.versions import etag
+from twisted_kvs.metrics import Metric, counter, gauge
 from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.requests.freshness.causal_fetch import CausalFetch
@@ -342,6 +344,21 @@ class Watches:
                 lambda failure: self._log.failure("internal error", failure=failure)
             )
         return waiting
+
+    def metrics(self) -> Iterator[Metric]:
+        yield counter(
+            "kvs_watch_lines", "Lines sent to readers of the feed.", self.lines
+        )
+        yield counter(
+            "kvs_watch_resets",
+            "Readers that had to discard their copy, new ones included.",
+            self.resets,
+        )
+        yield gauge(
+            "kvs_watch_lag_seconds",
+            "How long ago the slowest reader had received everything.",
+            self.lag_s(),
+        )
 
     async def _relay(self) -> None:
         """

@@ -15,7 +15,7 @@ Rules: R3, write; R14, read; R20, retired actors; R39, sites.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import filterfalse
 
@@ -33,6 +33,7 @@ from twisted_kvs.core.causality import (
 )
 from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.gc.retired_actors import has_marker
+from twisted_kvs.metrics import Metric, counter
 from twisted_kvs.replication.catch_up.deltas import Pulls
 from twisted_kvs.replication.gossip.exchange import Exchanges
 from twisted_kvs.replication.replica_set import ReplicaSet
@@ -135,10 +136,10 @@ class CausalFetch:
         """
         now, vv = self.runtime.now(), self.replica_set.replica.durable.vv
         wanted = {}
-        for actor, counter in missing.items():
+        for actor, last in missing.items():
             lost, until = self._lost.get(actor, (0, 0.0))
-            if until < now or counter < lost or vv.get(actor, 0) >= lost:
-                wanted[actor] = counter
+            if until < now or last < lost or vv.get(actor, 0) >= lost:
+                wanted[actor] = last
         return wanted
 
     def remember_lost(self, missing: VersionVector) -> None:
@@ -149,8 +150,16 @@ class CausalFetch:
         if len(self._lost) + len(missing) > LOST_ACTORS_MAX:
             self._lost.clear()
         until = self.runtime.now() + self.runtime.settings.lost_dots_s
-        for actor, counter in missing.items():
-            self._lost[actor] = (counter, until)
+        for actor, last in missing.items():
+            self._lost[actor] = (last, until)
+
+    def metrics(self) -> Iterator[Metric]:
+        yield counter(
+            "kvs_causal_fetches",
+            "Requests that waited for writes that their client had seen and this node "
+            "had not received.",
+            self.fetches,
+        )
 
 
 @define(eq=False, repr=False, slots=False)

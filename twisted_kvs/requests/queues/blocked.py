@@ -8,6 +8,7 @@ Rule: R44, blocked clients.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from itertools import count
 from typing import Protocol
 
@@ -16,6 +17,7 @@ from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.core.messages.peer import Served, ServedAnswer
 from twisted_kvs.core.messages.requests import Ticket
 from twisted_kvs.core.payload import Payload
+from twisted_kvs.metrics import Metric, gauge
 from twisted_kvs.requests.early_answers.unsettled import UnsettledWrites
 
 BLOCKED_MAX = 5000
@@ -88,3 +90,10 @@ class BlockedClients:
                 self._unsettled.add(served.early)
                 blocked.serve(outcome, Payload(served.vector, served.lamport))
         return ServedAnswer(self._runtime.boot_id)
+
+    def metrics(self) -> Iterator[Metric]:
+        yield gauge(
+            "kvs_blocked_clients",
+            "Clients of this node that wait in a blocking command, such as BRPOP.",
+            len(self),
+        )

@@ -6,7 +6,7 @@ Rules: R43, pops; R52, long steps.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import KW_ONLY, dataclass, field
 from itertools import groupby, islice, takewhile
 
@@ -26,6 +26,7 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import has_any_value
+from twisted_kvs.metrics import Metric, counter
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.primary import PrimaryOrder
 
@@ -109,6 +110,14 @@ class Redelivery:
             if origin not in self._asking:
                 self._asking.add(origin)
                 ensureDeferred(self._settle(origin, ages_s))
+
+    def metrics(self) -> Iterator[Metric]:
+        yield counter(
+            "kvs_restored_elements",
+            "Popped elements that this node has put back, because their delivery was "
+            "not confirmed; each may be handed out twice.",
+            self.restored,
+        )
 
     def _scan(self) -> None:
         first, self._unscanned = self._unscanned, None

@@ -10,6 +10,7 @@ Rule: R12, stable.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterator
 from itertools import dropwhile
 from typing import NamedTuple
 
@@ -19,6 +20,7 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, Name, leq, meet
 from twisted_kvs.eviction.evictor import Evictor
+from twisted_kvs.metrics import Metric, gauge
 from twisted_kvs.replication.compaction.compactor import Compactor
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
@@ -114,6 +116,33 @@ class OutageTrends:
         if order.is_primary or order.queue()[:1] not in ([], [members.me]):
             return None
         return self._runtime.now() - self._had_primary_at
+
+    def metrics(self) -> Iterator[Metric]:
+        blocked, peers = self.blocked_s(), sorted(self._members.peers)
+        # The second one is its first name, which dashboards may still use.
+        for name in "kvs_compaction_blocked_seconds", "kvs_compaction_held_up_seconds":
+            yield gauge(
+                name,
+                "How long a member has blocked compaction by not confirming writes, or "
+                "0; deleted keys keep using space meanwhile.",
+                {peer: blocked.get(peer, 0.0) for peer in peers},
+                "peer",
+            )
+        yield gauge(
+            "kvs_compaction_waiting_bytes",
+            "Size of what is stored only because compaction has not removed it, about.",
+            self.waiting_bytes(),
+        )
+        yield gauge(
+            "kvs_store_growth_bytes_per_second",
+            "Growth of the store's files in the last hour; 0 if they have not grown.",
+            self.growth_bytes_per_s(),
+        )
+        yield gauge(
+            "kvs_has_primary",
+            "1 while this node is or reaches a primary; with sites, that of its site.",
+            self.no_primary_s() is None,
+        )
 
     def _note_blocking_members(self) -> None:
         replica_set, blocked = self._replica_set, self._compactor.blocked_by()

@@ -1,5 +1,5 @@
 """
-What a node reports about itself: the fields of ``GET /kvs/status``, and its metrics.
+What a node reports about itself: ``GET /kvs/status``, and figures for ``INFO``.
 
 The status is not part of the API for clients: fields may be added at any time.
 
@@ -8,6 +8,7 @@ Rules: R29, protocol version; R37, nodes that join by themselves.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Literal
 
@@ -17,23 +18,15 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector, as_dict, leq
-from twisted_kvs.core.gc.usage import Usage
-from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.core.release import RELEASE
 from twisted_kvs.eviction.evictor import Evictor
-from twisted_kvs.metrics import CommitMetrics
-from twisted_kvs.replication.catch_up.deltas import DeltaReceiver, Pulls
-from twisted_kvs.replication.catch_up.lost_writes import LostWrites
+from twisted_kvs.metrics import Metric, gauge
 from twisted_kvs.replication.catch_up.seed_join import SeedJoin
 from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.compaction.compactor import Compactor
-from twisted_kvs.replication.gossip.exchange import Exchanges
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
-from twisted_kvs.requests.feed.watching import Watches
-from twisted_kvs.requests.freshness.causal_fetch import CausalFetch
 from twisted_kvs.requests.majority.keys import MajorityKeys
-from twisted_kvs.requests.queues.redelivery import Redelivery
 from twisted_kvs.requests.steps.pattern_advice import PatternAdvice
 
 from .outage_trends import OutageTrends, full_in_s
@@ -41,62 +34,14 @@ from .outage_trends import OutageTrends, full_in_s
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoreFigures:
-    """The size and health of a node's store."""
+    """What ``INFO`` shows of a node's store."""
 
-    versions: int
     size_bytes: int
-    usage: Usage
     data_bytes: int
     """What counts for the cap: the keys and values that clients can read."""
     evicted_keys: int
-    dropped_writes: int
-    at_cap: bool
-    """Whether writes are refused because of the cap on the data."""
-    disk: tuple[int, int] | None
-    """The free and the total bytes of the store's disk; None if it has none."""
-    damaged_values: int
-    disk_full: bool
     commits_fail: bool
     """Whether commits fail, because the disk is full or the store is locked."""
-    commits: CommitMetrics
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Figures:
-    """The counters and gauges of a node; ``metrics_api.py`` describes each."""
-
-    store: StoreFigures
-    watch_lines: int
-    watch_resets: int
-    watch_lag_s: float
-    restored_elements: int
-    exchanges: dict[str, int]
-    versions_applied: dict[str, int]
-    pulls: int
-    causal_fetches: int
-    hash_mismatches: int
-    auth_file_mismatches: int
-    cap_mismatches: int
-    key_pattern_mismatches: int
-    libraries_at_risk: int
-    majority_keys_wait: bool
-    standing: Standing
-    lags_s: dict[str, float]
-    clocks_ahead_s: dict[str, float]
-    compacted_keys: int
-    seals: int
-    doubted_merges: int
-    compaction_blocked_s: dict[str, float]
-    compaction_waiting_bytes: int
-    growth_bytes_per_s: float
-    has_primary: bool
-    missing_writers: int
-    lost_writes: int
-    site: str
-    peer_sites: dict[str, str]
-    site_primaries: dict[str, str]
-    round_trips_s: dict[str, float]
-    undiallable: dict[str, bool]
 
 
 @define(eq=False, repr=False, slots=False)
@@ -110,35 +55,19 @@ class Reports:
     _protocol: CommonProtocol
     _primary_order: PrimaryOrder
     _seed_join: SeedJoin
-    _exchanges: Exchanges
-    _receiver: DeltaReceiver
-    _pulls: Pulls
     _compactor: Compactor
     _evictor: Evictor
-    _lost_writes: LostWrites
-    _fetch: CausalFetch
-    _watches: Watches
-    _redelivery: Redelivery
     _trends: OutageTrends
     _advice: PatternAdvice
     _majority: MajorityKeys
 
     def store(self) -> StoreFigures:
         """Return the size and health of the store."""
-        storage, committer = self._replica_set.storage, self._replica_set.committer
         return StoreFigures(
-            versions=storage.count(),
-            size_bytes=storage.size_bytes,
-            usage=storage.usage,
+            size_bytes=self._replica_set.storage.size_bytes,
             data_bytes=self._evictor.data_bytes,
             evicted_keys=self._evictor.evicted,
-            dropped_writes=self._evictor.outdated.dropped,
-            at_cap=self._evictor.refuses,
-            disk=storage.disk_space(),
-            damaged_values=storage.damaged,
-            disk_full=committer.disk_full,
-            commits_fail=committer.full,
-            commits=committer.metrics,
+            commits_fail=self._replica_set.committer.full,
         )
 
     def lags_s(self) -> dict[str, float]:
@@ -149,57 +78,6 @@ class Reports:
         peers = sorted(self._members.peers)
         lags = {peer: self._replica_set.lag_s(peer) for peer in peers}
         return {peer: lag for peer, lag in lags.items() if lag is not None}
-
-    def figures(self) -> Figures:
-        """Return the values of the node's metrics."""
-        replica_set, compactor = self._replica_set, self._compactor
-        exchanges, watches = self._exchanges, self._watches
-        peers, blocked = sorted(self._members.peers), self._trends.blocked_s()
-        compared = map(self._compare_auth_file, peers)
-        sites = self._members.sites
-        return Figures(
-            store=self.store(),
-            watch_lines=watches.lines,
-            watch_resets=watches.resets,
-            watch_lag_s=watches.lag_s(),
-            restored_elements=self._redelivery.restored,
-            exchanges={one.value: n for one, n in exchanges.outcomes.items()},
-            versions_applied={
-                "push": exchanges.pushed,
-                "delta": self._receiver.applied,
-            },
-            pulls=self._pulls.pulls,
-            causal_fetches=self._fetch.fetches,
-            hash_mismatches=replica_set.hash_mismatches,
-            auth_file_mismatches=sum(one not in {"same", None} for one in compared),
-            cap_mismatches=len(self._evictor.other_caps()),
-            key_pattern_mismatches=len(self._advice.others()),
-            libraries_at_risk=len(self._advice.at_risk),
-            majority_keys_wait=self._majority_obstacle() is not None,
-            standing=self._standing.level,
-            lags_s=self.lags_s(),
-            clocks_ahead_s={peer: replica_set.of(peer).clock_ahead_s for peer in peers},
-            compacted_keys=compactor.compacted,
-            seals=compactor.seals,
-            doubted_merges=compactor.doubted,
-            compaction_blocked_s={peer: blocked.get(peer, 0.0) for peer in peers},
-            compaction_waiting_bytes=self._trends.waiting_bytes(),
-            growth_bytes_per_s=self._trends.growth_bytes_per_s(),
-            has_primary=self._trends.no_primary_s() is None,
-            missing_writers=len(compactor.missing()),
-            lost_writes=self._lost_writes.given_up,
-            site=self._runtime.settings.site,
-            peer_sites={
-                peer: site for peer in peers if (site := self._members.site_of(peer))
-            },
-            site_primaries={
-                s: name for s in self._sites() if (name := self._primary(s))
-            },
-            round_trips_s={
-                p: trip_s for p in peers if (trip_s := sites.round_trip_s(p))
-            },
-            undiallable={p: p in self._members.undiallable() for p in peers},
-        )
 
     def _sites(self) -> dict[str, list[Name]]:
         """Return the members of each site that this node has heard of."""
@@ -294,6 +172,31 @@ class Reports:
             "hash_mismatches": replica_set.hash_mismatches,
             "peers": {peer: self._peer(peer) for peer in sorted(members.peers)},
         }
+
+    def metrics(self) -> Iterator[Metric]:
+        yield gauge(
+            "kvs_replication_lag_seconds",
+            "Age of the oldest write of this node that a replica has not confirmed.",
+            self.lags_s(),
+            "peer",
+        )
+        compared = map(self._compare_auth_file, self._members.peers)
+        yield gauge(
+            "kvs_auth_file_mismatches",
+            "Members whose auth file has other secrets than this one, or is missing.",
+            sum(one not in {"same", None} for one in compared),
+        )
+        yield gauge(
+            "kvs_site_primary",
+            "1 for the primary of a site, as this node sees it.",
+            {
+                (site, name): 1
+                for site in self._sites()
+                if (name := self._primary(site))
+            },
+            "site",
+            "primary",
+        )
 
     def _data(self) -> dict[str, object]:
         settings, evictor = self._runtime.settings, self._evictor

@@ -10,7 +10,7 @@ Rule: R48, ordered keys and ids.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from twisted.logger import Logger
 
@@ -21,6 +21,7 @@ from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.keys.databases import is_marked
 from twisted_kvs.core.settings import Settings
+from twisted_kvs.metrics import Metric, gauge
 from twisted_kvs.replication.replica_set import ReplicaSet
 
 _MARKERS = re.compile("|".join([one.marker for one in LIBRARIES])).fullmatch
@@ -95,6 +96,18 @@ class PatternAdvice:
                 found = len(key) <= _KEY_LENGTH_MAX and _MARKERS(key, is_marked(key))
                 if found and _is_certain(found, keys) and self._warn(found):
                     self._gossiped.append(key)
+
+    def metrics(self) -> Iterator[Metric]:
+        yield gauge(
+            "kvs_key_pattern_mismatches",
+            "Members with other key patterns than this node.",
+            len(self.others()),
+        )
+        yield gauge(
+            "kvs_libraries_at_risk",
+            "Queue libraries that this node has seen without their key patterns.",
+            len(self.at_risk),
+        )
 
     def _warn(self, found: re.Match[str]) -> bool:
         """Log the patterns that a library lacks; False if there is nothing new."""

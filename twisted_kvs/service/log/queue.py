@@ -13,7 +13,7 @@ from __future__ import annotations
 import os
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from threading import Condition, Thread
 from typing import NamedTuple
@@ -22,6 +22,7 @@ from twisted.logger import ILogObserver, LogEvent, LogLevel
 from zope.interface import implementer
 
 from twisted_kvs.clock import seconds
+from twisted_kvs.metrics import Metric, counter
 
 QUEUE_CHARS_MAX = 2 * 2**20
 """Limit for the waiting lines: about 15,000 of the usual length."""
@@ -143,6 +144,14 @@ class LogQueue:
             self.finish()
         finally:
             os._exit(status)
+
+    def metrics(self) -> Iterator[Metric]:
+        yield counter(
+            "kvs_log_lines_dropped",
+            "Lines that were lost because the log was blocked or could not be written; "
+            "group 0 also counts those of the launcher.",
+            self.dropped,
+        )
 
     def _wait(self, limit_s: float) -> bool:
         began, waited_s = seconds(), self._waited_s or 0.0

@@ -9,21 +9,20 @@ from __future__ import annotations
 from collections.abc import Iterator
 from heapq import nlargest
 
-from prometheus_client.core import GaugeMetricFamily, Metric
-from prometheus_client.registry import Collector
-
 from twisted_kvs.core.keys.databases import database_and_name
-from twisted_kvs.requests.local.consumer_lag import ConsumerLag
+from twisted_kvs.metrics import Metric, gauge
+from twisted_kvs.requests.local.consumer_lag import Backlog, ConsumerLag
 
 NAMED_MAX = 100
 """Limit for the series of one metric."""
+_LABELS = "db", "stream", "consumer_group"
 _COUNTED = {
     "lag": "Entries that a consumer group has not been given",
     "pending": "Entries that a consumer group has been given and has not acknowledged",
 }
 
 
-class BacklogCollector(Collector):
+class BacklogCollector:
     """Collects the metrics of consumer groups; there are none without groups."""
 
     def __init__(self, backlogs: ConsumerLag) -> None:
@@ -31,27 +30,28 @@ class BacklogCollector(Collector):
         self.shows_names = False
         """Whether the client of the running scrape may read all keys."""
 
-    def collect(self) -> Iterator[Metric]:
+    def metrics(self) -> Iterator[Metric]:
         if not (backlogs := self._backlogs.count()):
             return
-        yield GaugeMetricFamily(
-            "kvs_consumer_groups", "Consumer groups of streams.", len(backlogs)
-        )
+        yield gauge("kvs_consumer_groups", "Consumer groups of streams.", len(backlogs))
         for field, what in _COUNTED.items():
             counts = [getattr(one, field) for one in backlogs]
             name = f"kvs_consumer_groups_{field}_entries"
-            yield GaugeMetricFamily(name, f"{what}; the sum of all.", sum(counts))
+            yield gauge(name, f"{what}; the sum of all.", sum(counts))
             if not self.shows_names:
                 continue
-            named = GaugeMetricFamily(
+            most = nlargest(NAMED_MAX, zip(counts, backlogs, strict=True))
+            yield gauge(
                 f"kvs_consumer_group_{field}_entries",
                 f"{what}; of the {NAMED_MAX} groups with the most.",
-                labels=["db", "stream", "consumer_group"],
+                {_labels(one): count for count, one in most},
+                *_LABELS,
             )
-            for count, one in nlargest(NAMED_MAX, zip(counts, backlogs, strict=True)):
-                db, stream = database_and_name(one.key)
-                named.add_metric([str(db), _label(stream), _label(one.group)], count)
-            yield named
+
+
+def _labels(backlog: Backlog) -> tuple[str, str, str]:
+    db, stream = database_and_name(backlog.key)
+    return str(db), _label(stream), _label(backlog.group)
 
 
 def _label(name: bytes) -> str:

@@ -9,10 +9,10 @@ Invariant: all are answered at once, even by an overloaded node (see ``Right.NON
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from twisted_kvs.core.errors import KVSError
-from twisted_kvs.metrics import Kind
+from twisted_kvs.metrics import Kind, Metric, gauge
 from twisted_kvs.web.api import Answer
 from twisted_kvs.web.app import answers, app
 from twisted_kvs.web.messages.bodies import to_json
@@ -67,3 +67,10 @@ class HealthApi:
         if not self._is_primary():
             raise NotReady("this node is ready, but it is not the primary")
         return _PRIMARY
+
+    def metrics(self) -> Iterator[Metric]:
+        yield gauge(
+            "kvs_ready",
+            "1 while this node is ready for clients, as /health/ready says.",
+            self._obstacle() is None,
+        )
