@@ -273,4 +273,5 @@ class AdviceTests(SitesCase):
             for node in self.nodes():
                 table = status_table(node.reports.status())
                 self.assertEqual(table.count("HAS OTHER KEY PATTERNS"), count)
-                self.assertEqual(node.reports.figures().key_pattern_mismatches, count)
+                metrics = {one.name: one.value for one in node.metrics()}
+                self.assertEqual(metrics["kvs_key_pattern_mismatches"], count)

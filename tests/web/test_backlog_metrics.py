@@ -82,7 +82,9 @@ class BacklogTests(MetricsCase):
 
     def test_names_need_a_token(self) -> None:
         """With an auth file, other clients get only the sums."""
-        fake = SimpleNamespace(decode=lambda header: decode_header(header, [SECRET]))
+        fake = SimpleNamespace(
+            decode=lambda header: decode_header(header, [SECRET]), decode_link=None
+        )
         self.auth_file = cast(AuthFile, fake)
         self.begin()
         later_s = 2 * NOW_S
