@@ -48,7 +48,7 @@ class EarlyCase(SitesCase):
     def assert_waits(self, command: str, why: Fallback) -> None:
         self.lines[0].ask(*command.split(), limit_s=5)
         self.assertFalse(self.node(0).early.owed)
-        self.assertEqual(self.node(0).committer.metrics.fallbacks[why], 1)
+        self.assertEqual(self.node(0).early.fallbacks[why], 1)
 
     def assert_closed(self, line: SimulatedRedisClient) -> None:
         self.assertTrue(self.cluster.advance(8, until=lambda: line.closed))
