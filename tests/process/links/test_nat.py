@@ -132,6 +132,7 @@ class NatTests(ShopsCase):
             return bool(self.office.ask("LLEN", "orders") > length)
 
         for sent, order in enumerate(orders, 1):
+            self.network.heal()
             self.router.filter(*rules)
             until("the orders leave", lambda: not shop.queue("orders"))
             before = self.office.ask("LLEN", "orders")
@@ -140,7 +141,9 @@ class NatTests(ShopsCase):
             self.router.filter(*rules, LOSE_ANSWERS)
             shop.ask("LPUSH", "orders", order)
             try:
-                wait_until("the order arrives", partial(has_more_than, before), 2)
+                # A split office may have to fail over first.
+                limit_s = 10 if len(self.hosts) > 1 else 2
+                wait_until("the order arrives", partial(has_more_than, before), limit_s)
             except FailTest:
                 continue  # The link needed a new connection, whose handshake is lost.
             self.assertEqual(shop.queue("orders"), [order])
@@ -153,8 +156,10 @@ class NatTests(ShopsCase):
         jobs = [f"{n} {'x' * 1000}" for n in range(JOBS)]
 
         def kill_primary() -> None:
-            first, second = shop.nodes
-            until("the first node runs the link", lambda: "is live" in first.log_text)
+            # Either node may have become the primary.
+            first, second = sorted(
+                shop.nodes, key=lambda node: -node.log_text.count("the link's rule")
+            )
             known = len(second.log_text)
             first.kill()
             shop.asked = second

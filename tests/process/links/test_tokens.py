@@ -161,7 +161,7 @@ class RevocationTests(TokenCase):
             stream.read()
         self.assert_ended(shop, "the token of shop37 is revoked")
         until("the shop leaves the status", lambda: not office.links())
-        office.ask("DEL", "shop37:sale:probe")
+        until("its keys are free", lambda: office.ask("DEL", "shop37:sale:probe"))
 
     def test_by_token(self) -> None:
         """The file's token also revokes its renewals; the name can get a new file."""
