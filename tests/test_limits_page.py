@@ -28,7 +28,7 @@ from twisted_kvs.requests.queues import blocked
 from twisted_kvs.resp import reader, tracing
 from twisted_kvs.resp.commands import listings, multi, sessions, tracking
 from twisted_kvs.resp.connection import connection as redis_connection
-from twisted_kvs.resp.connection import overload
+from twisted_kvs.resp.connection import input_memory as overload
 from twisted_kvs.resp.subscriptions import channels
 from twisted_kvs.resp.subscriptions.tracking import READ_MAX, TRACKED_BYTES_MAX
 from twisted_kvs.web import client_api

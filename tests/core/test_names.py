@@ -13,8 +13,8 @@ from twisted_kvs.core.causality import Name, make_actor
 from twisted_kvs.core.errors import BadName
 from twisted_kvs.core.names import (
     HOST_CHARACTERS_MAX,
+    ip_version,
     is_actor,
-    is_ip,
     is_loopback,
     is_name,
     name_order,
@@ -129,7 +129,7 @@ class ParseNameTests(SynchronousTestCase):
         """Letters' case and the zeros of an IPv6 address do not matter."""
         host, port = split_name(name)
         self.assertEqual(parse_name(name.upper()), name)
-        if is_ip(name) == 6:
+        if ip_version(name) == 6:
             long = ipaddress.IPv6Address(host).exploded
             self.assertEqual(parse_name(f"[{long}]:{port}"), name)
 
@@ -206,7 +206,7 @@ class NameOrderTests(SynchronousTestCase):
 
 
 class NamePartsTests(SynchronousTestCase):
-    """``split_name``, ``is_ip``, ``is_loopback`` and ``is_actor``."""
+    """``split_name``, ``ip_version``, ``is_loopback`` and ``is_actor``."""
 
     def test_host_and_port_are_told_apart(self) -> None:
         """A host comes without brackets, as one connects to it."""
@@ -223,7 +223,7 @@ class NamePartsTests(SynchronousTestCase):
     def test_the_version_of_ip_is_told(self) -> None:
         """A host name or nonsense has none."""
         names = ["10.0.0.1:80", "[::1]:80", "a:80", "nonsense"]
-        self.assertEqual([is_ip(Name(x)) for x in names], [4, 6, 0, 0])
+        self.assertEqual([ip_version(Name(x)) for x in names], [4, 6, 0, 0])
 
     def test_loopback_addresses_are_known(self) -> None:
         """A node that only its own machine reaches listens there only."""

@@ -13,7 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.memory_network import MemoryNetwork, MemoryTransport
 from tests.startup import configured
-from twisted_kvs.groups.links import Links
+from twisted_kvs.groups.connections import Links
 from twisted_kvs.groups.processes.child import GroupProcess
 from twisted_kvs.groups.processes.layout import lay_out
 from twisted_kvs.slots import SlotRange

@@ -15,7 +15,7 @@ from twisted_kvs.core.errors import (
     Unanswered,
 )
 from twisted_kvs.core.settings import MIB
-from twisted_kvs.groups.links import (
+from twisted_kvs.groups.connections import (
     CALL_S,
     LATE_S,
     SWEEP_S,

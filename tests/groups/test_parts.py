@@ -110,7 +110,7 @@ class CheckpointTests(SynchronousTestCase):
         place = Checkpoint("a", SOME.vector, SOME.vector, "ab")
         own = codec_of(SlotRange(1, 2)).encode_checkpoint(place)
         token = parts_of(SlotRange(0, 2)).glue({1: own}, CHECKPOINT)
-        cut = parts_of(SlotRange(0, 4)).cut_checkpoint(token, prefix="a")
+        cut = parts_of(SlotRange(0, 4)).split_checkpoint(token, prefix="a")
         found = {
             n: codec_of(SlotRange(n, 4)).decode_checkpoint(one, prefix="a")
             for n, one in cut.items()
@@ -118,9 +118,9 @@ class CheckpointTests(SynchronousTestCase):
         self.assertEqual(found, {2: place, 3: place})
         self.assertEqual(prefix_of(token), "a")
         with self.assertRaisesRegex(NotServing, "2 groups, but this one has 1"):
-            parts_of(SlotRange()).cut_checkpoint(token, prefix="a")
+            parts_of(SlotRange()).split_checkpoint(token, prefix="a")
         with self.assertRaisesRegex(BadCheckpoint, "for keys that begin with 'a'"):
-            parts_of(SlotRange(0, 2)).cut_checkpoint(token, prefix="b")
+            parts_of(SlotRange(0, 2)).split_checkpoint(token, prefix="b")
 
     def test_mistaken(self) -> None:
         """A payload in place of a checkpoint is called so, and the reverse."""
@@ -129,7 +129,7 @@ class CheckpointTests(SynchronousTestCase):
             Checkpoint("", SOME.vector, SOME.vector),
         )
         with self.assertRaisesRegex(BadCheckpoint, "this is a causal_payload"):
-            parts.cut_checkpoint(answered(SlotRange(0, 2), [], SOME), prefix="")
+            parts.split_checkpoint(answered(SlotRange(0, 2), [], SOME), prefix="")
         own = codec_of(SlotRange(0, 2)).encode_checkpoint(place)
         with self.assertRaisesRegex(BadPayload, "this is a checkpoint"):
             parts.open([parts.glue({0: own}, CHECKPOINT)])

@@ -7,8 +7,8 @@ from typing import Any
 
 from twisted.internet.task import deferLater
 
-from twisted_kvs.groups import links
-from twisted_kvs.groups.links import CALL_S
+from twisted_kvs.groups import connections as links
+from twisted_kvs.groups.connections import CALL_S
 from twisted_kvs.requests import pubsub
 from twisted_kvs.resp.subscriptions import channels
 from twisted_kvs.resp.topology.master import PROBE_KEPT_S

@@ -18,7 +18,7 @@ import trustme
 
 from tests.certificates import write_certificate
 from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
-from twisted_kvs.groups.links import LATE_S
+from twisted_kvs.groups.connections import LATE_S
 from twisted_kvs.service.open_cluster import OPEN_FILE
 from twisted_kvs.slots import SlotRange
 

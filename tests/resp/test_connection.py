@@ -8,7 +8,7 @@ from twisted_kvs.limits.admission import PortState
 from twisted_kvs.limits.connection_limit import SURPLUS_MAX
 from twisted_kvs.resp.connection.closing import FINISH_S
 from twisted_kvs.resp.connection.connection import COMMAND_S, RedisConnection
-from twisted_kvs.resp.connection.overload import PATIENCE_S
+from twisted_kvs.resp.connection.input_memory import PATIENCE_S
 from twisted_kvs.simulation.world.redis_client import (
     RefusedCommand,
     SimulatedRedisClient,

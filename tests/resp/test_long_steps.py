@@ -13,7 +13,7 @@ from twisted_kvs.cluster import slices
 from twisted_kvs.commands import meter
 from twisted_kvs.core.causality import leq, make_actor
 from twisted_kvs.core.names import parse_name
-from twisted_kvs.core.replica.operations import snapshot_view
+from twisted_kvs.core.replica.operations import step_snapshot as snapshot_view
 from twisted_kvs.core.replica.operations.long_batch import LongBatch
 from twisted_kvs.core.versions import Version
 from twisted_kvs.replication.pushes.causal_delivery import _count_ready

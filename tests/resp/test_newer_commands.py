@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from twisted_kvs.commands.node_state.store_view import NodeParts
+from twisted_kvs.commands.node_state.step_context import NodeParts
 from twisted_kvs.requests.local import store_views
 
 from .redis_case import OneNodeCase, RedisCase

@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.selection import slow
 from twisted_kvs.commands import meter, steps
 from twisted_kvs.commands.keyspace.keyspace import Keyspace
-from twisted_kvs.commands.node_state.store_view import Edit
+from twisted_kvs.commands.node_state.step_context import Edit
 from twisted_kvs.core.messages.requests import Step
 
 from .redis_case import RedisCase

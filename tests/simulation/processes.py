@@ -27,9 +27,9 @@ from twisted_kvs.core.versions import Version
 from twisted_kvs.peers.api import Reply
 from twisted_kvs.replication.catch_up.deltas import DeltaReceiver, DeltaSender
 from twisted_kvs.replication.catch_up.lost_writes import LostWrites
-from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.messaging.polls import Polls
+from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.committer import Committer

@@ -6,7 +6,7 @@ import re
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.web.page import make_page
+from twisted_kvs.web.page import build_web_ui
 
 
 class PageTests(SynchronousTestCase):
@@ -14,23 +14,23 @@ class PageTests(SynchronousTestCase):
 
     def test_policy(self) -> None:
         """Only the page's own scripts run, and no other site can embed the page."""
-        policy = dict(make_page().headers)["Content-Security-Policy"]
+        policy = dict(build_web_ui().headers)["Content-Security-Policy"]
         self.assertIn("default-src 'none'", policy)
         self.assertIn("frame-ancestors 'none'", policy)
         self.assertNotIn("unsafe", policy)
 
     def test_loads_nothing(self) -> None:
         """The page is complete: it works without access to the internet."""
-        text = make_page().body.decode()
+        text = build_web_ui().body.decode()
         self.assertEqual(re.findall(r"""(?:src|href)=["'](?!#|data:)""", text), [])
 
     def test_no_sinks(self) -> None:
         """The page never turns text into markup or code."""
-        text = make_page().body.decode()
+        text = build_web_ui().body.decode()
         sinks = r"innerHTML\s*\+?=[^=]|outerHTML|insertAdjacentHTML|eval\(|Function\("
         self.assertEqual(re.findall(sinks, text), [])
 
     def test_names_of_nodes(self) -> None:
         """An address cannot add markup to the page."""
-        text = make_page(('a:1"><script>',)).body.decode()
+        text = build_web_ui(('a:1"><script>',)).body.decode()
         self.assertIn('data-nodes="a:1&quot;&gt;&lt;script&gt;"', text)

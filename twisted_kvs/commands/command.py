@@ -94,7 +94,7 @@ class Target(NamedTuple):
         return self.stores if self.find(words) else StepKind.READS
 
 
-class KeyPlaces(NamedTuple):
+class KeyPositions(NamedTuple):
     """
     The positions of the keys among a command's arguments, counted from 1.
 
@@ -137,7 +137,7 @@ class Command(NamedTuple, Generic[_Subject, _Result]):
     """The number of arguments, name included; negative: at least so many."""
     run: Callable[[_Subject, Args], _Result]
     kind: Kind = Kind.OTHER
-    keys: KeyPlaces | None = None
+    keys: KeyPositions | None = None
     """
     Which arguments are keys.  A command with keys is a function of a ``Keyspace``; one
     without (None) is a function of the client's connection.

@@ -20,13 +20,13 @@ from twisted_kvs.core.messages.requests import Horizons, ListRead
 
 from .keyspace.keyspace import Keyspace
 from .node_state.list_reads import Ranges, RequestReads, carried, carrying, united
-from .sequences.sequence import SequenceDraft, SequenceView
+from .sequences.sequence import SequenceDraft, SequenceReader
 from .sequences.tracks import Element
 
 _WRITER_BYTES = TAG_BYTES - STAMP_BYTES
 
 
-def note_read(keyspace: Keyspace, sequence: SequenceView, count: int) -> None:
+def note_read(keyspace: Keyspace, sequence: SequenceReader, count: int) -> None:
     """Record that a client has read ``count`` elements, or learned an index."""
     reads, key = keyspace.list_reads, sequence.key
     if reads is None or not count:
@@ -92,7 +92,7 @@ def element_as_read(
     return sequence.at(index)
 
 
-def _horizons(sequence: SequenceView, history: History) -> Horizons:
+def _horizons(sequence: SequenceReader, history: History) -> Horizons:
     """Return which changes a list has seen, also those that have left no element."""
     seen = {w: stamp + 1 for w, stamp in history.seen.items() if is_process(w)}
     # Only their elements name the writers that the history has folded (R34).
@@ -100,7 +100,7 @@ def _horizons(sequence: SequenceView, history: History) -> Horizons:
 
 
 def _late(
-    reads: RequestReads, sequence: SequenceView, history: History, record: ListRead
+    reads: RequestReads, sequence: SequenceReader, history: History, record: ListRead
 ) -> Ranges:
     """Return the elements that are late for the last read of a record."""
     horizons, reach = record.latest, record.reach

@@ -39,9 +39,9 @@ from .keyspace.keyspace import Keyspace
 from .keyspace.pages import PagedItems
 from .late_elements import note_read
 from .meter import Meter
-from .node_state.store_view import Edit, StoreView
+from .node_state.step_context import Edit, StepContext
 from .replies import RedisError, Reply
-from .sequences.copies import GROUP_COPY, GroupCopy, copies_in, copy_in
+from .sequences.copies import GROUP_COPY, FlatGroup, copies_in, copy_in
 from .sequences.group_pages import group_page
 from .sequences.stream_ids import ID_BYTES, id_at, id_text, last_id
 from .sequences.tracks import Element
@@ -69,7 +69,7 @@ class Excerpt(NamedTuple):
     """How many elements precede the excerpt.  If any do, writing it appends."""
     after: int = 0
     """How many elements follow the excerpt of a read."""
-    groups: tuple[tuple[bytes, GroupCopy], ...] = ()
+    groups: tuple[tuple[bytes, FlatGroup], ...] = ()
     """In an import: parts of a stream's consumer groups, with their names.  Each counts
     as an element, so that the next excerpt appends also to a stream without entries."""
 
@@ -162,7 +162,7 @@ def read_first(keyspace: Keyspace, key: str, kind: ValueKind) -> Excerpt:
 
 
 def write_excerpts(
-    store_view: StoreView, values: Iterable[tuple[str, bytes | None, int]]
+    store_view: StepContext, values: Iterable[tuple[str, bytes | None, int]]
 ) -> dict[str, Edit]:
     """
     Return the values and rows that store the excerpts and portions of a batch.

@@ -138,7 +138,7 @@ def is_actor(text: str) -> bool:
     return len(text) <= _ACTOR_CHARACTERS_MAX and _cached_is_actor(text)
 
 
-def is_ip(name: Name) -> int:
+def ip_version(name: Name) -> int:
     """Return 4 or 6 for a name with an IPv4 or IPv6 address, 0 for any other text."""
     return {_V4: 4, _V6: 6}.get(_order(name)[0], 0)
 

@@ -38,9 +38,9 @@ from twisted_kvs.core.settings import MIB
 from twisted_kvs.core.values import EMPTIED, merges
 from twisted_kvs.core.versions import Antichain, Version, visible
 from twisted_kvs.metrics import Metric, counter, gauge
-from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.compaction.compactor import Compactor
 from twisted_kvs.replication.messaging.messenger import Messenger
+from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.replica_set import TIER, ReplicaSet
 from twisted_kvs.storage.api import END, Expiry, VersionSummary, is_full
 

@@ -32,7 +32,7 @@ from twisted_kvs.core.messages.peer import (
 )
 from twisted_kvs.core.versions import Version, has_crdt
 from twisted_kvs.metrics import Metric, counter
-from twisted_kvs.replication.compaction.during_outage import AbsenceCompaction
+from twisted_kvs.replication.compaction.absence import AbsenceCompaction
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.api import (

@@ -14,7 +14,7 @@ from twisted_kvs.commands.table import CATALOG, MERGE
 from twisted_kvs.core.errors import KVSError, Unanswered
 from twisted_kvs.requests.api import NodeApi
 
-from .links import Links, Procedure
+from .connections import Links, Procedure
 
 # Its limit outlasts a failover.
 _MERGE: Procedure[str, None] = Procedure("merge", str, None, limit_s=15)

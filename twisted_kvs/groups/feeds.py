@@ -31,7 +31,7 @@ from twisted_kvs.requests.feed.watching import CATCH_UP_S, CHECKPOINT_S, Watch
 from twisted_kvs.web.messages.bodies import CheckpointLine, ResetLine, to_json
 from twisted_kvs.web.messages.feed import FeedLines
 
-from .links import CALL_S, Links, Procedure, gather
+from .connections import CALL_S, Links, Procedure, gather
 from .parts import CHECKPOINT, GroupParts
 
 PAGE_S = CHECKPOINT_S + 2 * CATCH_UP_S + CALL_S
@@ -139,7 +139,7 @@ class MergedFeed:
         since, prefix = self._watch_options.since, self._watch_options.prefix
         places = dict.fromkeys(self._groups, since)
         if since not in ("", NOW):
-            places = self._parts.cut_checkpoint(since, prefix=prefix)
+            places = self._parts.split_checkpoint(since, prefix=prefix)
         await self._open(places if len(places) == len(self._groups) else {})
 
     async def _open(self, places: dict[int, str]) -> None:

@@ -32,7 +32,7 @@ from twisted_kvs.slots import SlotRange, slot_of_key
 from twisted_kvs.web.bulk.target import BatchResult, NodeTarget
 
 from .catalogs import spread_catalog
-from .links import Links, Procedure, gather
+from .connections import Links, Procedure, gather
 from .parts import GroupParts
 
 _T = TypeVar("_T")

@@ -26,7 +26,7 @@ from twisted_kvs.web.operators.conflicts_api import LostWrites
 from twisted_kvs.web.operators.group_metrics import join_metrics
 from twisted_kvs.web.port.request import HttpRequest
 
-from .links import Links, Procedure, gather
+from .connections import Links, Procedure, gather
 from .relay import HTTP, LONG_HTTP, Relayed, relay
 from .reports import machine_activity, machine_status
 from .router import OfMachine

@@ -76,7 +76,7 @@ class GroupParts:
         payloads = [self._codec(signer).decode(part) for signer, part in parts]
         return self._codec(label).encode(join_payloads(payloads))
 
-    def cut_checkpoint(self, token: str, *, prefix: str) -> dict[int, str]:
+    def split_checkpoint(self, token: str, *, prefix: str) -> dict[int, str]:
         """Split a checkpoint of the change feed of ``prefix`` into a part per group."""
         parts = {}
         for label, part in _labelled(token, CHECKPOINT):

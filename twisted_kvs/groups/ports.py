@@ -22,8 +22,8 @@ from twisted_kvs.web.port.request import HttpRequest
 from twisted_kvs.web.port.site import Site
 
 from .catalogs import serve_catalog
+from .connections import Links
 from .feeds import GroupFeeds, MergedFeed
-from .links import Links
 from .lists import AllGroups, serve_lists
 from .machine_api import machine_operations
 from .parts import GroupParts

@@ -22,7 +22,7 @@ from twisted_kvs.web.port.answering import refusal, respond
 from twisted_kvs.web.port.connections import Connections
 from twisted_kvs.web.port.request import HttpRequest, Right
 
-from .links import CALL_S, Links, Procedure
+from .connections import CALL_S, Links, Procedure
 
 
 class Relayed(NamedTuple):

@@ -20,7 +20,7 @@ from twisted_kvs.slots import slot_of_key
 from twisted_kvs.web.api import Answer
 from twisted_kvs.web.port.request import HttpRequest, Match, Route
 
-from .links import Links
+from .connections import Links
 from .relay import relay
 
 OfMachine: TypeAlias = Mapping[bytes, Callable[[HttpRequest], Deferred[Answer]]]

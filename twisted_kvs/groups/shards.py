@@ -27,7 +27,7 @@ from twisted_kvs.resp.topology.master import PROBE_KEPT_S, QUESTION_S, Address, 
 from twisted_kvs.resp.topology.shards import Shard, Shards
 
 from .catalogs import spread_catalog
-from .links import Links, Procedure, gather
+from .connections import Links, Procedure, gather
 
 SHARD: Procedure[Address, Shard] = Procedure("shard", Address, Shard)
 PUBLISH: Procedure[tuple[bytes, bytes], int] = Procedure(

@@ -48,7 +48,7 @@ for the disk, its answer takes less than the promised second."""
 assert 2 * VALUE_BYTES_MAX < ANSWER_BYTES_MAX
 
 
-class Limited:
+class BoundedCounter:
     """Counts the use of a resource, and raises ``Overloaded`` above its limit."""
 
     def __init__(self, most: int, what: str) -> None:
@@ -126,9 +126,9 @@ class RequestBudget:
     def __init__(
         self, requests_max: int, body_bytes_max: int, what: str = "requests at once"
     ) -> None:
-        self.requests = Limited(requests_max, what)
+        self.requests = BoundedCounter(requests_max, what)
         """The requests in flight, each from the end of its headers to its answer."""
-        self.body_bytes = Limited(body_bytes_max, "bytes for request bodies")
+        self.body_bytes = BoundedCounter(body_bytes_max, "bytes for request bodies")
         """The bytes of request bodies in flight: received, or announced by
         ``Content-Length``."""
 
@@ -163,13 +163,15 @@ class PortState:
     def __init__(self, settings: Settings, clock: IReactorTime) -> None:
         self.settings = settings
         self.turn = LoadShedder(clock)
-        self.heads = Limited(HEAD_BYTES_MAX, "bytes for incomplete request headers")
-        self.answers = Limited(ANSWER_BYTES_MAX, "bytes for unread answers")
+        self.heads = BoundedCounter(
+            HEAD_BYTES_MAX, "bytes for incomplete request headers"
+        )
+        self.answers = BoundedCounter(ANSWER_BYTES_MAX, "bytes for unread answers")
         bytes_max = settings.body_bytes_in_flight_max
         self.clients = RequestBudget(settings.requests_in_flight_max, bytes_max)
         self.peers = RequestBudget(PEER_REQUESTS_MAX, bytes_max)
         self.loads = RequestBudget(LOADS_MAX, sys.maxsize, "bulk loads at once")
-        self.streams = Limited(settings.streams_max, "streams at once")
+        self.streams = BoundedCounter(settings.streams_max, "streams at once")
         self.connection_limit = ConnectionLimit(settings.connections_max)
         self.requests = RequestMetrics()
         self.refused_writes = RefusedWrites(clock)

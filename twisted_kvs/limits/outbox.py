@@ -16,7 +16,7 @@ from twisted.internet.interfaces import ITransport
 
 from twisted_kvs.peers.sockets.tls import TlsConnection, sender_of
 
-from .admission import Limited
+from .admission import BoundedCounter
 
 CLOSE_S = 15.0
 """Time limit for a client to read its answers, plus one second per
@@ -34,7 +34,7 @@ class Outbox:
     """Buffers a connection's answers for one reactor turn, and counts unread bytes."""
 
     def __init__(
-        self, transport: ITransport, unread: Limited, *, now: Callable[[], float]
+        self, transport: ITransport, unread: BoundedCounter, *, now: Callable[[], float]
     ) -> None:
         """
         :param unread: counts the unread answers of all connections.

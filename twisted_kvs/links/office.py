@@ -22,7 +22,7 @@ from twisted_kvs.core.keys.link_rules import LinkRules
 from twisted_kvs.core.messages.requests import Write
 from twisted_kvs.core.messages.results import Watched
 from twisted_kvs.core.queries.linked_keys import SHOPS, SHOPS_VERSION
-from twisted_kvs.limits.admission import Limited
+from twisted_kvs.limits.admission import BoundedCounter
 from twisted_kvs.service.auth_file import AuthFile
 from twisted_kvs.web.api import Answer, Stream
 from twisted_kvs.web.link_api import GZIP
@@ -54,7 +54,7 @@ class Office:
 
     def __init__(self, store: Store, auth_file: AuthFile | None) -> None:
         self._store, self._auth_file = store, auth_file
-        self._calls = Limited(CALLS_MAX, "requests of shops at once")
+        self._calls = BoundedCounter(CALLS_MAX, "requests of shops at once")
         self._next_return = -math.inf
         self._streams: dict[str, list[_Frames]] = {}
         self._pages: WeakKeyDictionary[Watched, Page] = WeakKeyDictionary()

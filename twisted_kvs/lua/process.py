@@ -228,7 +228,7 @@ class LuaProcess:
         """
         Run a Lua script and return its result; ``call`` serves its ``redis.call``.
 
-        ``Lua.run`` in ``commands/node_state/store_view.py`` describes the parameters.
+        ``Lua.run`` in ``commands/node_state/step_context.py`` describes the parameters.
         """
         self._script, self._began = script, time.monotonic()
         try:

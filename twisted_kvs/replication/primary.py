@@ -26,7 +26,7 @@ from collections.abc import Callable, Sequence
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.core.causality import Name, VersionVector, leq
 
-from .catch_up_state import OwnStanding
+from .own_standing import OwnStanding
 from .replica_set import TIER, ReplicaSet
 
 _CATCH_UPS = 2

@@ -47,7 +47,7 @@ from twisted_kvs.metrics import Metric, WriteAges, counter, gauge
 from twisted_kvs.storage.committer import Committer
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 
-from .speculation import Taken
+from .speculation import AppliedPush
 
 TIER = 2**30
 """The places in the failover order come in tiers of this size: replicas with room,
@@ -176,7 +176,7 @@ class ReplicaSet:
     def __attrs_post_init__(self) -> None:
         self._states: dict[Name, PeerState] = {}
         self._digest: tuple[object, bytes] | None = None
-        self.taken: Taken | None = None
+        self.taken: AppliedPush | None = None
         self._shown = EMPTY
         self.clashed = False
         """Whether this node has found foreign writes under its own identity, as after

@@ -43,7 +43,7 @@ def may_take(replica: Replica, versions: list[Version]) -> bool:
     )
 
 
-class Taken(NamedTuple):
+class AppliedPush(NamedTuple):
     """The last speculative push that a replica has applied."""
 
     sender: Name

@@ -42,7 +42,7 @@ from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import visible
-from twisted_kvs.replication.catch_up_state import OwnStanding
+from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 

@@ -45,7 +45,7 @@ from twisted_kvs.core.messages.results import (
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.replication.catch_up.lost_writes import LostWrites
-from twisted_kvs.replication.catch_up_state import OwnStanding
+from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.replica_set import ReplicaSet
 
 from .door import Door
@@ -54,7 +54,7 @@ from .feed.watching import Watches
 from .freshness.causal_fetch import CausalFetch
 from .freshness.staleness import StalenessBound
 from .in_flight import InFlight
-from .local.listing_throttle import PageThrottle
+from .local.listing_throttle import ListingThrottle
 from .local.queries import LocalQueries
 from .request import TOO_BUSY, KeyRequest, Postponed
 from .routing.forwarding import Forwarder
@@ -81,7 +81,7 @@ class ReadRequests:
     _queries: LocalQueries
     _staleness_bound: StalenessBound
     _watches: Watches
-    _throttle: PageThrottle
+    _throttle: ListingThrottle
     _lost_writes: LostWrites
     _in_flight: InFlight
     _early: EarlyAnswers

@@ -34,8 +34,8 @@ from twisted_kvs.core.messages.peer import (
     PeerRequest,
     Refused,
 )
-from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.messaging.messenger import Messenger
+from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.replica_set import ReplicaSet
 
 

@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.messages.peer import RedisAddress
-from twisted_kvs.core.names import is_ip, is_name, split_name
+from twisted_kvs.core.names import ip_version, is_name, split_name
 
 from .configuration.options import Configuration
 
@@ -62,11 +62,11 @@ def _default_name(
     """
     address = address_of(endpoint)
     # Clients may be unable to resolve a host name that the nodes resolve.
-    if address is None or not is_ip(me):
+    if address is None or not ip_version(me):
         return None
     (listens, port), (host, _) = address, split_name(me)
     if listens.is_unspecified:
-        found = listens.version >= is_ip(me) and is_own(host)
+        found = listens.version >= ip_version(me) and is_own(host)
     else:
         found = listens == ipaddress.ip_address(host)
     name = f"{me.rpartition(':')[0]}:{port}"

@@ -14,7 +14,7 @@ from twisted.internet.interfaces import IReactorCore
 
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadConfiguration, BadName
-from twisted_kvs.core.names import is_ip, is_loopback, split_name
+from twisted_kvs.core.names import ip_version, is_loopback, split_name
 
 from .configuration.addresses import REDIS_PORT, parse_address, without_password
 from .configuration.options import Configuration
@@ -190,7 +190,7 @@ def default_interface(me: Name, *, has_ipv6: bool) -> str:
     :returns: an address; ``""`` for all of IPv4, ``"::"`` for all of IPv6 and IPv4.
     """
     host, _ = split_name(me)
-    version = is_ip(me)
+    version = ip_version(me)
     if is_loopback(me):
         return host if version else "127.0.0.1"
     return "::" if version == 6 or (version == 0 and has_ipv6) else ""

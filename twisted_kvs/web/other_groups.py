@@ -30,7 +30,7 @@ class TokenParts(Protocol):
         groups' parts to the payload of the answer.
         """
 
-    def cut_checkpoint(self, token: str, *, prefix: str) -> dict[int, str]:
+    def split_checkpoint(self, token: str, *, prefix: str) -> dict[int, str]:
         """Split a change feed checkpoint into one checkpoint for each group."""
 
 

@@ -56,7 +56,7 @@ class Page(NamedTuple):
 
 
 @lru_cache(maxsize=2)
-def make_page(nodes: tuple[str, ...] = ()) -> Page:
+def build_web_ui(nodes: tuple[str, ...] = ()) -> Page:
     """
     Assemble the web UI into one HTML page with its security headers.
 

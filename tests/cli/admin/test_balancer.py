@@ -11,7 +11,7 @@ from tests.client.memory import MemoryClient
 from tests.groups.machines import PORT, Machine, key_in
 from tests.selection import slow
 from twisted_kvs.cli.admin import balancer
-from twisted_kvs.replication.catch_up_state import OwnStanding
+from twisted_kvs.replication.own_standing import OwnStanding
 
 GROUPS = 4
 KEYS = [key_in(group, GROUPS) for group in range(GROUPS)]

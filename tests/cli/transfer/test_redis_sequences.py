@@ -13,7 +13,7 @@ from twisted_kvs.cli.transfer.redis import consumer_groups as redis_groups
 from twisted_kvs.cli.transfer.redis.sequences import SourceSequence
 from twisted_kvs.cli.transfer.redis_connection import Refusal, Words
 from twisted_kvs.cli.transfer.redis_format import as_commands
-from twisted_kvs.commands.sequences.copies import GroupCopy
+from twisted_kvs.commands.sequences.copies import FlatGroup
 from twisted_kvs.commands.sequences.stream_ids import id_at
 from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.simulation.world.redis_client import RefusedCommand
@@ -67,7 +67,7 @@ class SequenceTests(OneNodeCase):
 class GroupTests(OneNodeCase):
     """A node stands in for a Redis whose group has nine entries, of which six pend."""
 
-    def copy(self, meanwhile: str) -> tuple[list[GroupCopy], str]:
+    def copy(self, meanwhile: str) -> tuple[list[FlatGroup], str]:
         """Read the group, with commands after each request; also return the flaws."""
 
         def pipeline(commands: Sequence[Words]) -> Iterator[Any]:

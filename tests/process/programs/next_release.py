@@ -26,10 +26,10 @@ class Greeting(messages.Hello, frozen=True, tag=True):
 vars(messages)["PeerRequest"] |= Greeting
 
 from twisted_kvs.node import Node  # noqa: E402  # reads the above
-from twisted_kvs.requests.from_peers.dispatch import PeerAnswers  # noqa: E402  # reads it
+from twisted_kvs.requests.from_peers.dispatch import PeerDispatcher  # noqa: E402  # reads it
 
 log = Logger("next_release")
-beat, answer = Node.beat, PeerAnswers._answer_member
+beat, answer = Node.beat, PeerDispatcher._answer_member
 
 
 def greet(node: Node) -> None:
@@ -43,7 +43,7 @@ def greet(node: Node) -> None:
 
 
 async def answer_greeting(
-    answers: PeerAnswers, sender: Any, boot_id: int, request: Any, left: Any
+    answers: PeerDispatcher, sender: Any, boot_id: int, request: Any, left: Any
 ) -> Any:
     """Answer the new message as a ``Hello``, and say so."""
     if isinstance(request, Greeting):
@@ -52,5 +52,5 @@ async def answer_greeting(
 
 
 setattr(Node, "beat", greet)  # noqa: B010  # mypy forbids to assign methods
-setattr(PeerAnswers, "_answer_member", answer_greeting)  # noqa: B010  # as above
+setattr(PeerDispatcher, "_answer_member", answer_greeting)  # noqa: B010  # as above
 run()

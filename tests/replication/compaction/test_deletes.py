@@ -402,7 +402,7 @@ class GrowthTests(DeleteCase):
         told = HelloAnswer(
             node.messenger.header(), node.messenger.vectors(self.names[1])
         )
-        vectors = node.messenger.written_for(self.names[1], told)
+        vectors = node.messenger.shorten_for(self.names[1], told)
         return (
             max(put, len(client.token)),
             len(Codec().encode(vectors)),

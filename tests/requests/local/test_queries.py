@@ -26,7 +26,7 @@ from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.values import Binary, pack
 from twisted_kvs.requests.feed.waiters import PAUSE_MAX_S, FeedWaiters
 from twisted_kvs.requests.in_flight import InFlight
-from twisted_kvs.requests.local.listing_throttle import SHARE, PageThrottle
+from twisted_kvs.requests.local.listing_throttle import SHARE, ListingThrottle
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.api import Answer
 
@@ -249,7 +249,7 @@ class StalenessTests(LookupCase):
         self.assertGreater(self.staleness(60)[0], 19)
 
 
-def make_pace(clock: Clock, busy: float) -> PageThrottle:
+def make_pace(clock: Clock, busy: float) -> ListingThrottle:
     """Return the pace of a node whose event loop uses a part of a core."""
     runtime = Runtime(
         me=Name("10.0.0.1:80"),
@@ -260,7 +260,7 @@ def make_pace(clock: Clock, busy: float) -> PageThrottle:
         cpu_s=lambda: clock.seconds() * busy,
         rng=random.Random(1),
     )
-    return PageThrottle(runtime, InFlight(runtime))
+    return ListingThrottle(runtime, InFlight(runtime))
 
 
 class PaceTests(SynchronousTestCase):

@@ -9,8 +9,8 @@ from twisted.internet.defer import succeed
 from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.eviction.outdated import OutdatedWrites
-from twisted_kvs.replication.compaction import during_outage as outage_compaction
-from twisted_kvs.replication.compaction.during_outage import AbsenceCompaction
+from twisted_kvs.replication.compaction import absence as outage_compaction
+from twisted_kvs.replication.compaction.absence import AbsenceCompaction
 from twisted_kvs.simulation.histories import SMALL
 from twisted_kvs.simulation.notation import parse
 from twisted_kvs.simulation.scenarios.evictions import CAP_BYTES

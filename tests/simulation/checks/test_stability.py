@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.protocol.written import play
 from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
-from twisted_kvs.replication.catch_up_state import OwnStanding
+from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.simulation.violation import Violation
 
 STANDS_IN = "partition members=n0; put node=n1; advance milliseconds=6000; heal"

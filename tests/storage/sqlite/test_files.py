@@ -15,8 +15,8 @@ from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.storage import progress
 from twisted_kvs.storage.journal import JOURNAL_FILE
 from twisted_kvs.storage.progress import PROGRESS_FILE
+from twisted_kvs.storage.sqlite.cleanup_timer import ERASE_S, READER_WARNING_S
 from twisted_kvs.storage.sqlite.reserve import BALLAST_FILE
-from twisted_kvs.storage.sqlite.resting import ERASE_S, HELD_TOLD_S
 
 from .store_case import LOG, SECRET, FilesCase
 
@@ -171,7 +171,7 @@ class ErasureTests(FilesCase):
             reader.execute("BEGIN; SELECT * FROM meta").fetchall()
             self.write(remove=[(A, 1)])
             with capturedLogs() as events:
-                self.clock.pump([1] * int(3 * HELD_TOLD_S))
+                self.clock.pump([1] * int(3 * READER_WARNING_S))
         [line] = map(formatEvent, events)
         self.assertIn("another program reads", line)
         self.clock.pump([1] * 10)

@@ -23,7 +23,8 @@ from twisted_kvs.core.versions import Version, visible
 from twisted_kvs.storage.sqlite.directory import DATABASE_FILE
 from twisted_kvs.storage.sqlite.queries import hiding
 from twisted_kvs.storage.sqlite.split_copy import narrow_database
-from twisted_kvs.storage.sqlite.tables import marks, schema
+from twisted_kvs.storage.sqlite.tables import schema
+from twisted_kvs.storage.sqlite.tables import sibling_filter as marks
 
 from .store_case import SqliteCase
 

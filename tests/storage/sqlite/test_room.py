@@ -33,9 +33,9 @@ from twisted_kvs.core.formats.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
 from twisted_kvs.core.replica.state import Commit, ReplicaState
 from twisted_kvs.core.versions import Version, key_hash
 from twisted_kvs.storage.sqlite import file_space, heap
+from twisted_kvs.storage.sqlite.cleanup_timer import REST_S
 from twisted_kvs.storage.sqlite.heap import trim_heap
 from twisted_kvs.storage.sqlite.queries.lookups import EXPIRING
-from twisted_kvs.storage.sqlite.resting import REST_S
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.storage.sqlite.tables.schema import FORMAT_KEPT
 from twisted_kvs.storage.sqlite.thread import CallersThread

@@ -14,7 +14,7 @@ import msgspec
 from twisted_kvs.commands.patterns.key_patterns import PatternSettings, parse_patterns
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadConfiguration
-from twisted_kvs.core.names import PORT_MAX, is_ip, split_name
+from twisted_kvs.core.names import PORT_MAX, ip_version, split_name
 from twisted_kvs.service.configuration.addresses import REDIS_PORT
 from twisted_kvs.service.configuration.options import REPLICAS_MAX
 from twisted_kvs.slots import SlotRange
@@ -125,7 +125,7 @@ def node_settings(
         *pattern_lines(plan.patterns),
         *([f"KVS_GROUPS={plan.groups}"] if plan.groups > 1 else []),
         *([f"KVS_REDIS_LISTEN={redis_port}"] if redis_port else []),
-        *([announce] if redis_port and not is_ip(node) else []),
+        *([announce] if redis_port and not ip_version(node) else []),
         f"KVS_SECRET_FILE={SECRET}",
         f"KVS_AUTH_FILE={AUTH}",
         f"KVS_TLS_CERT={NODE_CERT}",

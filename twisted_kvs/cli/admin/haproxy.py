@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.names import is_ip
+from twisted_kvs.core.names import ip_version
 
 GENERATED = b"# kvs init rewrites this file unless you remove this line.\n"
 BALANCER_HOST, BALANCER_PORT = "127.0.0.1", 6378
@@ -115,7 +115,7 @@ def _lines(redis_ports: Mapping[Name, int]) -> Iterator[str]:
         # Else DNS gives an address to only one server of a backend.  Each
         # default-server line resets this option.
         family, dup = (
-            ("", "") if is_ip(node) else ("ipv4@", " resolve-opts allow-dup-ip")
+            ("", "") if ip_version(node) else ("ipv4@", " resolve-opts allow-dup-ip")
         )
         checked.append(f"{number} {family}{host}:{redis_port} port {port}{dup}")
         # Without the family, so that a name with only an IPv6 address is reached, too.

@@ -26,7 +26,7 @@ from twisted_kvs.commands.patterns.key_patterns import (
 from twisted_kvs.commands.patterns.libraries import BY_NAME, patterns_for
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadConfiguration
-from twisted_kvs.core.names import PORT_MAX, is_ip, parse_names, split_name
+from twisted_kvs.core.names import PORT_MAX, ip_version, parse_names, split_name
 from twisted_kvs.service.configuration.site_names import similar_sites
 from twisted_kvs.slots import COUNTS
 
@@ -395,7 +395,10 @@ def _parse_nodes(given: Sequence[str]) -> tuple[Name, ...]:
         )
     )
     for node in nodes:
-        if is_ip(node) and ipaddress.ip_address(split_name(node)[0]).is_unspecified:
+        if (
+            ip_version(node)
+            and ipaddress.ip_address(split_name(node)[0]).is_unspecified
+        ):
             raise BadConfiguration(
                 f"got {node}, which means all addresses; expected the one at which "
                 "other nodes reach this node"

@@ -26,7 +26,7 @@ from zope.interface import implementer
 
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.web.messages.bodies import to_json
-from twisted_kvs.web.page import CONTENT_TYPE, make_page
+from twisted_kvs.web.page import CONTENT_TYPE, build_web_ui
 
 HOSTS = (b"127.0.0.1", b"localhost")
 CONNECT_S = 1.0
@@ -100,7 +100,7 @@ class _WrongHostResource(Resource):
 class _PageResource(Resource):
     def __init__(self, nodes: tuple[str, ...]) -> None:
         super().__init__()
-        self._page = make_page(nodes)
+        self._page = build_web_ui(nodes)
 
     def render_GET(self, request: Request) -> bytes:
         for name, value in (("Content-Type", CONTENT_TYPE), *self._page.headers):

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from twisted_kvs.core.formats.functions import Library
 
 from .loads.migration import LeftOut
-from .redis_connection import RedisLink, Refusal, as_dict
+from .redis_connection import RedisSocket, Refusal, as_dict
 from .stores import Store
 
 _HAS_FUNCTIONS = re.compile(
@@ -19,7 +19,7 @@ _LACKS_THEM = re.compile("is not supported(?!: functions need)|unknown .*command
 in a rolling update, which may have libraries."""
 
 
-def read_libraries(redis: RedisLink, info: str) -> Iterator[Library | LeftOut]:
+def read_libraries(redis: RedisSocket, info: str) -> Iterator[Library | LeftOut]:
     """Yield the libraries of a server, unless its ``INFO`` shows that it has none."""
     if "number_of_libraries:0" in info or not _HAS_FUNCTIONS.search(info):
         return

@@ -170,7 +170,7 @@ def _connect(url: RedisUrl) -> socket.socket:
     return local
 
 
-class RedisLink:
+class RedisSocket:
     """
     A blocking connection to a Redis server.
 

@@ -10,7 +10,7 @@ from tempfile import SpooledTemporaryFile
 from twisted_kvs.client.backup import RESET
 from twisted_kvs.commands.collection_chunks import Portion
 from twisted_kvs.commands.list_chunks import Excerpt, part_of
-from twisted_kvs.commands.sequences.copies import GroupCopy
+from twisted_kvs.commands.sequences.copies import FlatGroup
 from twisted_kvs.commands.sequences.stream_ids import ID_BYTES, id_at, id_text
 from twisted_kvs.core.crdt.contents import ONLY, ValueKind, content_of
 from twisted_kvs.core.errors import Unanswered
@@ -156,7 +156,7 @@ class _Stream:
                 yield [b"XADD", self._name, id_text(at), *PLACEHOLDER]
             self._next_pending = next(self._pending, None)
 
-    def _group(self, group: bytes, copy: GroupCopy) -> Iterator[Words]:
+    def _group(self, group: bytes, copy: FlatGroup) -> Iterator[Words]:
         name = self._name
         if group not in self._groups:
             self._groups.add(group)

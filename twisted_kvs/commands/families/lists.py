@@ -15,7 +15,7 @@ from twisted_kvs.commands.replies import OK, RedisError, Reply
 from twisted_kvs.commands.sequences.sequence import (
     ELEMENT_BYTES_MAX,
     LENGTH_MAX,
-    SequenceView,
+    SequenceReader,
 )
 from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.errors import TooLarge
@@ -30,7 +30,7 @@ def checked(args: Args, content: bytes) -> bytes:
     return content
 
 
-def grown(sequence: SequenceView, count: int) -> int:
+def grown(sequence: SequenceReader, count: int) -> int:
     """Return the length after adding elements; raise ``TooLarge`` above the limit."""
     if (length := len(sequence) + count) > LENGTH_MAX:
         raise TooLarge(f"the limit for the length of a list or stream is {LENGTH_MAX}")

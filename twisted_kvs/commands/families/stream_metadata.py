@@ -9,7 +9,7 @@ from twisted_kvs.commands.args import Args, integer, quoted, wrong_count
 from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.replies import OK, RedisError, Reply, Status
 from twisted_kvs.commands.sequences.consumer_group import ConsumerGroup
-from twisted_kvs.commands.sequences.sequence import SequenceView
+from twisted_kvs.commands.sequences.sequence import SequenceReader
 from twisted_kvs.commands.sequences.stream_ids import (
     Removals,
     entries_added,
@@ -89,7 +89,7 @@ def describe_group(group: ConsumerGroup) -> dict[bytes, Reply]:
 
 
 def _describe_stream(
-    args: Args, stream: SequenceView, word: bytes, options: list[bytes]
+    args: Args, stream: SequenceReader, word: bytes, options: list[bytes]
 ) -> Reply:
     names = [one.upper() for one in options[:2]]
     if (len(options), names) not in [(0, []), (1, [b"FULL"]), (3, [b"FULL", b"COUNT"])]:

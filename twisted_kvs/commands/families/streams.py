@@ -19,7 +19,7 @@ from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.node_state.waiting import WouldBlock
 from twisted_kvs.commands.replies import RedisError, Reply, Shape, Shaped
 from twisted_kvs.commands.sequences.consumer_group import ConsumerGroup
-from twisted_kvs.commands.sequences.sequence import SequenceDraft, SequenceView
+from twisted_kvs.commands.sequences.sequence import SequenceDraft, SequenceReader
 from twisted_kvs.commands.sequences.stream_ids import (
     ID_BYTES,
     ID_MAX,
@@ -125,7 +125,7 @@ def _trim(stream: SequenceDraft, options: _Options) -> int:
     return count
 
 
-def _count_below(stream: SequenceView, minid: int) -> int:
+def _count_below(stream: SequenceReader, minid: int) -> int:
     """
     Return how many entries a trim by id removes.
 
@@ -215,7 +215,7 @@ def xdel(keyspace: Keyspace, args: Args) -> Reply:
     return len(found)
 
 
-def entry_with_id(args: Args, stream: SequenceView, entry_id: int) -> Element | None:
+def entry_with_id(args: Args, stream: SequenceReader, entry_id: int) -> Element | None:
     """Return the entry with an id, if the stream has it."""
     args.meter.charge(_FIND_US)
     return next(between(stream, entry_id, entry_id), None)

@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from twisted_kvs.commands.args import Args, wrong_count
 from twisted_kvs.commands.keyspace.keyspace import Keyspace
-from twisted_kvs.commands.node_state.store_view import Held
+from twisted_kvs.commands.node_state.step_context import Held
 from twisted_kvs.commands.replies import OK, RedisError, Reply
 from twisted_kvs.core.messages.requests import StepKind
 from twisted_kvs.core.values import from_stored

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from twisted_kvs.commands.args import Args
 from twisted_kvs.commands.keyspace.keyspace import Keyspace
-from twisted_kvs.commands.node_state.store_view import Held
+from twisted_kvs.commands.node_state.step_context import Held
 from twisted_kvs.commands.replies import RedisError, Reply
 from twisted_kvs.core.values import check_size, content_view, is_binary, to_stored
 

@@ -13,7 +13,7 @@ from typing import Any
 from msgspec import Struct
 
 from twisted_kvs.commands.command import Command, Trait
-from twisted_kvs.commands.node_state.store_view import Edit, StoreView
+from twisted_kvs.commands.node_state.step_context import Edit, StepContext
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.errors import MAYBE_EXECUTED, BadRequest, NotServing, Unanswered
 from twisted_kvs.core.gc.usage import readable_bytes, value_bytes
@@ -33,7 +33,7 @@ class NeedsMajority(Exception):
 class Access(Struct, gc=False):
     """What one step may do.  Each check raises a ``KVSError`` that ends the step."""
 
-    _store_view: StoreView
+    _store_view: StepContext
     token: AccessToken | None
     """That of the client; None allows all keys."""
     _is_owner: bool

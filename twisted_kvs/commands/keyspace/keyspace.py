@@ -21,11 +21,11 @@ from twisted_kvs.commands.meter import (
     KEY_US,
     Meter,
 )
-from twisted_kvs.commands.node_state.store_view import Edit, Held, StoreView
+from twisted_kvs.commands.node_state.step_context import Edit, Held, StepContext
 from twisted_kvs.commands.replies import RedisError, Reply
 from twisted_kvs.commands.sequences.copies import copy_in, copy_out
 from twisted_kvs.commands.sequences.row_buffer import RowBuffer
-from twisted_kvs.commands.sequences.sequence import SequenceDraft, SequenceView
+from twisted_kvs.commands.sequences.sequence import SequenceDraft, SequenceReader
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.causality import Dot
 from twisted_kvs.core.crdt.contents import (
@@ -92,7 +92,7 @@ class Keyspace:
 
     def __init__(
         self,
-        store_view: StoreView,
+        store_view: StepContext,
         earlier: Mapping[str, Edit],
         token: AccessToken | None,
         *,
@@ -347,9 +347,9 @@ class Keyspace:
             self._rows = RowBuffer(self._store_view, self._earlier, self.meter)
         return self._rows
 
-    def sequence(self, key: str, kind: ValueKind) -> SequenceView:
+    def sequence(self, key: str, kind: ValueKind) -> SequenceReader:
         """Open a list or stream to read it; a change of it voids the handle."""
-        return SequenceView(key, self.all_items(key, kind), self.rows)
+        return SequenceReader(key, self.all_items(key, kind), self.rows)
 
     def changing(self, key: str, kind: ValueKind) -> SequenceDraft:
         """Open a list or stream to change it; this voids earlier handles on it."""

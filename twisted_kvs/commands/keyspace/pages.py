@@ -13,7 +13,7 @@ from contextlib import suppress
 from itertools import chain, islice
 
 from twisted_kvs.commands.meter import BYTE_US, ITEM_US, KEY_US, STEP_US_MAX, Meter
-from twisted_kvs.commands.node_state.store_view import SEALED, Edit, Held, StoreView
+from twisted_kvs.commands.node_state.step_context import SEALED, Edit, Held, StepContext
 from twisted_kvs.core.causality import covers
 from twisted_kvs.core.crdt.contents import Items
 from twisted_kvs.core.crdt.draft import BYTES_MAX, ITEMS_MAX, Draft
@@ -53,7 +53,7 @@ class PagedItems(PageTree, Mapping[bytes, bytes]):
         self,
         key: str,
         head: State,
-        store_view: StoreView,
+        store_view: StepContext,
         earlier: Mapping[str, Edit],
         meter: Meter,
     ) -> None:
@@ -176,7 +176,7 @@ class PagedDraft(PagedItems):
         self,
         key: str,
         draft: Draft,
-        store_view: StoreView,
+        store_view: StepContext,
         earlier: Mapping[str, Edit],
         meter: Meter,
         *,

@@ -15,7 +15,7 @@ from itertools import compress
 import msgspec
 from msgspec.structs import replace
 
-from twisted_kvs.commands.node_state.store_view import StoreView
+from twisted_kvs.commands.node_state.step_context import StepContext
 from twisted_kvs.commands.replies import Reply, Shaped
 from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.crdt.draft import Draft
@@ -66,7 +66,7 @@ class MustLeaveSite(Exception):
 class Pops(msgspec.Struct, gc=False):
     """The pops of one step: whether they may run here and now, and their receipts."""
 
-    _store_view: StoreView
+    _store_view: StepContext
     wait: Wait | None
     receipts: dict[str, Receipt] = {}
     """By their internal keys."""

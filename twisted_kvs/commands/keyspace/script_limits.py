@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from msgspec import Struct
 
 from twisted_kvs.commands.meter import Meter, RunLong
-from twisted_kvs.commands.node_state.store_view import Lua
+from twisted_kvs.commands.node_state.step_context import Lua
 from twisted_kvs.commands.replies import Reply
 from twisted_kvs.core.errors import NeedsMore
 

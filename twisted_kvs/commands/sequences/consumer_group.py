@@ -36,7 +36,7 @@ from twisted_kvs.core.crdt.sequences.consumer_groups import (
 from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.keys.rows import rows_of
 
-from .sequence import SequenceDraft, SequenceView
+from .sequence import SequenceDraft, SequenceReader
 from .stream_ids import ID_BYTES, ID_MAX, after, between, entries_added, id_at, last_id
 from .tracks import Element
 
@@ -73,7 +73,7 @@ class _Rows(Generic[_Record]):
     """One kind of a group's rows, by name; of concurrent writes the later wins."""
 
     def __init__(
-        self, stream: SequenceView, cursor: Cursor, kind: str, record: type[_Record]
+        self, stream: SequenceReader, cursor: Cursor, kind: str, record: type[_Record]
     ) -> None:
         start = rows_of(stream.key) + GROUP_ROW
         self._prefixes = [start + one.hex() + kind for one in cursor.incarnations]
@@ -107,18 +107,18 @@ class _Rows(Generic[_Record]):
 class ConsumerGroup:
     """A group of a stream.  Only one of a ``SequenceDraft`` can be changed."""
 
-    def __init__(self, stream: SequenceView, cursor: Cursor) -> None:
+    def __init__(self, stream: SequenceReader, cursor: Cursor) -> None:
         self.stream, self.cursor, self._hash = stream, cursor, hash_of(cursor.name)
         self._pending = _Rows(stream, cursor, "e", Pending)
         self._consumers = _Rows(stream, cursor, "c", Consumer)
 
     @classmethod
-    def find(cls, stream: SequenceView, name: bytes) -> ConsumerGroup | None:
+    def find(cls, stream: SequenceReader, name: bytes) -> ConsumerGroup | None:
         found = cursors_of(stream.items, CURSOR + hash_of(name))
         return cls(stream, found[0]) if found else None
 
     @classmethod
-    def all_of(cls, stream: SequenceView) -> list[ConsumerGroup]:
+    def all_of(cls, stream: SequenceReader) -> list[ConsumerGroup]:
         """Return the groups of a stream, sorted by name."""
         return [cls(stream, cursor) for cursor in cursors_of(stream.items)]
 

@@ -12,18 +12,18 @@ from twisted_kvs.core.crdt.contents import Content, Items, ValueKind
 from twisted_kvs.core.crdt.sequences.positions import INLINE, LAST_ID
 
 from .consumer_group import Consumer, ConsumerGroup, Pending
-from .sequence import SequenceDraft, SequenceView
+from .sequence import SequenceDraft, SequenceReader
 from .stream_ids import ID_BYTES, id_at
 
 GROUP_COPY = b"G"
-"""Begins the name of an item that is a ``GroupCopy``; the group's name follows."""
+"""Begins the name of an item that is a ``FlatGroup``; the group's name follows."""
 PART_MAX = 250
 """Limit for the consumers, and for the pending entries, in one part of an export or
 import.  Each may need a row, so a part is as much work as 1,000 large entries."""
 _COPY_US = 1.5
 
 
-class GroupCopy(msgspec.Struct, array_like=True):
+class FlatGroup(msgspec.Struct, array_like=True):
     """A consumer group, or a part of its consumers and pending entries."""
 
     last: bytes
@@ -33,7 +33,7 @@ class GroupCopy(msgspec.Struct, array_like=True):
     pending: dict[bytes, Pending]
 
 
-def copy_out(sequence: SequenceView) -> Items:
+def copy_out(sequence: SequenceReader) -> Items:
     """Return the items of a value that holds all elements itself."""
     sequence.charge(_COPY_US * len(sequence))
     elements = sequence.collect(sequence.walk())
@@ -43,7 +43,7 @@ def copy_out(sequence: SequenceView) -> Items:
     for group in ConsumerGroup.all_of(sequence):
         last = group.resumes_after().to_bytes(ID_BYTES)
         pending = {at.to_bytes(ID_BYTES): one for at, one in group.pending()}
-        copy = GroupCopy(last, group.cursor.read, group.consumers(), pending)
+        copy = FlatGroup(last, group.cursor.read, group.consumers(), pending)
         items[GROUP_COPY + group.cursor.name] = msgspec.msgpack.encode(copy)
     return items
 
@@ -61,16 +61,16 @@ def copy_in(sequence: SequenceDraft, content: Content) -> None:
         _add_group(sequence, name, copy)
 
 
-def copies_in(items: Items) -> tuple[tuple[bytes, GroupCopy], ...]:
+def copies_in(items: Items) -> tuple[tuple[bytes, FlatGroup], ...]:
     """Return the names and copies of the groups among some items."""
     return tuple(
-        (name[1:], msgspec.msgpack.decode(content, type=GroupCopy))
+        (name[1:], msgspec.msgpack.decode(content, type=FlatGroup))
         for name, content in items.items()
         if name[:1] == GROUP_COPY
     )
 
 
-def _add_group(stream: SequenceDraft, name: bytes, copy: GroupCopy) -> None:
+def _add_group(stream: SequenceDraft, name: bytes, copy: FlatGroup) -> None:
     group = ConsumerGroup.find(stream, name)
     group = group or ConsumerGroup.create(stream, name, id_at(copy.last), copy.read)
     # A consumer may have come after an export had listed them.

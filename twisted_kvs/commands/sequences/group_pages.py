@@ -17,14 +17,14 @@ from twisted_kvs.core.crdt.sequences.consumer_groups import hash_of
 
 from .consumer_group import ConsumerGroup
 from .copies import PART_MAX
-from .sequence import SequenceView
+from .sequence import SequenceReader
 from .stream_ids import ID_BYTES, id_at, id_text, last_id, parse_id
 
 _CONSUMERS, _PENDING = b"c", b"p"
 """Begin a place in a group; the hash of a consumer's name follows, or an id."""
 
 
-def group_page(stream: SequenceView, cursor: bytes) -> Reply:
+def group_page(stream: SequenceReader, cursor: bytes) -> Reply:
     """
     Return the next cursor, and a part of a group; no part if there are no more groups.
 

@@ -77,7 +77,7 @@ _PUSH_US, _CUT_US = 6, 15
 _T = TypeVar("_T")
 
 
-class SequenceView:
+class SequenceReader:
     """
     A list or stream as one command reads it.
 
@@ -210,7 +210,7 @@ class SequenceView:
             found[name] = max(found.get(name, 0), last + 1)
         return found
 
-    def beyond(self, horizons: Horizons) -> SequenceView:
+    def beyond(self, horizons: Horizons) -> SequenceReader:
         """Return the part of a list or stream that some horizons have not seen."""
         return self.without({name: (0, first) for name, first in horizons.items()})
 
@@ -240,14 +240,14 @@ class SequenceView:
                     late[name] = start, track.number(last) + 1
         return late
 
-    def without(self, ranges: Ranges) -> SequenceView:
+    def without(self, ranges: Ranges) -> SequenceReader:
         """Return the list as it would be without some elements."""
         items = {
             name: content
             for name, content in self.items.items()
             if name[:1] != INLINE or not _is_among(name, ranges)
         }
-        view = SequenceView(self.key, items, self.rows)
+        view = SequenceReader(self.key, items, self.rows)
         hidden = [(name, *ranges[name]) for name in ranges if name in self._lanes]
         view.missing = self.missing + hidden
         return view
@@ -300,7 +300,7 @@ def _distance(track: LaneTrack, index: int) -> int:
     return outermost([track[index].position])
 
 
-class SequenceDraft(SequenceView):
+class SequenceDraft(SequenceReader):
     """A list or stream as one command changes it."""
 
     def __init__(self, key: str, draft: Draft, rows: RowBuffer) -> None:

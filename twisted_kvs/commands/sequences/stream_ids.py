@@ -15,7 +15,7 @@ from typing import NamedTuple
 from twisted_kvs.commands.replies import RedisError
 from twisted_kvs.core.crdt.sequences.positions import LAST_ID
 
-from .sequence import SequenceDraft, SequenceView
+from .sequence import SequenceDraft, SequenceReader
 from .tracks import Element
 
 ID_BYTES = 16
@@ -62,13 +62,13 @@ def after(entry_id: int) -> bytes:
     return entry_id.to_bytes(ID_BYTES) + b"\xff"
 
 
-def last_id(stream: SequenceView) -> int:
+def last_id(stream: SequenceReader) -> int:
     """Return the greatest id that a stream has had; 0 if there was none."""
     return max(map(id_at, [stream.items.get(LAST_ID, b""), *stream.edges()]))
 
 
 def between(
-    stream: SequenceView, low: int, high: int, *, reverse: bool = False
+    stream: SequenceReader, low: int, high: int, *, reverse: bool = False
 ) -> Iterator[Element]:
     """Yield the entries whose ids lie between two, both included."""
     if low > high:
@@ -86,7 +86,7 @@ class Removals(NamedTuple):
     """Of an entry that ``XDEL`` has removed."""
 
     @classmethod
-    def of(cls, stream: SequenceView) -> Removals:
+    def of(cls, stream: SequenceReader) -> Removals:
         rest = stream.items.get(LAST_ID, b"")[ID_BYTES:]
         return cls(int.from_bytes(rest[ID_BYTES:]), id_at(rest))
 
@@ -96,6 +96,6 @@ class Removals(NamedTuple):
         stream.draft.put({LAST_ID: last.to_bytes(ID_BYTES) + rest * any(self)})
 
 
-def entries_added(stream: SequenceView) -> int:
+def entries_added(stream: SequenceReader) -> int:
     """Return how many entries a stream has had."""
     return len(stream) + Removals.of(stream).total

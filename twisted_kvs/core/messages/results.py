@@ -23,7 +23,7 @@ from twisted_kvs.core.gc.key_counts import KeyCounts
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.versions import Version
 
-from .requests import Executed, ExpiryPlace, Hidden, ListRead
+from .requests import Executed, ExpiryCursor, Hidden, ListRead
 
 FateName: TypeAlias = Literal["shown", "hidden", "replaced", "unknown"]
 EventName: TypeAlias = Literal[
@@ -141,7 +141,7 @@ class Watched(
     """Whether the reader has caught up with this node; if not, more pages follow at
     once."""
     events: list[KeyEvent] = []
-    place: ExpiryPlace | None = None
+    place: ExpiryCursor | None = None
     """The cursor for ``expired`` events, to send as ``WatchOptions.events`` for the
     next page."""
     lacks_writes: bool = False

@@ -36,7 +36,7 @@ from twisted_kvs.core.keys.validation import NO_KEY
 from twisted_kvs.core.payload import Checkpoint
 from twisted_kvs.core.replica.outcomes import Frontier
 from twisted_kvs.core.replica.pending import PendingSiblings
-from twisted_kvs.core.replica.records.lost_ranges import below
+from twisted_kvs.core.replica.records.cuts import below
 from twisted_kvs.core.versions import Antichain, has_any_value, visible
 
 from .listing import PAGE_BYTES_MAX, answer_bytes, join_upto

@@ -43,9 +43,9 @@ from .crdt_editor import CrdtEditor
 from .outcomes import Frontier
 from .pending import PendingSiblings
 from .reader import VersionReader
+from .records.cuts import Cuts
 from .records.executed import ExecutedRequests
 from .records.graveyard import Graveyard
-from .records.lost_ranges import Cuts
 from .records.majority_writes import MajorityWrites
 from .records.membership import Membership
 from .records.recent_reads import RecentReads

@@ -35,7 +35,7 @@ from twisted_kvs.core.versions import Version
 
 from .commits import CommitCollector
 from .outcomes import Stage
-from .pending import OpenView
+from .pending import OpenSnapshot
 from .stage_changes import StagePart
 from .state import Commit
 
@@ -49,7 +49,7 @@ class Staging:
     """The stages of one replica that are not valid yet."""
 
     def __init__(
-        self, commits: CommitCollector, views: list[OpenView], rng: random.Random
+        self, commits: CommitCollector, views: list[OpenSnapshot], rng: random.Random
     ) -> None:
         """:param rng: draws the number of the first stage."""
         self._commits, self._views = commits, views
@@ -129,7 +129,7 @@ class Staging:
         versions: list[Version],
         live: LiveDots | None = None,
         *,
-        unseen_by: OpenView | None = None,
+        unseen_by: OpenSnapshot | None = None,
     ) -> int:
         """
         Store one part of a stage, and return the commit that makes it durable.

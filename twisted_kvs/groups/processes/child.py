@@ -29,7 +29,7 @@ from twisted.internet.task import LoopingCall, deferLater
 from twisted.logger import globalLogBeginner
 
 from twisted_kvs.core.errors import KVSError
-from twisted_kvs.groups.links import Link, Links, Procedure
+from twisted_kvs.groups.connections import Link, Links, Procedure
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.service.configuration.options import Configuration
 from twisted_kvs.service.lifecycle import ANSWER_S, Close, KVSService, one_line
@@ -37,7 +37,7 @@ from twisted_kvs.service.log.queue import LogQueue
 
 from .layout import GroupLayout, PortRange
 
-LINK_FD = 3
+GROUP_SOCKET_FD = 3
 """A child's socket to the process of group ``n`` has this file descriptor plus
 ``n``."""
 HURRY = signal.SIGUSR2
@@ -97,7 +97,7 @@ class _LinkFactory(Factory):
 def _connect_links(reactor: Any, links: Links) -> None:
     """Take over the sockets that the launcher has given to this process."""
     for group, link in links.by_group.items():
-        with socket.socket(fileno=LINK_FD + group) as end:
+        with socket.socket(fileno=GROUP_SOCKET_FD + group) as end:
             end.setblocking(False)
             reactor.adoptStreamConnection(end.fileno(), end.family, _LinkFactory(link))
 

@@ -41,7 +41,7 @@ from twisted_kvs.service.lifecycle import HURRIED, STOP_S, log_start
 from twisted_kvs.service.log.formats import emit_json
 from twisted_kvs.service.log.queue import LogQueue
 
-from .child import BLOCKED, HURRY, LINK_FD
+from .child import BLOCKED, GROUP_SOCKET_FD, HURRY
 from .layout import GroupLayout
 
 KILL_S = STOP_S + 0.3
@@ -154,8 +154,8 @@ class Launcher(Service):
             with _blocking_signals(), ExitStack() as stack:
                 for a, b in combinations(range(len(files)), 2):
                     near, far = map(stack.enter_context, socket.socketpair())
-                    files[a][LINK_FD + b] = near.fileno()
-                    files[b][LINK_FD + a] = far.fileno()
+                    files[a][GROUP_SOCKET_FD + b] = near.fileno()
+                    files[b][GROUP_SOCKET_FD + a] = far.fileno()
                 for layout, given in zip(self._layouts, files, strict=True):
                     child = GroupChild(layout, self._ended)
                     # The last argument is only for ps.

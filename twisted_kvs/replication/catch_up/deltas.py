@@ -47,14 +47,14 @@ from twisted_kvs.core.messages.peer import (
 from twisted_kvs.core.replica.outcomes import Frontier, Stage
 from twisted_kvs.core.versions import Version
 from twisted_kvs.metrics import Metric, counter
-from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.messaging.polls import Polls
 from twisted_kvs.replication.messaging.site_routes import (
-    FetchTurn,
+    SiteFetchLock,
     crosses_sites,
     neighbours,
 )
+from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.api import START, Cursor, SnapshotLost
 from twisted_kvs.storage.sqlite.snapshot import SqliteSnapshot
@@ -510,7 +510,7 @@ class Pulls:
         self._running: dict[Name, list[Deferred[bool]]] = {}
         self._queued: dict[Name, list[Deferred[bool]]] = {}
         self.pulls = 0
-        self.turn = FetchTurn(self.runtime, self.members, self.messenger)
+        self.turn = SiteFetchLock(self.runtime, self.members, self.messenger)
 
     @property
     def receiving(self) -> bool:

@@ -28,9 +28,9 @@ from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.core.names import name_order
 from twisted_kvs.core.queries.feed import until
 from twisted_kvs.core.replica.operations.returned_writes import ReturnedWrites
-from twisted_kvs.core.replica.records.lost_ranges import below
+from twisted_kvs.core.replica.records.cuts import below
 from twisted_kvs.metrics import Metric, counter
-from twisted_kvs.replication.catch_up_state import OwnStanding
+from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.replica_set import ReplicaSet
 
 EXAMINED_MAX = 100

@@ -35,8 +35,8 @@ from twisted_kvs.core.messages.peer import (
     Refused,
     Standing,
 )
-from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.messaging.messenger import Messenger
+from twisted_kvs.replication.own_standing import OwnStanding
 
 RETRY_S = 1.0
 """The pause before the next attempt to join, after all seeds were asked in vain."""

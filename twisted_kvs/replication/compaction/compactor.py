@@ -44,17 +44,17 @@ from twisted_kvs.core.names import name_order
 from twisted_kvs.core.replica.crdt_editor import Forgettable, process_of, writer_of
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.metrics import Metric, counter, gauge
-from twisted_kvs.replication.catch_up_state import OwnStanding
+from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.api import START, Expiry
 
-from .during_outage import Absence, AbsenceCompaction
+from .absence import Absence, AbsenceCompaction
 from .row_sweeper import RowSweeper
 from .store_pass import CompactionGoal, CompactionPasses, Interrupted
 
 USEFUL_SHARE = 10
 """A pass is wasted if it changes fewer than one in this many of the keys it reads."""
-VAIN_REST = 9
+FUTILE_BACKOFF = 9
 """Backoff after a wasted pass, as a multiple of its duration."""
 
 
@@ -335,7 +335,7 @@ class Compactor:
         await passes.run(goal, passed_us=passed_us, kept_from_us=kept_us, valid=valid)
         if (passes.compacted - compacted) * USEFUL_SHARE < passes.examined - examined:
             # Most keys are blocked by something else; reading them again is useless.
-            self._backoff_ends = runtime.now() + VAIN_REST * passes.took_s
+            self._backoff_ends = runtime.now() + FUTILE_BACKOFF * passes.took_s
             worth = (passes.examined - examined) // USEFUL_SHARE
             self._backoff_seals = received + worth
 

@@ -58,7 +58,7 @@ from twisted_kvs.core.values import CRDT, DAMAGED, merges
 from twisted_kvs.core.versions import Version, has_any_value, lost_to_eviction, visible
 from twisted_kvs.replication.replica_set import ReplicaSet
 
-from .during_outage import Absence
+from .absence import Absence
 from .orphans import Orphan, Orphans
 
 SLICE_ROWS, SEEK_ROWS = 200, 4

@@ -28,7 +28,7 @@ from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.api import START, Cursor, Expiry
 
-from .during_outage import Absence, AbsenceCompaction
+from .absence import Absence, AbsenceCompaction
 
 VISITS_PER_WRITE = 4
 """How many keys a pass must read for each new write in order to keep up.  A value with

@@ -63,25 +63,25 @@ from twisted_kvs.core.messages.peer import (
     Standing,
     Vectors,
 )
-from twisted_kvs.core.replica.records.lost_ranges import cuts_id
+from twisted_kvs.core.replica.records.cuts import cuts_id
 from twisted_kvs.core.versions import Version
 from twisted_kvs.metrics import Metric, Outcome, counter
 from twisted_kvs.replication.catch_up.deltas import DeltaReceiver, DeltaSender, Pulls
 from twisted_kvs.replication.catch_up.lost_writes import LostWrites
-from twisted_kvs.replication.catch_up_state import ExchangeWanted, OwnStanding
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.messaging.polls import Polls
 from twisted_kvs.replication.messaging.site_routes import (
     PART_SCALE,
-    IdleLinks,
+    IdleRemotePeers,
     crosses_sites,
     detours,
     is_small,
 )
+from twisted_kvs.replication.own_standing import ExchangeWanted, OwnStanding
 from twisted_kvs.replication.pushes.causal_delivery import in_causal_order
 from twisted_kvs.replication.pushes.large_values import LargeValues
 from twisted_kvs.replication.replica_set import ReplicaSet
-from twisted_kvs.replication.speculation import Taken, may_take
+from twisted_kvs.replication.speculation import AppliedPush, may_take
 
 
 @dataclass(eq=False, repr=False)
@@ -110,7 +110,7 @@ class Exchanges:
         """Picks the next removed member to contact, among those that may not know of
         their removal."""
         self._next_unaware = 0.0
-        self._idle = IdleLinks(
+        self._idle = IdleRemotePeers(
             self.runtime, self.members, self.replica_set, self.messenger
         )
         self._dialled: dict[Name, float] = {}
@@ -461,7 +461,7 @@ class Exchanges:
         if is_welcome and may_take(replica, versions):
             self._apply_pushed(peer, request, versions)
             after, last, now = replica.applied_vv, versions[-1].dot, self.runtime.now()
-            replica_set.taken = Taken(
+            replica_set.taken = AppliedPush(
                 peer, replica.last_commit, before, after, last, now
             )
         if not (versions and covers(replica.applied_vv, dot := versions[-1].dot)):

@@ -45,7 +45,7 @@ from twisted_kvs.core.messages.retired_markers import convert_pasts, grow, shrin
 from twisted_kvs.core.release import RELEASE
 from twisted_kvs.core.versions import Version
 from twisted_kvs.peers.api import PeerTransport, Reply
-from twisted_kvs.replication.catch_up_state import OwnStanding
+from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 
@@ -101,7 +101,7 @@ class Messenger:
         asked_at = self._runtime.now()
         return self._transport.ask(
             peer,
-            self.written_for(peer, request),
+            self.shorten_for(peer, request),
             connect_s=connect_s + CONNECT_TRIPS * self._members.sites.delay_s(peer),
             total_s=total_s,
             version=protocol.agreed if for_all else protocol.version,
@@ -132,7 +132,7 @@ class Messenger:
         """
         return self._transport.ask(
             peer,
-            self.written_for(peer, ask),
+            self.shorten_for(peer, ask),
             connect_s=limit_s,
             total_s=total_s or limit_s,
             version=self._protocol.version,
@@ -148,7 +148,7 @@ class Messenger:
             return message
         return grow(message, self._replica_set.replica.durable.retired)
 
-    def written_for(self, peer: Name, message: _Message) -> _Message:
+    def shorten_for(self, peer: Name, message: _Message) -> _Message:
         """Shorten the vectors of a message by a marker, if the peer knows that."""
         retired = self._replica_set.replica.durable.retired
         if not retired.head or isinstance(message, _WITHOUT_MARKERS):

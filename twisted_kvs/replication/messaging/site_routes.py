@@ -84,7 +84,7 @@ def detours(members: Members) -> list[Name]:
     return [*one_per_site.values(), *neighbours(members)]
 
 
-class FetchTurn:
+class SiteFetchLock:
     """Mutual exclusion within a site for fetching a large delta from another site."""
 
     def __init__(
@@ -137,7 +137,7 @@ class _Exchanged(NamedTuple):
 
 
 @define(eq=False, repr=False, slots=False)
-class IdleLinks:
+class IdleRemotePeers:
     """Thins out gossip with other sites while there is nothing to exchange."""
 
     _runtime: Runtime

@@ -33,7 +33,7 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Actor, Dot, Name, VersionVector, covers, join
 from twisted_kvs.core.errors import PeerError
 from twisted_kvs.core.messages.peer import PeerAnswer, Push, PushAnswer, SpeculativePush
-from twisted_kvs.core.replica.records.lost_ranges import cuts_id
+from twisted_kvs.core.replica.records.cuts import cuts_id
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.settings import LARGE_BYTES, Settings
 from twisted_kvs.core.versions import Version

@@ -6,8 +6,8 @@ The feed (R26) shows only the current state of a key.  So while there are reader
 replica also remembers what its last commits have changed.  Expiries are not writes:
 they come from the store's index of expiry times.
 
-Invariant: the position of a reader is its checkpoint and its ``ExpiryPlace``.  Each dot
-and each time is passed once, so no event is sent twice, whichever replica is asked.
+Invariant: the position of a reader is its checkpoint and its ``ExpiryCursor``.  Each
+dot and each time is passed once, so no event is sent twice, whichever replica is asked.
 
 Rules: R26, feed; R31, renewals; R32, join; R36, pub/sub and keyspace notifications.
 """
@@ -23,7 +23,7 @@ from twisted_kvs.core.causality import Dot, VersionVector, covers, leq
 from twisted_kvs.core.crdt.contents import content_of
 from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.keys.rows import is_internal
-from twisted_kvs.core.messages.requests import ExpiryPlace
+from twisted_kvs.core.messages.requests import ExpiryCursor
 from twisted_kvs.core.messages.results import EventName, KeyEvent
 from twisted_kvs.core.queries.feed import EXAMINED_MAX, FeedPage
 from twisted_kvs.core.replica.operations.eviction import is_eviction
@@ -152,8 +152,8 @@ class KeyEvents:
         return changes
 
     def read(
-        self, page: FeedPage, done: VersionVector, place: ExpiryPlace
-    ) -> tuple[list[KeyEvent], ExpiryPlace]:
+        self, page: FeedPage, done: VersionVector, place: ExpiryCursor
+    ) -> tuple[list[KeyEvent], ExpiryCursor]:
         """
         Return the keyspace events for a page of the change feed, and the reader's next
         position among the expiries.
@@ -165,7 +165,7 @@ class KeyEvents:
         self._wanted_until = self._runtime.now() + UNREAD_S
         wall_us = self._runtime.wall_us()
         if not place.upto_us:
-            place = ExpiryPlace(wall_us, wall_us)
+            place = ExpiryCursor(wall_us, wall_us)
         events = []
         for one in self._changes_of(page, done):
             is_told = one.late and not place.is_ahead(one.late.lapsed)
@@ -196,20 +196,20 @@ class KeyEvents:
         return [*reversed(remembered), *others]
 
     def _expired(
-        self, place: ExpiryPlace, wall_us: int
-    ) -> tuple[list[str], ExpiryPlace]:
+        self, place: ExpiryCursor, wall_us: int
+    ) -> tuple[list[str], ExpiryCursor]:
         """
         Return the next keys whose values have expired, and the reader's position after
         them.
         """
         if place.is_complete:
             upto_us = max(place.upto_us, self._settled_us(place, wall_us - GRACE_US))
-            place = ExpiryPlace(place.upto_us, upto_us, upto_us + 1, START)
+            place = ExpiryCursor(place.upto_us, upto_us, upto_us + 1, START)
         found = self._due(place)
         if len(found) < EXAMINED_MAX:
-            after = ExpiryPlace(place.upto_us, place.upto_us)
+            after = ExpiryCursor(place.upto_us, place.upto_us)
         else:
-            after = ExpiryPlace(place.done_us, place.upto_us, *found[-1][0])
+            after = ExpiryCursor(place.done_us, place.upto_us, *found[-1][0])
         antichains = self._replica_set.replica.antichains
         expired: dict[str, None] = {}
         for position, key in reversed(found):
@@ -224,7 +224,7 @@ class KeyEvents:
                 expired[key] = None
         return list(expired), after
 
-    def _settled_us(self, place: ExpiryPlace, upto_us: int) -> int:
+    def _settled_us(self, place: ExpiryCursor, upto_us: int) -> int:
         """
         Return a time up to which ``expired`` events may be sent: no pending commit
         changes a TTL that ends by then.
@@ -238,7 +238,7 @@ class KeyEvents:
                     upto_us = shown.expires - 1
         return upto_us
 
-    def _due(self, place: ExpiryPlace) -> list[tuple[Expiry, str]]:
+    def _due(self, place: ExpiryCursor) -> list[tuple[Expiry, str]]:
         below, found = Expiry(place.below_us, Cursor(place.below_dot)), []
         # Mostly nothing is due, and the index may be full of earlier times.
         for most in (1, EXAMINED_MAX):

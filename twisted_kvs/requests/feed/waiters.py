@@ -27,7 +27,7 @@ from twisted_kvs.core.keys.databases import ranges_of
 from twisted_kvs.core.keys.rows import head_of
 from twisted_kvs.core.queries.feed import Feed
 from twisted_kvs.core.replica.replica import Replica
-from twisted_kvs.requests.local.listing_throttle import PageThrottle
+from twisted_kvs.requests.local.listing_throttle import ListingThrottle
 
 WAKE_S = 0.005
 """Readers are woken at most this often."""
@@ -56,7 +56,7 @@ class FeedWaiters:
     _log = Logger()
 
     def __init__(
-        self, clock: IReactorTime, replica: Replica, throttle: PageThrottle
+        self, clock: IReactorTime, replica: Replica, throttle: ListingThrottle
     ) -> None:
         self._clock = clock
         self._replica = replica

@@ -29,7 +29,7 @@ from twisted_kvs.core.errors import NotServing, Overloaded, ValueDamaged
 from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.core.messages.requests import (
     NOW,
-    ExpiryPlace,
+    ExpiryCursor,
     Operation,
     RequestOptions,
     WatchOptions,
@@ -39,10 +39,10 @@ from twisted_kvs.core.payload import EMPTY_PAYLOAD, Checkpoint, Payload, join_pa
 from twisted_kvs.core.queries.feed import Feed, FeedPage, Place, from_reader
 from twisted_kvs.core.versions import etag
 from twisted_kvs.metrics import Metric, counter, gauge
-from twisted_kvs.replication.catch_up_state import OwnStanding
+from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.requests.freshness.causal_fetch import CausalFetch
-from twisted_kvs.requests.local.listing_throttle import PageThrottle
+from twisted_kvs.requests.local.listing_throttle import ListingThrottle
 from twisted_kvs.requests.local.queries import LocalQueries
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.requests.routing.forwarding import Forwarder
@@ -95,7 +95,7 @@ class Watches:
     _fetch: CausalFetch
     _tokens: ClientTokens
     _queries: LocalQueries
-    _throttle: PageThrottle
+    _throttle: ListingThrottle
 
     def __attrs_post_init__(self) -> None:
         self.waiters = FeedWaiters(
@@ -234,7 +234,7 @@ class Watches:
         return page
 
     def _read_events(
-        self, feed: Feed, place: ExpiryPlace, *, all_changes: bool
+        self, feed: Feed, place: ExpiryCursor, *, all_changes: bool
     ) -> Watched:
         replica, since = self.replica_set.replica, feed.checkpoint
         has_gap = not feed.continues(replica.durable)

@@ -77,7 +77,7 @@ _STOPPING = Refused(NOT_SERVING, "this node is stopping")
 
 
 @dataclass(eq=False, repr=False, kw_only=True)
-class PeerAnswers:
+class PeerDispatcher:
     """Checks the messages of peers, learns from their headers, and answers them."""
 
     _log = Logger()
@@ -124,7 +124,7 @@ class PeerAnswers:
         if self.in_flight.stopping:
             return _STOPPING
         try:
-            return self.messenger.written_for(sender, self.direct.answer(read))
+            return self.messenger.shorten_for(sender, self.direct.answer(read))
         except Exception:
             return self._refuse(Failure(), sender)
 
@@ -152,7 +152,7 @@ class PeerAnswers:
                 if header is not None:
                     messenger.learn_header(sender, boot_id, header)
                 answer = await self._answer_member(sender, boot_id, request, asker_left)
-            return messenger.written_for(sender, answer)
+            return messenger.shorten_for(sender, answer)
         except UnknownMarker as error:
             # No warning: this is usual after a lost disk, until the first gossip.
             return Refused(error.status, str(error))

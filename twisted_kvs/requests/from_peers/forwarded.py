@@ -30,7 +30,7 @@ from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import UNREAD
-from twisted_kvs.replication.catch_up_state import OwnStanding
+from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.pushes.sender import Pushes
 from twisted_kvs.requests.door import Door

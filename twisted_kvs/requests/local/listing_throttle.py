@@ -24,7 +24,7 @@ WAIT_MAX_S = 0.15
 asked for the page, too."""
 
 
-class PageThrottle:
+class ListingThrottle:
     """Throttles pages of key listings and of the change feed while the node is busy."""
 
     def __init__(self, runtime: Runtime, in_flight: InFlight) -> None:

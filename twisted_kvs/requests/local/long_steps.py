@@ -1,7 +1,7 @@
 """
 Runs the steps that do not fit into one turn of the reactor (R52).
 
-Such a step runs in slices, on a ``SnapshotView``, and in a *lane*: a Lua process and,
+Such a step runs in slices, on a ``StepSnapshot``, and in a *lane*: a Lua process and,
 for writes, an actor.  A node has two lanes for writes, and two for reads.
 
 Invariant: of two running steps, the younger never waits for the older.  It gives way:
@@ -24,7 +24,7 @@ from twisted.logger import Logger
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.slices import WAIT_S, Slices
 from twisted_kvs.commands.meter import BYTE_US, NOTICE_US
-from twisted_kvs.commands.node_state.store_view import Edit, StateReader, StoreView
+from twisted_kvs.commands.node_state.step_context import Edit, StateReader, StepContext
 from twisted_kvs.commands.steps import run_steps
 from twisted_kvs.core.causality import EMPTY, LONG_STEPS_MAX, join
 from twisted_kvs.core.errors import KVSError, Overloaded, TooLarge
@@ -32,7 +32,7 @@ from twisted_kvs.core.keys.rows import head_of
 from twisted_kvs.core.pages.summaries import Summaries, Summary
 from twisted_kvs.core.pages.tree import NotReady
 from twisted_kvs.core.queries.listing import join_upto
-from twisted_kvs.core.replica.operations.snapshot_view import SnapshotView
+from twisted_kvs.core.replica.operations.step_snapshot import StepSnapshot
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Antichain
 from twisted_kvs.lua.process import LuaProcess
@@ -58,7 +58,7 @@ class Interrupted(Exception):
         self.error = error
 
 
-class Outdated(Exception):
+class MustRestart(Exception):
     """A long step must begin again; it keeps its locks."""
 
 
@@ -148,10 +148,10 @@ class LongStep(Slices):
         super().__init__(steps.runtime.clock, steps.runtime.turn)
         self._steps, self._runtime, self._replica = steps, steps.runtime, steps.replica
         self._request, self.lane, self._lua, self._until = request, lane, lua, until
-        self.view = SnapshotView(steps.replica, locks=steps.writes)
+        self.view = StepSnapshot(steps.replica, locks=steps.writes)
         self.followers: list[Deferred[None]] = []
         self.check: Callable[[], None] = lambda: None
-        """Called before each slice; raises ``Interrupted`` or ``Outdated``."""
+        """Called before each slice; raises ``Interrupted`` or ``MustRestart``."""
         self.seen = EMPTY
         """A closed vector that covers what a step that only reads has seen."""
         self._has_begun = self._is_logged = self._notes_reads = False
@@ -159,7 +159,7 @@ class LongStep(Slices):
     async def repeat(self, attempt: Callable[[LongStep], Awaitable[_T]]) -> _T:
         """
         Return the result of ``attempt``.  Call it again, on a new snapshot, whenever it
-        raises ``Outdated``.
+        raises ``MustRestart``.
         """
         running, views = self._steps.running, self._replica.antichains.views
         running.append(self)
@@ -174,7 +174,7 @@ class LongStep(Slices):
                 self.view.restart()
                 self._has_begun, self.seen = True, self.view.frontier.closed
                 self._notes_reads = not (self.view.locks or self.seen)
-                with suppress(Outdated):
+                with suppress(MustRestart):
                     return await attempt(self)
                 self._has_begun, pause_s = False, WAIT_S
         finally:
@@ -201,7 +201,7 @@ class LongStep(Slices):
         if self._has_begun:
             self.check()
             if view.is_void:
-                raise Outdated
+                raise MustRestart
         if self._replica.antichains.is_changing_all:
             return False
         view.resume()
@@ -223,7 +223,7 @@ class LongStep(Slices):
             raise _GivesWay(oldest)
 
     async def run_commands(
-        self, store_view: StoreView
+        self, store_view: StepContext
     ) -> tuple[list[bytes], dict[str, Edit]]:
         """
         Run the commands of the request's first step on the snapshot, in slices.
@@ -269,7 +269,7 @@ class LongStep(Slices):
         while self.view.is_overtaken(head_of(key)):
             if self.view.is_behind:
                 self.view.lock(head_of(key))
-                raise Outdated
+                raise MustRestart
             # A stage keeps the view from moving on.
             self._give_way()
             self.rest()
@@ -284,7 +284,7 @@ class LongStep(Slices):
             # A search jumps over deleted keys (R24).
             self.seen = join(self.seen, self.view.frontier.clock)
         if self.view.is_void:
-            raise Outdated
+            raise MustRestart
 
     def _listed(self, first: str) -> Iterator[tuple[str, Antichain]]:
         return ((key, self.siblings(key)) for key in self.view.rows.listed("", first))

@@ -27,12 +27,12 @@ from twisted_kvs.commands.keyspace.keyspace import Keyspace, run_command
 from twisted_kvs.commands.list_chunks import Excerpt, is_sequence, read_first
 from twisted_kvs.commands.meter import BYTE_US, REQUEST_US, RunLater
 from twisted_kvs.commands.node_state.list_reads import made_by
-from twisted_kvs.commands.node_state.store_view import (
+from twisted_kvs.commands.node_state.step_context import (
     NO_POPS,
     READ_ONLY,
     NodeParts,
     StateReader,
-    StoreView,
+    StepContext,
 )
 from twisted_kvs.commands.replies import Reply
 from twisted_kvs.commands.steps import run_steps
@@ -257,8 +257,8 @@ class LocalQueries:
         closed = join(vector, replica.durable.closed)
         return Replied(replies=[], payload=replica.seen((), Payload(closed, lamport)))
 
-    def _store_view(self, state: StateReader, request: KeyRequest) -> StoreView:
-        return StoreView(
+    def _store_view(self, state: StateReader, request: KeyRequest) -> StepContext:
+        return StepContext(
             node=self._parts,
             state=state,
             writes=READ_ONLY,
@@ -290,7 +290,7 @@ class LocalQueries:
         view.wall_us = self._wall_us()
         return Keyspace(view, {}, None)
 
-    def _durable_view(self) -> StoreView:
+    def _durable_view(self) -> StepContext:
         # Without a time: the read has found that the value has not expired.
         parts = replace(self._parts, holds=None, reads=None)
         return _plain_view(parts, self._durable, 0)
@@ -515,9 +515,9 @@ class LocalQueries:
         return self._members.view.numbers.get(name, 0)
 
 
-def _plain_view(parts: NodeParts, state: StateReader, wall_us: int) -> StoreView:
+def _plain_view(parts: NodeParts, state: StateReader, wall_us: int) -> StepContext:
     """Return the view of a read that has no request."""
-    return StoreView(
+    return StepContext(
         node=parts,
         state=state,
         writes=READ_ONLY,

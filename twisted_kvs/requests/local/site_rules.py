@@ -18,7 +18,7 @@ from twisted_kvs.core.causality import Dot, VersionVector, covers, leq
 from twisted_kvs.core.messages.requests import RequestOptions
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.replication.catch_up_state import OwnStanding
+from twisted_kvs.replication.own_standing import OwnStanding
 
 
 class SiteRules:

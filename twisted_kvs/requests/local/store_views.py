@@ -1,4 +1,4 @@
-"""Build the parts of a ``StoreView`` that last as long as their node."""
+"""Build the parts of a ``StepContext`` that last as long as their node."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.meter import RunLater
 from twisted_kvs.commands.node_state.open_values import OpenValues
-from twisted_kvs.commands.node_state.store_view import Lua, NodeParts, StateReader
+from twisted_kvs.commands.node_state.step_context import Lua, NodeParts, StateReader
 from twisted_kvs.core.keys.rows import head_of
 from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.core.replica.replica import Replica

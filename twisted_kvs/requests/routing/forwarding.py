@@ -43,8 +43,8 @@ from twisted_kvs.core.messages.peer import (
 from twisted_kvs.core.messages.requests import Operation
 from twisted_kvs.core.messages.results import Replied, Result, WriteOutcome
 from twisted_kvs.core.replica.records.executed import forwarding_id
-from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.messaging.messenger import Messenger
+from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.requests.request import KeyRequest
 

@@ -26,8 +26,8 @@ from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.peers.api import Reply
-from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.messaging.messenger import Messenger
+from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.requests.door import Door

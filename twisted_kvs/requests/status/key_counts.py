@@ -90,7 +90,7 @@ class KeyCounter:
         counts: KeyCounts = {}
         after: str | None = BEFORE_MARKED
         while after is not None:
-            # Between two pages other requests have their turn, see ``PageThrottle``.
+            # Between two pages other requests have their turn, see ``ListingThrottle``.
             selection = Selection(after=after, limit=LISTED_MAX, values=False)
             if (page := await self._page(selection, payload)) is None:
                 return None

@@ -22,8 +22,8 @@ from twisted_kvs.core.release import RELEASE
 from twisted_kvs.eviction.evictor import Evictor
 from twisted_kvs.metrics import Metric, gauge
 from twisted_kvs.replication.catch_up.seed_join import SeedJoin
-from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.compaction.compactor import Compactor
+from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.requests.majority.keys import MajorityKeys

@@ -38,7 +38,7 @@ from twisted_kvs.core.messages.results import (
     WriteOutcome,
 )
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.replica.records.lost_ranges import below
+from twisted_kvs.core.replica.records.cuts import below
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.requests.door import Door
 from twisted_kvs.requests.freshness.session_past import SessionPast

@@ -43,7 +43,7 @@ from twisted_kvs.core.replica.outcomes import Minted
 from twisted_kvs.core.replica.records.executed import LONG_BYTES_MAX, shortened
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.versions import Antichain
-from twisted_kvs.replication.catch_up_state import OwnStanding
+from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.requests.early_answers.at_primary import EarlyAnswers
 from twisted_kvs.requests.in_flight import InFlight

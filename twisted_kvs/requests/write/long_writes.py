@@ -31,7 +31,7 @@ from twisted_kvs.requests.local.long_steps import (
     Interrupted,
     LongStep,
     LongSteps,
-    Outdated,
+    MustRestart,
 )
 from twisted_kvs.requests.majority.keys import MajorityKeys
 from twisted_kvs.requests.queues.blocked_pops import BlockedPopServer
@@ -170,12 +170,12 @@ class LongWrites:
                 why = f"{self.members.me} is not the primary any more"
                 raise Interrupted(NotPrimary(why, self.runtime.now() - began))
             if replica.writers is not writers or replica.cuts.known != cuts:
-                raise Outdated
+                raise MustRestart
             # The primary of a site may have been that of the cluster, too (R43, R48).
             if pops_in is not None and not (
                 cluster.is_primary and cluster.term == pops_in
             ):
-                raise Outdated
+                raise MustRestart
 
         step.check = check
 

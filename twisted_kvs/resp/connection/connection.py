@@ -50,7 +50,7 @@ from twisted_kvs.resp.tracing import NOT_BEGUN
 from twisted_kvs.resp.wire import encode, encode_error
 
 from .closing import Closing
-from .overload import FREE_BYTES, InputMemory, OverloadWait
+from .input_memory import FREE_BYTES, InputMemory, OverloadWait
 from .request_log import RequestLog
 
 READ_AHEAD_BYTES = 64 * 1024
@@ -75,7 +75,7 @@ _OF_HTTP = (b"POST", b"HOST:")
 """Words that reveal HTTP and end a connection: a web form could smuggle in commands."""
 
 
-class RedisStage(Enum):
+class ConnectionState(Enum):
     """The state of a connection."""
 
     READING = auto()
@@ -88,7 +88,7 @@ class RedisStage(Enum):
     """The connection runs no more commands, or is closed."""
 
 
-READING, RUNNING, DELAYED, CLOSING = RedisStage
+READING, RUNNING, DELAYED, CLOSING = ConnectionState
 
 
 @implementer(IHalfCloseableProtocol, IPushProducer)

@@ -16,7 +16,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twisted_kvs.core.errors import KVSError
-from twisted_kvs.core.messages.requests import NOW, ExpiryPlace, WatchOptions
+from twisted_kvs.core.messages.requests import NOW, ExpiryCursor, WatchOptions
 from twisted_kvs.core.messages.results import Watched
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.requests.api import NodeApi
@@ -39,7 +39,7 @@ class FeedReader:
 
     def __attrs_post_init__(self) -> None:
         self._from_now = self._watch_options = WatchOptions(
-            since=NOW, values=False, all=self._all_changes, events=ExpiryPlace()
+            since=NOW, values=False, all=self._all_changes, events=ExpiryCursor()
         )
         self._is_wanted = False
         self._watch: Watch | None = None
@@ -91,7 +91,7 @@ class FeedReader:
                 self._close()
                 await deferLater(self._node.runtime.clock, RETRY_S)
             else:
-                place = page.place or ExpiryPlace()
+                place = page.place or ExpiryCursor()
                 self._watch_options = replace(
                     self._from_now, since=page.checkpoint, events=place
                 )

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from twisted_kvs.cluster.turn_budget import TurnBudget
-from twisted_kvs.commands.command import Command, KeyPlaces, RedisCall
+from twisted_kvs.commands.command import Command, KeyPositions, RedisCall
 from twisted_kvs.commands.replies import RedisError
 from twisted_kvs.commands.table import KEY_COMMANDS, ONE_AND_COUNTED, UNNAMED
 from twisted_kvs.slots import SlotRange, slot_of
@@ -24,7 +24,7 @@ CROSS_SLOT = "CROSSSLOT Keys in request don't hash to the same slot"
 _KEYS_AT_ONCE = 1000
 
 
-def key_places(command: Command[Any, Any]) -> KeyPlaces | None:
+def key_places(command: Command[Any, Any]) -> KeyPositions | None:
     """Return where cluster clients look for the keys of a command."""
     # The script is at the position of a first key; ``declared_keys`` omits it.
     if command.keys is UNNAMED:

@@ -24,7 +24,7 @@ from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadConfiguration, BadName, KVSError
 from twisted_kvs.core.names import (
-    is_ip,
+    ip_version,
     parse_name,
     parse_names,
     parse_origins,
@@ -518,7 +518,7 @@ def directory_name(me: Name) -> str:
     An IPv6 address is written without colons: ``ipv6-fe80--1_8080``.
     """
     host, port = split_name(me)
-    if is_ip(me) == 6:
+    if ip_version(me) == 6:
         host = "ipv6-" + host.replace(":", "-")
     return f"{host}_{port}"
 
@@ -553,7 +553,7 @@ def _quoted(text: str) -> str:
 
 def _means_all(name: Name) -> bool:
     host, _ = split_name(name)
-    return bool(is_ip(name)) and ipaddress.ip_address(host).is_unspecified
+    return bool(ip_version(name)) and ipaddress.ip_address(host).is_unspecified
 
 
 def _own_name(text: str) -> Name:

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable
 from attrs import define
 
 from twisted_kvs.core.causality import Name, VersionVector, leq
-from twisted_kvs.core.replica.records.lost_ranges import below
+from twisted_kvs.core.replica.records.cuts import below
 from twisted_kvs.core.versions import Version
 from twisted_kvs.simulation.model.oracle import joined
 from twisted_kvs.simulation.world.cluster import Process, SimulatedCluster

@@ -15,7 +15,7 @@ import functools
 
 from twisted_kvs.core.causality import Name, VersionVector, leq, meet
 from twisted_kvs.core.names import name_order
-from twisted_kvs.core.replica.records.lost_ranges import below
+from twisted_kvs.core.replica.records.cuts import below
 from twisted_kvs.simulation.faults.injector import AMBUSH_S, RELIEVED_S, FaultInjector
 from twisted_kvs.simulation.model.oracle import joined
 from twisted_kvs.simulation.testbed import Testbed, operation

@@ -21,7 +21,7 @@ from twisted.internet.defer import maybeDeferred
 from twisted_kvs.core.causality import Name, covers
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.replica.operations.snapshot_view import SnapshotView
+from twisted_kvs.core.replica.operations.step_snapshot import StepSnapshot
 from twisted_kvs.simulation.checks.refusals import ErrorKind, Requires, kind_of
 from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.excuses.promises import NO_ORDER, SETTLED_S
@@ -134,7 +134,7 @@ class OverlappingSteps(ScriptedClients):
             disk.lingers = bool(self._writes)
             self._send([("SET", _BESIDE, str(self._serial()))], 0, self._primary)
 
-    def _check_view(self, view: SnapshotView) -> None:
+    def _check_view(self, view: StepSnapshot) -> None:
         """Check that a step would see no later write, whichever key it read next."""
         # A view that moves on is up to date only during a slice.
         if not view.is_void and (view.is_behind or not view.locks):

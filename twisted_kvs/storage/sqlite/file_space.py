@@ -251,17 +251,18 @@ class FileSpace:
 
     def cut(self) -> None:
         """
-        End a clean-up with ``cut_log``; after ``rest``, also return free heap memory.
+        End a clean-up with ``truncate_wal``; after ``rest``, also return free heap
+        memory.
 
         :raises DiskFull: if the disk is full.
         """
         self._cut = False
-        self.cut_log()
+        self.truncate_wal()
         if self._has_rested:
             self._has_rested = False
             trim_heap()
 
-    def cut_log(self) -> None:
+    def truncate_wal(self) -> None:
         """
         Checkpoint and truncate the write-ahead log, unless a reader needs it.
 

@@ -257,7 +257,7 @@ class Reserve:
     def _cut_log(self) -> None:
         while True:
             try:
-                self._space.cut_log()
+                self._space.truncate_wal()
             except DiskFull as error:
                 if not isinstance(error, StoreLocked) and self._shrink(keep=0):
                     continue

@@ -47,6 +47,7 @@ from twisted_kvs.storage.journal import Journal
 from twisted_kvs.storage.progress import Progress
 from twisted_kvs.storage.tally import Tally
 
+from .cleanup_timer import CleanupTimer
 from .damage import DamagedValues, reads
 from .directory import DATABASE_FILE, StoreDirectory
 from .file_space import WAL_BYTES_MAX, MaintenanceTask, checkpoint_beside, file_bytes
@@ -66,7 +67,6 @@ from .queries.lookups import (
 )
 from .queries.scans import BY_DOT, BY_EXPIRY, BY_KEY, scan, with_usage
 from .reserve import Reserve, release_at_start
-from .resting import RestTimer
 from .snapshot import SqliteSnapshot
 from .tables.columns import ActorNumbers
 from .tables.pieces import read_beside
@@ -216,7 +216,7 @@ class SqliteStorage(VersionReader):
         # stage which the commit in progress makes valid.
         self._fences = self._writer.fences
         self._tally = Tally() if record is None else record.tally(self._fences)
-        self._resting = RestTimer(
+        self._resting = CleanupTimer(
             self._clock,
             self._writer,
             snapshots=self._snapshots,
@@ -762,7 +762,7 @@ class SqliteStorage(VersionReader):
                 break
             self._lose_snapshots(log_bytes)
             # At once: the snapshot of a resumed transfer would hold the old log again.
-            await self._run_slice(writer.space.cut_log)
+            await self._run_slice(writer.space.truncate_wal)
             log_bytes = self.wal_bytes
         return due
 

@@ -51,7 +51,6 @@ from .tables.columns import (
     join_hashes,
 )
 from .tables.fence_table import drop_listed, listed_stages, read_fence, store_listed
-from .tables.marks import KeyMarks
 from .tables.pieces import PieceWriter, row_label
 from .tables.schema import (
     PAGE_BYTES,
@@ -61,6 +60,7 @@ from .tables.schema import (
     store_meta,
     store_rest,
 )
+from .tables.sibling_filter import SiblingFilter
 from .tables.write_buffer import (
     SMALL_BYTES,
     SMALL_ROWS,
@@ -138,7 +138,7 @@ class CommitWriter:
         self.space = FileSpace(connection, removed=removed)
         self.pieces = PieceWriter(connection, self.space.count_piece)
         prepare_arrivals(connection)
-        self.marks = KeyMarks(connection)
+        self.marks = SiblingFilter(connection)
         self.front = read_front(connection)
         self._must_erase = False
 

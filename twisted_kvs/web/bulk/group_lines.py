@@ -16,7 +16,7 @@ from twisted_kvs.commands.sequences.consumer_group import (
     Consumer,
     Pending,
 )
-from twisted_kvs.commands.sequences.copies import PART_MAX, GroupCopy
+from twisted_kvs.commands.sequences.copies import PART_MAX, FlatGroup
 from twisted_kvs.commands.sequences.stream_ids import ID_BYTES, id_at, id_text, parse_id
 from twisted_kvs.core.errors import BadRequest, TooLarge
 from twisted_kvs.core.values import is_readable
@@ -50,7 +50,7 @@ class GroupPart(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Of each: its id, its consumer, and the time and count of its deliveries."""
 
     @classmethod
-    def of(cls, name: bytes, copy: GroupCopy) -> GroupPart:
+    def of(cls, name: bytes, copy: FlatGroup) -> GroupPart:
         return cls(
             _shown(name),
             _id_shown(copy.last),
@@ -62,9 +62,9 @@ class GroupPart(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             ],
         )
 
-    def parse(self) -> tuple[bytes, GroupCopy]:
+    def parse(self) -> tuple[bytes, FlatGroup]:
         """Return name and copy; raise ``KVSError`` for a bad id or a long name."""
-        return _name(self.name), GroupCopy(
+        return _name(self.name), FlatGroup(
             _id(self.last_delivered_id),
             self.entries_read,
             [

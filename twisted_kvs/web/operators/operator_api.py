@@ -17,7 +17,7 @@ from twisted_kvs.web.app import answers, app
 from twisted_kvs.web.messages.bodies import to_json
 from twisted_kvs.web.messages.listings import listed_names, parse_losses
 from twisted_kvs.web.messages.parsing import parse_group, parse_query
-from twisted_kvs.web.page import CONTENT_TYPE, make_page
+from twisted_kvs.web.page import CONTENT_TYPE, build_web_ui
 from twisted_kvs.web.port.client_gate import ClientGate
 from twisted_kvs.web.port.request import HttpRequest, Right
 
@@ -72,7 +72,7 @@ class OperatorApi:
     def page(self, request: HttpRequest) -> Answer:
         """Return the page that shows this cluster in a browser."""
         parse_query(request.query)
-        page = make_page()
+        page = build_web_ui()
         return Answer(200, page.body, page.headers, CONTENT_TYPE)
 
     @app.route("/kvs/activity", methods=["GET"])

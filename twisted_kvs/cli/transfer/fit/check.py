@@ -26,7 +26,7 @@ from twisted_kvs.cli.transfer.redis.source import (
     masters,
 )
 from twisted_kvs.cli.transfer.redis_connection import (
-    RedisLink,
+    RedisSocket,
     RedisTls,
     RedisUrl,
     Refusal,
@@ -154,7 +154,7 @@ def check(url: RedisUrl, tls: RedisTls, *, is_live: bool = True) -> Fit:
     return fit
 
 
-def _check_server(fit: Fit, redis: RedisLink, info: str, *, is_live: bool) -> None:
+def _check_server(fit: Fit, redis: RedisSocket, info: str, *, is_live: bool) -> None:
     fields = fields_of(info)
     name = "Valkey" if "valkey_version" in fields else "Redis"
     fit.version = f"{name} {fields.get(f'{name.lower()}_version', '')}"
@@ -186,7 +186,7 @@ def _check_server(fit: Fit, redis: RedisLink, info: str, *, is_live: bool) -> No
             _look_at(fit, redis, db, names)
 
 
-def _measure(fit: Fit, redis: RedisLink, fields: dict[str, str]) -> None:
+def _measure(fit: Fit, redis: RedisSocket, fields: dict[str, str]) -> None:
     began, before = clock.seconds(), _calls(redis)
     time.sleep(RATE_S)
     calls = _calls(redis)
@@ -207,7 +207,7 @@ def _measure(fit: Fit, redis: RedisLink, fields: dict[str, str]) -> None:
             fit.writes_per_s += rate
 
 
-def _syncs_each_write(redis: RedisLink, fields: dict[str, str]) -> bool | None:
+def _syncs_each_write(redis: RedisSocket, fields: dict[str, str]) -> bool | None:
     # The settings of a replica say nothing about the server that answers the writes.
     if fields.get("role") != "master":
         return None
@@ -219,13 +219,13 @@ def _syncs_each_write(redis: RedisLink, fields: dict[str, str]) -> bool | None:
     return None
 
 
-def _calls(redis: RedisLink) -> dict[str, int]:
+def _calls(redis: RedisSocket) -> dict[str, int]:
     [reply] = redis.pipeline([[b"INFO", b"commandstats"]])
     text = reply.decode(errors="replace") if isinstance(reply, bytes) else ""
     return {name: int(count) for name, count in _CALLS.findall(text)}
 
 
-def _pages(redis: RedisLink, *, share: float) -> Iterator[list[bytes]]:
+def _pages(redis: RedisSocket, *, share: float) -> Iterator[list[bytes]]:
     """Yield keys of the selected database; pause as long as each page has taken."""
     cursor, left, until = b"0", KEYS_MAX * share, clock.seconds() + SCAN_S * share
     while left > 0 and (began := clock.seconds()) < until:
@@ -238,7 +238,7 @@ def _pages(redis: RedisLink, *, share: float) -> Iterator[list[bytes]]:
         time.sleep(clock.seconds() - began)
 
 
-def _look_at(fit: Fit, redis: RedisLink, db: int, names: Sequence[bytes]) -> None:
+def _look_at(fit: Fit, redis: RedisSocket, db: int, names: Sequence[bytes]) -> None:
     fit.looked_at += len(names)
     typed = []
     kinds: list[Any] = list(redis.pipeline([[b"TYPE", name] for name in names]))
@@ -267,7 +267,7 @@ def _look_at(fit: Fit, redis: RedisLink, db: int, names: Sequence[bytes]) -> Non
             fit.leave_out(LeftOut.key(db, name, "it has too many groups or consumers"))
 
 
-def _has_few_groups(redis: RedisLink, name: bytes) -> bool:
+def _has_few_groups(redis: RedisSocket, name: bytes) -> bool:
     [reply] = redis.pipeline([[b"XINFO", b"GROUPS", name]])
     groups: Any = reply if isinstance(reply, list) else []
     counts = [one[one.index(b"consumers", 2) + 1] for one in groups]

@@ -19,7 +19,7 @@ from twisted_kvs.commands.sequences.consumer_group import (
     Consumer,
     Pending,
 )
-from twisted_kvs.commands.sequences.copies import PART_MAX, GroupCopy
+from twisted_kvs.commands.sequences.copies import PART_MAX, FlatGroup
 from twisted_kvs.commands.sequences.stream_ids import ID_BYTES, id_text, parse_id
 
 STAND_IN = b"imported"
@@ -53,7 +53,7 @@ class SourceGroups:
         self._flaws[f"consumer groups may be missing or incomplete: {why}"] = None
         return []
 
-    def parts(self, end: int) -> Iterator[tuple[bytes, GroupCopy]]:
+    def parts(self, end: int) -> Iterator[tuple[bytes, FlatGroup]]:
         """Yield the parts of all groups, after the entries up to ``end`` were read."""
         listed = self._list(b"XINFO", b"GROUPS", self._name) if self._has_groups else []
         groups = [g for g in map(as_dict, listed) if len(g[b"name"]) <= NAME_BYTES_MAX]
@@ -66,7 +66,7 @@ class SourceGroups:
                 last = end  # The copy may give these ids to other entries.
             name, read = group[b"name"], group.get(b"entries-read")
             for consumers, pending in self._members(name, end):
-                yield name, GroupCopy(last.to_bytes(ID_BYTES), read, consumers, pending)
+                yield name, FlatGroup(last.to_bytes(ID_BYTES), read, consumers, pending)
 
     def _members(
         self, group: bytes, end: int

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 from twisted_kvs.cli.transfer.libraries import read_libraries
 from twisted_kvs.cli.transfer.loads.migration import LeftOut, Moved, Outcome
 from twisted_kvs.cli.transfer.redis_connection import (
-    RedisLink,
+    RedisSocket,
     RedisTls,
     RedisUrl,
     Refusal,
@@ -114,7 +114,7 @@ def read_redis(url: RedisUrl, tls: RedisTls) -> Iterator[Outcome]:
     yield from libraries
 
 
-def masters(url: RedisUrl, tls: RedisTls) -> Iterator[tuple[RedisLink, str]]:
+def masters(url: RedisUrl, tls: RedisTls) -> Iterator[tuple[RedisSocket, str]]:
     """Yield a connection to a server, or to each master of a cluster, with its INFO."""
     with logged_in(url, tls) as (redis, info):
         if "cluster_enabled:1" not in info:
@@ -132,9 +132,9 @@ def masters(url: RedisUrl, tls: RedisTls) -> Iterator[tuple[RedisLink, str]]:
 
 
 @contextmanager
-def logged_in(url: RedisUrl, tls: RedisTls) -> Iterator[tuple[RedisLink, str]]:
+def logged_in(url: RedisUrl, tls: RedisTls) -> Iterator[tuple[RedisSocket, str]]:
     """Yield a connection and its ``INFO``; refuse a Sentinel or a loading server."""
-    with closing(RedisLink(url, tls)) as redis:
+    with closing(RedisSocket(url, tls)) as redis:
         if url.credentials:
             redis.ask(b"AUTH", *url.credentials)
         reply = redis.ask(b"INFO")
@@ -163,7 +163,7 @@ def fields_of(info: str) -> dict[str, str]:
     return dict(re.findall(r"^([^#:\s]+):(.*?)\r?$", info, re.MULTILINE))
 
 
-def _slots(redis: RedisLink) -> list[tuple[int, int, RedisUrl]]:
+def _slots(redis: RedisSocket) -> list[tuple[int, int, RedisUrl]]:
     """
     Return the slot ranges of a Redis Cluster: first slot, last slot, master's URL.
     """
@@ -214,7 +214,7 @@ def databases_in(url: RedisUrl, info: str) -> Iterator[int | LeftOut]:
         yield database
 
 
-def _scan(redis: RedisLink, database: int) -> Iterator[Outcome]:
+def _scan(redis: RedisSocket, database: int) -> Iterator[Outcome]:
     cursor = b"0"
     while True:
         page: Any = redis.ask(b"SCAN", cursor, b"COUNT", SCAN_COUNT)
@@ -224,7 +224,7 @@ def _scan(redis: RedisLink, database: int) -> Iterator[Outcome]:
             return
 
 
-def ask_about_keys(redis: RedisLink, commands: Sequence[Words]) -> Iterator[Any]:
+def ask_about_keys(redis: RedisSocket, commands: Sequence[Words]) -> Iterator[Any]:
     """
     Pipeline commands and yield the replies; an error about one key is a ``Refusal``.
 
@@ -241,7 +241,7 @@ def ask_about_keys(redis: RedisLink, commands: Sequence[Words]) -> Iterator[Any]
 
 
 def _read_keys(
-    redis: RedisLink, database: int, names: list[bytes]
+    redis: RedisSocket, database: int, names: list[bytes]
 ) -> Iterator[Outcome]:
     """Yield some keys; start again with those whose type changes before the read."""
     for _ in range(_REREADS):
@@ -257,7 +257,7 @@ def _read_keys(
     yield from _page(redis, database, names)
 
 
-def _page(redis: RedisLink, database: int, names: list[bytes]) -> Iterator[Outcome]:
+def _page(redis: RedisSocket, database: int, names: list[bytes]) -> Iterator[Outcome]:
     typed = []
     types = list(ask_about_keys(redis, [[b"TYPE", name] for name in names]))
     for name, type_name in zip(names, types, strict=True):
@@ -289,7 +289,7 @@ def _page(redis: RedisLink, database: int, names: list[bytes]) -> Iterator[Outco
 
 
 def _in_parts(
-    redis: RedisLink, database: int, name: bytes, of: RedisType
+    redis: RedisSocket, database: int, name: bytes, of: RedisType
 ) -> Iterator[Outcome]:
     """Yield the parts of a value, and then what the copy lacks."""
     ask, now_us = partial(ask_about_keys, redis), time.time_ns() // 1000
@@ -319,7 +319,7 @@ def _expiry(now_us: int, ttl_ms: int) -> int:
 
 
 def _values(
-    redis: RedisLink, database: int, group: list[tuple[bytes, RedisType]]
+    redis: RedisSocket, database: int, group: list[tuple[bytes, RedisType]]
 ) -> Iterator[Outcome]:
     commands: list[Words] = []
     for name, of in group:

@@ -16,7 +16,7 @@ from typing import Any
 from twisted_kvs.cli.transfer.libraries import read_libraries
 from twisted_kvs.cli.transfer.loads.migration import LeftOut
 from twisted_kvs.cli.transfer.redis_connection import (
-    RedisLink,
+    RedisSocket,
     RedisTls,
     RedisUrl,
     Refusal,
@@ -53,8 +53,8 @@ class RedisStore:
         """:raises KVSError: if the server does not answer, or is of the wrong kind."""
         self._url, self._tls = url, tls
         self._links = ExitStack()
-        self._link: RedisLink | None = None
-        self._listener: RedisLink | None = None
+        self._link: RedisSocket | None = None
+        self._listener: RedisSocket | None = None
         self._is_watched = self._is_source = self._has_field_ttls = False
         self._selected = 0
         self._used: set[int] = set()
@@ -168,7 +168,7 @@ class RedisStore:
         self._link = self._listener = None
 
     @contextmanager
-    def _connected(self, db: int | None = None) -> Iterator[RedisLink]:
+    def _connected(self, db: int | None = None) -> Iterator[RedisSocket]:
         """Yield the connection for commands; close all if its user fails."""
         try:
             link = self._link or self._connect()
@@ -183,7 +183,7 @@ class RedisStore:
             self.close()
             raise
 
-    def _connect(self) -> RedisLink:
+    def _connect(self) -> RedisSocket:
         link, info = self._log_in()
         self._link, self._selected = link, 0
         run_id = fields_of(info).get("run_id", "")
@@ -198,7 +198,7 @@ class RedisStore:
         self._run_id = run_id
         return link
 
-    def _log_in(self) -> tuple[RedisLink, str]:
+    def _log_in(self) -> tuple[RedisSocket, str]:
         try:
             return self._links.enter_context(logged_in(self._url, self._tls))
         except BadRequest as error:
@@ -247,13 +247,13 @@ class RedisStore:
         return info
 
 
-def _ask(link: RedisLink, *words: bytes) -> Any:
+def _ask(link: RedisSocket, *words: bytes) -> Any:
     [reply] = link.pipeline([words])
     if isinstance(reply, Refusal):
         raise _error(link, words[0], reply)
     return reply
 
 
-def _error(link: RedisLink, command: bytes, refusal: Refusal) -> KVSError:
+def _error(link: RedisSocket, command: bytes, refusal: Refusal) -> KVSError:
     error = link.refused(command, refusal)
     return Unanswered(str(error)) if _PASSES.match(refusal.message) else error

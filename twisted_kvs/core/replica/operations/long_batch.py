@@ -22,7 +22,7 @@ from twisted_kvs.core.replica.records.writers import Writer
 from twisted_kvs.core.replica.replica import Replica, new_version
 from twisted_kvs.core.versions import Version, shown_among
 
-from .snapshot_view import SnapshotView
+from .step_snapshot import StepSnapshot
 
 
 class LongBatch:
@@ -31,7 +31,7 @@ class LongBatch:
     def __init__(
         self,
         replica: Replica,
-        view: SnapshotView,
+        view: StepSnapshot,
         writer: Writer,
         editor: CrdtEditor,
         payload: Payload,

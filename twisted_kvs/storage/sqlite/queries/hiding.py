@@ -36,7 +36,7 @@ SLICE_ROWS, SLICE_BYTES = 200, 2 * 2**20
 _IS_PASSED = "(expires != 0 AND (expires, dot) <= (?2, ?3))"
 _LASTING = select_stored("1", f"{IS_LIVE} AND key = own.key AND NOT {_IS_PASSED}")
 # The siblings of a key are hidden together.  Else the key would need a mark
-# (``marks.py``), which a listing that is just beginning could miss.
+# (``sibling_filter.py``), which a listing that is just beginning could miss.
 _TO_HIDE = f"{IS_LIVE} AND NOT EXISTS ({_LASTING})"
 _TO_SHOW = f"{IS_DEAD} = 1 AND {IS_HIDDEN} AND NOT {_IS_PASSED}"
 _FLIP = (

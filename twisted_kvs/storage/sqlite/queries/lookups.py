@@ -13,8 +13,8 @@ import msgspec
 from twisted_kvs.core.values import UNREAD
 from twisted_kvs.core.versions import SEAL_TS
 from twisted_kvs.storage.sqlite.tables.liveness import ANY_LIVENESS, IS_DEAD, IS_LIVE
-from twisted_kvs.storage.sqlite.tables.marks import IS_MARKED
 from twisted_kvs.storage.sqlite.tables.pieces import LENGTH
+from twisted_kvs.storage.sqlite.tables.sibling_filter import IS_MARKED
 from twisted_kvs.storage.sqlite.tables.write_buffer import select_stored
 
 CHANGED = (

@@ -30,7 +30,7 @@ FORMER_BYTES_MAX = 256 * 2**20
 """A view that would have to keep more of what others replace is void."""
 
 
-class SnapshotView:
+class StepSnapshot:
     """One long step's view of the keys, and its locks."""
 
     def __init__(self, replica: Replica, *, locks: bool) -> None:

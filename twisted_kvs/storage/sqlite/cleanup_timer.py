@@ -20,12 +20,12 @@ REST_S = 5.0
 """After this long without a commit the store is idle."""
 ERASE_S = 60.0
 """How often a busy store erases.  Commits are slower while the log grows again."""
-HELD_TOLD_S = 3 * REST_S
+READER_WARNING_S = 3 * REST_S
 """A reader that has kept the log from being reused for this long is logged."""
 
 
 @dataclass(eq=False, repr=False)
-class RestTimer:
+class CleanupTimer:
     """Runs while an open store has something to clean up."""
 
     _log = Logger()
@@ -59,12 +59,12 @@ class RestTimer:
         self._timer = None
         self._unerased_s += REST_S
         self._held_s = self._held_s + REST_S if self.writer.space.held_since else 0.0
-        if self._held_s == HELD_TOLD_S:
+        if self._held_s == READER_WARNING_S:
             self._log.warn(
                 "the write-ahead log grows, and keeps deleted values, because {reader} "
                 "reads the database; that began at least {seconds:.0f} s ago",
                 reader="a transfer to a peer" if self.snapshots else "another program",
-                seconds=HELD_TOLD_S - REST_S,
+                seconds=READER_WARNING_S - REST_S,
             )
         if not (self._wrote or self.is_maintaining() or self.snapshots):
             self._unerased_s = 0.0

@@ -20,7 +20,7 @@ from twisted_kvs.resp.tracing import Commands
 from twisted_kvs.resp.wire import NIL
 
 from .connection import READING, RUNNING, RedisConnection
-from .overload import FREE_BYTES
+from .input_memory import FREE_BYTES
 
 
 class ShortcutConnection(RedisConnection):

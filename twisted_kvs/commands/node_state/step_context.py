@@ -199,7 +199,7 @@ class LongStep(Protocol):
         """Lock all keys that match a pattern, also those that do not exist yet."""
 
 
-class StoreView(Struct, kw_only=True):
+class StepContext(Struct, kw_only=True):
     """
     What the steps of one request get from their node.
 

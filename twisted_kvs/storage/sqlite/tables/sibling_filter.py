@@ -31,7 +31,7 @@ SLICE_ROWS = 2000
 """How many dead rows one slice of that work examines; commits wait for it."""
 SKIPPED_CALLS = 100
 IS_MARKED = f"substr(?2, key_hash % {PLACES} + 1, 1) = x'01'"
-"""The SQL condition for a marked row; its parameter is ``KeyMarks.table``."""
+"""The SQL condition for a marked row; its parameter is ``SiblingFilter.table``."""
 _HAS_LIVE = select_stored("1", f"{IS_LIVE} AND key = own.key")
 _DEAD_ROW = f"SELECT 1 FROM version WHERE {IS_DEAD} = 1 LIMIT 1 OFFSET ?"  # noqa: S608  # constant
 # The bounds are bytes, so that one can lie beyond all keys.
@@ -48,7 +48,7 @@ _MIXED = (
 )
 
 
-class KeyMarks:
+class SiblingFilter:
     """The marks of one store; the writing thread changes them, any may read them."""
 
     def __init__(self, connection: apsw.Connection) -> None:
