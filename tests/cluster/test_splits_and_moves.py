@@ -215,7 +215,7 @@ class MoveTests(ExcuseCase):
         former = cluster.nodes[one]
         cluster.disks[one].delay_s = (0.2, 0.2)
         cluster.client().put(three, "pulled", "v")
-        former.exchanges.pull(three)
+        former.pulls.pull_soon(three)
         cluster.advance(1, until=lambda: not former.replica.idle)
         cluster.client().put(three, "later", "v")
         moving = cluster.nodes[three].update_view("last", two)

@@ -53,6 +53,6 @@ class SpeculationCase(FailoverCase):
 
     def deliver(self, push: Push, at: int) -> None:
         assert isinstance(push, SpeculativePush)
-        exchanges = self.node(at).exchanges
-        answering = exchanges.answer_speculative(self.names[0], push, is_welcome=True)
+        receiver = self.node(at).push_receiver
+        answering = receiver.answer_speculative(self.names[0], push, is_welcome=True)
         self.cluster.wait(ensureDeferred(answering))

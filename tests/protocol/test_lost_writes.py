@@ -302,7 +302,7 @@ class ReturnTests(LostWriteCase):
         self.simulation.injector.partition(0b100)
         self.put_back(disk)
         self.simulation.injector.heal()
-        self.node(2).exchanges.pull(self.names[0])
+        self.node(2).pulls.pull_soon(self.names[0])
         self.cluster.advance(10)
         siblings = self.cluster.disks[self.names[0]].versions("key")
         self.assertEqual({v.value for v in siblings}, {b'"new"', b'"newer"'})

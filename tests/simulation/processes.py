@@ -131,7 +131,7 @@ class Process:
             transport=self,
         )
         lost_writes = LostWrites(runtime, members, replica_set, standing=standing)
-        self.sender = DeltaSender(runtime, replica_set, standing)
+        self.sender = DeltaSender(runtime, members, replica_set, standing)
         self.receiver = DeltaReceiver(
             runtime,
             replica_set,

@@ -404,7 +404,7 @@ MUTATIONS = (
     Mutation(
         "R45",
         "a bypassed member sends its outdated values",
-        "if self.replica_set.bypassed_by():",
+        "if self._replica_set.bypassed_by():",
         "if False:",
         "tests.eviction.test_replicas.PartitionTests.test_no_older_value_for_a_moment",
     ),

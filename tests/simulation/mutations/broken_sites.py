@@ -20,14 +20,14 @@ MUTATIONS = (
         "R15",
         "a Hello that this node has not asked for ends the catching up",
         "vv, view, asked_s=None)",
-        "vv, view, asked_s=math.inf)",
+        "vv, view, asked_s=float('inf'))",
         "tests.resp.test_catching_up.CatchingUpTests.test_late_hello",
     ),
     Mutation(
         "R15",
         "a delta that this node has not asked for ends the catching up",
         "request.vectors, asked_s=None)",
-        "request.vectors, asked_s=math.inf)",
+        "request.vectors, asked_s=float('inf'))",
         "tests.resp.test_catching_up.CatchingUpTests.test_late_delta",
     ),
     Mutation(

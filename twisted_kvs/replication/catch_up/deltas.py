@@ -50,8 +50,10 @@ from twisted_kvs.metrics import Metric, counter
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.messaging.polls import Polls
 from twisted_kvs.replication.messaging.site_routes import (
+    PART_SCALE,
     SiteFetchLock,
     crosses_sites,
+    is_small,
     neighbours,
 )
 from twisted_kvs.replication.own_standing import OwnStanding
@@ -97,9 +99,14 @@ class DeltaSender:
     _log = Logger()
 
     def __init__(
-        self, runtime: Runtime, replica_set: ReplicaSet, standing: OwnStanding
+        self,
+        runtime: Runtime,
+        members: Members,
+        replica_set: ReplicaSet,
+        standing: OwnStanding,
     ) -> None:
         self._runtime = runtime
+        self._members = members
         self._replica_set = replica_set
         self._standing = standing
         self._sessions: dict[int, _Session] = {}
@@ -110,6 +117,29 @@ class DeltaSender:
     @property
     def sending(self) -> int:
         return sum(not s.ended for s in self._sessions.values())
+
+    def offer_pulled(self, peer: Name, pull: Pull) -> Delta | None:
+        """Make the delta that answers a peer's pull."""
+        self._replica_set.notice_clash(peer, pull.base)
+        return self.offer(peer, pull.base, one_part=pull.one_part, staged=pull.staged)
+
+    def offer(
+        self,
+        peer: Name,
+        base: VersionVector,
+        *,
+        one_part: bool,
+        staged: VersionVector = EMPTY,
+    ) -> Delta | None:
+        """Make a delta; between sites, ``one_part`` allows only a small one (R41)."""
+        if self._replica_set.bypassed_by():
+            return None
+        crosses = crosses_sites(self._members, peer)
+        scale = PART_SCALE if crosses and not one_part else 1
+        delta = self.make(peer, base, one_part=one_part, staged=staged, scale=scale)
+        if delta is not None and crosses and one_part:
+            return delta if is_small(delta) else None
+        return delta
 
     def make(
         self,
@@ -502,6 +532,7 @@ class Pulls:
     runtime: Runtime
     members: Members
     replica_set: ReplicaSet
+    standing: OwnStanding
     _: KW_ONLY
     messenger: Messenger
     receiver: DeltaReceiver
@@ -535,6 +566,11 @@ class Pulls:
         else:
             self._start(peer, [waiter], connect_s, large=large)
         return waiter
+
+    def pull_soon(self, peer: Name) -> None:
+        """Pull from a peer soon, unless this node is receiving a large delta."""
+        if self.standing.pulling and not self.receiving:
+            self.pull(peer, connect_s=self.runtime.settings.gossip_connect_s)
 
     def metrics(self) -> Iterator[Metric]:
         yield counter(

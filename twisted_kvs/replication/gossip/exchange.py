@@ -2,20 +2,22 @@
 Anti-entropy by gossip: exchanges that bring this node and one peer up to date with each
 other (R19).
 
-An exchange begins with a hash.  Only if the hashes differ, the nodes send their version
-vectors and the versions that the other one lacks.  One exchange is under way per peer.
-The caller starts exchanges and does not wait for them.
+1. Each round starts an exchange with a random peer (``round``).
+2. The two nodes compare their version vectors: first only a hash of them, and the
+   vectors if the hashes differ (``_exchange_with``, ``answer_hello``).
+3. Each sends the writes that the other one lacks (``_swap_deltas``,
+   ``answer_exchange``).
 
-Rules: R8, eager push; R12, stable; R15, roles; R16, view; R19, gossip;
-R28, lost writes; R34, garbage collection in CRDTs; R39, sites;
-R41, links between sites.
+One exchange is under way per peer.  The caller starts exchanges and does not wait for
+them.
+
+Rules: R12, stable; R15, roles; R16, view; R19, gossip;
+R28, lost writes; R34, garbage collection in CRDTs; R41, links between sites.
 """
 
 from __future__ import annotations
 
-import math
-from collections.abc import Callable, Iterator
-from contextlib import suppress
+from collections.abc import Iterator
 from dataclasses import KW_ONLY, dataclass
 
 from twisted.internet.defer import Deferred, ensureDeferred, gatherResults
@@ -29,10 +31,8 @@ from twisted_kvs.core.causality import (
     EMPTY,
     Name,
     VersionVector,
-    covers,
     join,
     leq,
-    restrict,
 )
 from twisted_kvs.core.cluster.gossip import PeerShuffle
 from twisted_kvs.core.cluster.view import View
@@ -53,40 +53,28 @@ from twisted_kvs.core.messages.peer import (
     Hello,
     HelloAnswer,
     PeerAnswer,
-    PreloadedPush,
-    Pull,
-    PullAnswer,
-    Push,
-    PushAnswer,
-    Refused,
-    SpeculativePush,
     Standing,
     Vectors,
 )
-from twisted_kvs.core.replica.records.cuts import cuts_id
-from twisted_kvs.core.versions import Version
 from twisted_kvs.metrics import Metric, Outcome, counter
 from twisted_kvs.replication.catch_up.deltas import DeltaReceiver, DeltaSender, Pulls
 from twisted_kvs.replication.catch_up.lost_writes import LostWrites
 from twisted_kvs.replication.messaging.messenger import Messenger
+from twisted_kvs.replication.messaging.peer_problems import PeerProblems
 from twisted_kvs.replication.messaging.polls import Polls
 from twisted_kvs.replication.messaging.site_routes import (
-    PART_SCALE,
     IdleRemotePeers,
     crosses_sites,
     detours,
-    is_small,
 )
 from twisted_kvs.replication.own_standing import ExchangeWanted, OwnStanding
-from twisted_kvs.replication.pushes.causal_delivery import in_causal_order
 from twisted_kvs.replication.pushes.large_values import LargeValues
 from twisted_kvs.replication.replica_set import ReplicaSet
-from twisted_kvs.replication.speculation import AppliedPush, may_take
 
 
 @dataclass(eq=False, repr=False)
 class Exchanges:
-    """Starts and answers exchanges, and answers the pulls and pushes of peers."""
+    """Starts and answers exchanges."""
 
     _log = Logger()
 
@@ -103,6 +91,7 @@ class Exchanges:
     polls: Polls
     lost_writes: LostWrites
     large_values: LargeValues
+    problems: PeerProblems
 
     def __post_init__(self) -> None:
         self._shuffle = PeerShuffle()
@@ -117,12 +106,8 @@ class Exchanges:
         """When this node last started an exchange with each peer."""
         self.under_way: dict[Name, list[Deferred[bool]]] = {}
         """For each exchange that this node runs: the Deferreds to fire at its end."""
-        self._logged: dict[tuple[str, Name], float] = {}
-        """When each repeated problem of a peer was last logged."""
         self.exchanges = 0
         self.outcomes = dict.fromkeys(Outcome, 0)
-        self.pushed = 0
-        """How many versions this node has applied from the eager pushes of peers."""
         self.standing.wanted.get().addCallback(self._start_wanted)
 
     def _start_wanted(self, wanted: ExchangeWanted) -> None:
@@ -211,7 +196,7 @@ class Exchanges:
             timed_out = isinstance(error, PeerTimedOut)
             outcome = Outcome.TIMED_OUT if timed_out else Outcome.BAD
             if peer in self.members.peers:
-                self.warn(peer, error)
+                self.problems.warn(peer, error)
         self.outcomes[outcome] += 1
         self._pass_on_signs_of_life(peer)
         return outcome in (Outcome.EQUAL, Outcome.EXCHANGED)
@@ -331,9 +316,9 @@ class Exchanges:
         if not header.holds_all or self._awaits_push(header, vectors):
             return None, False
         try:
-            delta = self._make(peer, vectors.vv, one_part=True)
+            delta = self.sender.offer(peer, vectors.vv, one_part=True)
         except ValueDamaged as error:
-            self.warn(peer, error)
+            self.problems.warn(peer, error)
             return None, False
         return delta, delta is None
 
@@ -341,26 +326,6 @@ class Exchanges:
         """Whether a delta would repeat a large value that is being pushed to a peer."""
         serves = header.standing is Standing.SERVING
         return serves and self.large_values.is_under_way(vectors.vv)
-
-    def _make(
-        self,
-        peer: Name,
-        base: VersionVector,
-        *,
-        one_part: bool,
-        staged: VersionVector = EMPTY,
-    ) -> Delta | None:
-        """Make a delta; between sites, ``one_part`` allows only a small one (R41)."""
-        if self.replica_set.bypassed_by():
-            return None
-        crosses = crosses_sites(self.members, peer)
-        scale = PART_SCALE if crosses and not one_part else 1
-        delta = self.sender.make(
-            peer, base, one_part=one_part, staged=staged, scale=scale
-        )
-        if delta is not None and crosses and one_part:
-            return delta if is_small(delta) else None
-        return delta
 
     def answer_hello(self, peer: Name, request: Hello) -> HelloAnswer:
         """Compare the digests, and send the vectors only if they differ."""
@@ -394,14 +359,16 @@ class Exchanges:
             try:
                 await self._take(peer, request.delta, request.vectors, asked_s=None)
             except KVSError as error:
-                self.warn(peer, error)
+                self.problems.warn(peer, error)
         if request.pull_me and crosses_sites(self.members, peer):
             self._pull_large(peer, request.vectors)
         elif request.pull_me:
-            self.pull(peer)
+            self.pulls.pull_soon(peer)
         delta = None
         if request.wants and not self._awaits_push(request.header, request.vectors):
-            delta = self._make(peer, request.vectors.vv, one_part=request.one_part)
+            delta = self.sender.offer(
+                peer, request.vectors.vv, one_part=request.one_part
+            )
         return ExchangeAnswer(
             header=messenger.header(), vectors=messenger.vectors(peer), delta=delta
         )
@@ -415,104 +382,6 @@ class Exchanges:
         # After a restart of the peer the report is void: it may have lost its data.
         if self.members.peer(peer).boot_id == boot_id:
             self.replica_set.learn_report(peer, vectors)
-
-    def answer_pull(self, peer: Name, request: Pull) -> PullAnswer:
-        self.replica_set.notice_clash(peer, request.base)
-        delta = self._make(
-            peer, request.base, one_part=request.one_part, staged=request.staged
-        )
-        header, durable = self.messenger.header(), self.replica_set.replica.durable
-        return PullAnswer(header, delta, {} if header.whole else dict(durable.dropped))
-
-    async def answer_push(
-        self, peer: Name, request: Push, on_applied: Callable[[], None] = lambda: None
-    ) -> PushAnswer | Refused:
-        """
-        Apply the fresh writes that a peer has pushed, and acknowledge them when they
-        are durable.  Pull from the peer if earlier writes are missing (R8).
-        """
-        replica = self.replica_set.replica
-        if replica.holds_all and self.members.sites.is_remote(peer):
-            is_taken = await self._apply_in_causal_order(peer, request)
-        else:
-            is_taken = self._apply_pushed(peer, request, request.versions)
-        if not is_taken:
-            self.pull(peer)
-            return PushAnswer({})
-        stored = self.replica_set.committer.durable(replica.last_commit)
-        on_applied()
-        try:
-            await stored
-        except DiskFull as error:
-            return Refused(error.status, str(error))
-        actors = {version.actor for version in request.versions}
-        return PushAnswer(dict(restrict(replica.durable.vv, sorted(actors))))
-
-    async def answer_speculative(
-        self, peer: Name, request: SpeculativePush, *, is_welcome: bool
-    ) -> PushAnswer:
-        """
-        Apply a speculative push, or decline it: it then comes again after its commit.
-
-        The answer names its writes unless this node certainly lacks them.
-        """
-        replica_set, versions = self.replica_set, request.versions
-        replica, before = replica_set.replica, replica_set.replica.applied_vv
-        if is_welcome and may_take(replica, versions):
-            self._apply_pushed(peer, request, versions)
-            after, last, now = replica.applied_vv, versions[-1].dot, self.runtime.now()
-            replica_set.taken = AppliedPush(
-                peer, replica.last_commit, before, after, last, now
-            )
-        if not (versions and covers(replica.applied_vv, dot := versions[-1].dot)):
-            return PushAnswer({})
-        with suppress(DiskFull):
-            await replica_set.committer.durable(replica.last_commit)
-        return PushAnswer(restrict(replica.durable.vv, dot[:1]))
-
-    async def answer_preloaded(
-        self, peer: Name, request: PreloadedPush
-    ) -> PushAnswer | Refused:
-        """Answer a push that refers to preloaded values; pull if they are gone."""
-        try:
-            if push := self.large_values.completed(peer, request):
-                return await self.answer_push(peer, push)
-        finally:
-            self.large_values.forget(peer, request.tickets.values())
-        self.pull(peer)
-        return PushAnswer({})
-
-    def _apply_pushed(self, peer: Name, request: Push, versions: list[Version]) -> bool:
-        """Apply versions of a push; False, and none, if its sender has other cuts."""
-        replica = self.replica_set.replica
-        if request.cuts != cuts_id(replica.cuts.known):
-            return False
-        taken = replica.apply_push(versions, request.lamport, request.executed)
-        self.pushed += taken.taken
-        if taken.gap:
-            self.pull(peer)
-        return True
-
-    async def _apply_in_causal_order(self, peer: Name, request: Push) -> bool:
-        """
-        Apply a push from another site after the writes that it comes after; return
-        False if those do not arrive in time (R39).
-        """
-        replica, left = self.replica_set.replica, len(request.versions)
-        # The push of a missing write may wait for the answer to the push before it.
-        limit_s = self.runtime.settings.put_wait_s + 2 * self.members.longest_delay_s()
-        async for versions in in_causal_order(
-            self.runtime, replica, request.versions, limit_s=limit_s
-        ):
-            if self._apply_pushed(peer, request, versions):
-                self.replica_set.committer.kick()
-                left -= len(versions)
-        return not left
-
-    def pull(self, peer: Name) -> None:
-        """Pull from a peer soon, unless this node is receiving a large delta."""
-        if self.standing.pulling and self.receiver.receiving is None:
-            self.pulls.pull(peer, connect_s=self.runtime.settings.gossip_connect_s)
 
     def _learn(self, peer: Name, vectors: Vectors) -> bool:
         """
@@ -577,7 +446,7 @@ class Exchanges:
         checkable = mine.live_hash is not None and theirs.live_hash is not None
         if checkable and mine.live_hash != theirs.live_hash:
             replica_set.hash_mismatches += 1
-            if self._may_log("data differs", peer, every_s=60):
+            if self.problems.may_log("data differs", peer, every_s=60):
                 self._log.error(
                     "{peer} has received the same writes, but its data differs: this "
                     "is a bug; find out which node is wrong, stop it, empty its data "
@@ -588,13 +457,6 @@ class Exchanges:
         if replica_set.replica.holds_all and (theirs.holds_all or self.members.k == 1):
             self.standing.completed(peer, theirs.standing, asked_s)
 
-    def warn(self, peer: Name, error: KVSError) -> None:
-        """Log a problem with a peer, at most every ten seconds."""
-        if self._may_log("failed", peer, every_s=10):
-            self._log.warn(
-                "message to or from {peer} failed: {error}", peer=peer, error=error
-            )
-
     def metrics(self) -> Iterator[Metric]:
         yield counter(
             "kvs_exchanges",
@@ -602,17 +464,3 @@ class Exchanges:
             self.outcomes,
             "outcome",
         )
-        yield counter(
-            "kvs_versions_applied",
-            "Versions received from other nodes and applied: pushed right after the "
-            "write, or fetched later in a delta.",
-            {"push": self.pushed, "delta": self.receiver.applied},
-            "by",
-        )
-
-    def _may_log(self, what: str, peer: Name, *, every_s: float) -> bool:
-        now = self.runtime.now()
-        if now - self._logged.get((what, peer), -math.inf) < every_s:
-            return False
-        self._logged[what, peer] = now
-        return True

@@ -58,6 +58,8 @@ from twisted_kvs.replication.compaction.compactor import Compactor
 from twisted_kvs.replication.failover.takeover import Takeover
 from twisted_kvs.replication.gossip.exchange import Exchanges
 from twisted_kvs.replication.messaging.messenger import Messenger
+from twisted_kvs.replication.messaging.peer_problems import PeerProblems
+from twisted_kvs.replication.pushes.receiver import PushReceiver
 from twisted_kvs.requests.early_answers.at_primary import EarlyAnswers
 from twisted_kvs.requests.feed.events import KeyEvents
 from twisted_kvs.requests.in_flight import InFlight
@@ -89,7 +91,9 @@ class PeerDispatcher:
     in_flight: InFlight
     protocol: CommonProtocol
     messenger: Messenger
+    problems: PeerProblems
     exchanges: Exchanges
+    push_receiver: PushReceiver
     sender: DeltaSender
     compactor: Compactor
     conflicts: Conflicts
@@ -166,7 +170,7 @@ class PeerDispatcher:
                 "another process uses the name of this node; stop one of the two, "
                 "or give it a name of its own"
             )
-            self.exchanges.warn(self.runtime.me, another)
+            self.problems.warn(self.runtime.me, another)
         return Refused(400, f"the sender uses the name of this node, {self.runtime.me}")
 
     async def _answer_member(
@@ -179,12 +183,14 @@ class PeerDispatcher:
         assert not isinstance(request, DirectRead)
         match request:
             case PreloadedPush():
-                return await self.exchanges.answer_preloaded(sender, request)
+                return await self.push_receiver.answer_preloaded(sender, request)
             case SpeculativePush():
                 return await self._answer_speculative(sender, request)
             case Push():
                 keep_pace = self.compactor.keep_pace
-                pushed = await self.exchanges.answer_push(sender, request, keep_pace)
+                pushed = await self.push_receiver.answer_push(
+                    sender, request, keep_pace
+                )
                 if self._declines() and isinstance(pushed, PushAnswer):
                     return PushAnswer(pushed.vv, declines=True)
                 return pushed
@@ -209,7 +215,7 @@ class PeerDispatcher:
             case CountSubscribers():
                 return await self.pubsub.answer_count(sender, request)
             case Preload():
-                return await self.exchanges.large_values.answer(sender, request)
+                return await self.push_receiver.large_values.answer(sender, request)
             case Served():
                 return self.blocked.answer(request)
             case AskReceipts():
@@ -239,7 +245,7 @@ class PeerDispatcher:
     async def _answer_speculative(
         self, peer: Name, push: SpeculativePush
     ) -> PeerAnswer:
-        answering = self.exchanges.answer_speculative(
+        answering = self.push_receiver.answer_speculative(
             peer, push, is_welcome=not self._declines()
         )
         answered = ensureDeferred(answering)
@@ -250,7 +256,10 @@ class PeerDispatcher:
         # The asker may want all that this node has acknowledged (R25).
         if promised := self.early.promised:
             await self.early.commit(self.runtime.settings.push_ack_s)
-        return replace(self.exchanges.answer_pull(sender, pull), early=promised)
+        delta = self.sender.offer_pulled(sender, pull)
+        header, durable = self.messenger.header(), self.replica.durable
+        dropped = {} if header.whole else dict(durable.dropped)
+        return PullAnswer(header, delta, dropped, early=promised)
 
     async def _answer_hello(self, sender: Name, hello: Hello) -> HelloAnswer:
         # First, so that the answer names all that this node wrote as the primary.
@@ -271,7 +280,7 @@ class PeerDispatcher:
     def _refuse(self, failure: Failure, sender: Name) -> PeerAnswer:
         error = failure.value
         if isinstance(error, KVSError):
-            self.exchanges.warn(sender, error)
+            self.problems.warn(sender, error)
             return Refused(error.status, str(error))
         self._log.failure(
             "internal error while answering {peer}", failure=failure, peer=sender
