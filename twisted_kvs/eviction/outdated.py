@@ -101,7 +101,7 @@ class OutdatedWrites:
                     heard := replica_set.of(name).bypass
                 ):
                     await self._evict_all(heard, EMPTY, partial(self._ask, name))
-                    replica_set.of(name).purged = heard
+                    replica_set.of(name).evicted_outdated(heard)
                 if bypass := replica.bypass:
                     await self._evict_arrived(bypass)
         finally:

@@ -1,26 +1,21 @@
 """
 The replica set as this node sees it: its own replica and store, and which writes each
-peer has.
+peer has.  ``peer_state.py`` defines a peer's report.
 
-A peer's *report* is the vector of the writes that it has confirmed for compaction
-(R12).
-
-Rules: R1, identity; R8, eager push; R12, stable; R17, self-check; R20, retired actors;
-R23, the primary; R25, staleness; R28, lost writes; R34, garbage collection in CRDTs;
-R38, failover and handover; R40, round trips; R45, eviction; R46, absent members.
+Rules: R1, identity; R12, stable; R17, self-check; R20, retired actors; R25, staleness;
+R28, lost writes; R34, garbage collection in CRDTs; R38, failover and handover;
+R46, absent members.
 """
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator
-from dataclasses import dataclass, field
 
 from attrs import define
 from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import NEVER, Moment, Runtime
+from twisted_kvs.cluster.runtime import Moment, Runtime
 from twisted_kvs.core.causality import (
     EMPTY,
     Actor,
@@ -34,11 +29,7 @@ from twisted_kvs.core.causality import (
     meet,
 )
 from twisted_kvs.core.cluster.gossip import digest
-from twisted_kvs.core.gc.retired_actors import NOTHING
 from twisted_kvs.core.messages.peer import (
-    Cap,
-    DroppedEvictions,
-    RedisAddress,
     Standing,
     Vectors,
 )
@@ -47,6 +38,7 @@ from twisted_kvs.metrics import Metric, WriteAges, counter, gauge
 from twisted_kvs.storage.committer import Committer
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 
+from .peer_state import PeerState
 from .speculation import AppliedPush
 
 TIER = 2**30
@@ -55,110 +47,6 @@ then those that can only delete, then those that cannot store their peers' write
 LAG_MAX, STALLED_S = 2000, 10.0
 """How many writes a replica with a full disk may lack before deletes wait for it, and
 for how long they wait while it stores none."""
-
-
-@dataclass(slots=True)
-class CaughtUp:
-    """The latest moment at which one peer had nothing that this node lacks now."""
-
-    _until: Moment = NEVER
-    _ahead: list[tuple[Moment, VersionVector]] = field(default_factory=list)
-    """Moments that this node has yet to reach, each with the peer's vector then."""
-
-    def told(self, asked_at: Moment, had: VersionVector, mine: VersionVector) -> None:
-        """
-        Record the vector ``had`` that the peer had when this node asked it.
-
-        :param mine: this node's durable version vector.
-        """
-        self.until(mine)
-        # Under constant writes each new vector is a little ahead of this node.  So keep
-        # the oldest until it is covered; a read may be waiting for one of the latest.
-        del self._ahead[1:-2]
-        self._ahead.append((asked_at, had))
-
-    def until(self, mine: VersionVector) -> Moment:
-        """
-        Return the latest moment at which the peer had no write that ``mine`` lacks;
-        ``NEVER`` if that is unknown.
-        """
-        if reached := [at for at, had in self._ahead if leq(had, mine)]:
-            self._until = max(self._until, *reached)
-            self._ahead = [point for point in self._ahead if point[0] > self._until]
-        return self._until
-
-
-@dataclass(slots=True)
-class PeerState:
-    """What a peer has last reported about its data, role and process."""
-
-    actor: Actor | None = None
-    """The actor under which the peer writes now."""
-    retired: str = NOTHING
-    """The generation of retired actors that the peer uses (R20)."""
-    log: str = ""
-    """The peer's ``Retired.log``; if it differs, gossip sends the generations."""
-    clock_ahead_s: float = 0.0
-    """Clock skew: how far the peer's wall clock is ahead of this node's.  The transit
-    time of its last message makes this too small."""
-    wall_us: int = 0
-    """The peer's wall clock in its last message, in microseconds since the epoch."""
-    release: str | None = None
-    """None until the peer has sent a header."""
-    auth: bytes | None = None
-    """The fingerprint of the peer's auth file: ``Header.auth`` of its last message."""
-    cap: Cap | None = None
-    """The peer's cap on its data; None if it has none (R45)."""
-    keys_at_risk: tuple[str, ...] = ()
-    patterns_mark: int = 0
-    parts_stored: int = 0
-    bypass: DroppedEvictions | None = None
-    """The members for which the peer's evictions have not waited (R46)."""
-    purged: DroppedEvictions | None = None
-    """The peer's last ``bypass`` whose outdated values this node has evicted."""
-    lag_s: float = 0.0
-    """The event loop lag that the peer has last reported (R40)."""
-    hears_double: bool = False
-    """Whether the peer hears a second process under this node's name; no writes are
-    given up meanwhile (R28)."""
-    standing: Standing = Standing.LAGGING
-    place: int = 0
-    """The peer's place in the failover order; 0: it cannot be the primary (R23)."""
-    held_back: tuple[Name, ...] = ()
-    """The replicas to which the peer does not yield yet (R38)."""
-    undiallable: tuple[Name, ...] = ()
-    """The live members that neither the peer nor its primary can dial (R23)."""
-    redis: RedisAddress | None = None
-    """The address at which the peer accepts Redis clients; None if it accepts none."""
-    holds_all: bool = False
-    vv: VersionVector = field(default_factory=dict)
-    """The peer's last known version vector; empty after it has restarted."""
-    report: VersionVector | None = None
-    """None if the peer has made no report since any peer restarted."""
-    reported_at: float = -math.inf
-    """When this node accepted the peer's last report, in monotonic seconds."""
-
-    acknowledged: CaughtUp = field(default_factory=CaughtUp)
-    """Until when this node has all writes that the peer had acknowledged to clients;
-    bounds the staleness of reads (R25)."""
-    stored: CaughtUp = field(default_factory=CaughtUp)
-    """Until when this node has all writes that the peer had on its disk; used to detect
-    lost writes (R28)."""
-    cuts: VersionVector = field(default_factory=dict)
-    """The cuts that the peer has adopted (R28)."""
-    named: VersionVector = field(default_factory=dict)
-    """The causally closed vector of all writes that the peer has heard of, received or
-    not (R28)."""
-
-    awaited: tuple[int, float] | None = None
-    """While deletes wait for the peer: how many writes it has, and since when."""
-
-    def restarted(self) -> None:
-        """Forget what the peer may have lost by restarting."""
-        self.standing, self.place = Standing.LAGGING, 0
-        self.vv = EMPTY
-        self.actor = self.redis = self.release = None
-        self.retired, self.log = NOTHING, ""
 
 
 @define(eq=False, repr=False, slots=False)
@@ -207,7 +95,7 @@ class ReplicaSet:
         """
         self.of(peer).restarted()
         for state in self._states.values():
-            state.report = None
+            state.void_report()
 
     def forget_reports(self) -> None:
         """
@@ -215,8 +103,7 @@ class ReplicaSet:
         are valid only while this node keeps its data.
         """
         for state in self._states.values():
-            state.report = None
-            state.acknowledged, state.stored = CaughtUp(), CaughtUp()
+            state.forget_progress()
 
     def outruns_full_disk(self) -> bool:
         """
@@ -229,13 +116,14 @@ class ReplicaSet:
             # A replica has no place for a second after a commit has failed.
             is_full = state.place > TIER or (state.awaited and not state.place)
             if not (is_full and name in self._members.alive()):
-                state.awaited = None
+                state.end_wait()
                 continue
             has = sum(state.vv.values())
             if sum(self.replica.applied_vv.values()) - has <= LAG_MAX:
-                state.awaited = -1, now
+                state.begin_wait(-1, now)
             elif state.awaited is None or state.awaited[0] != has:
-                state.awaited, waits = (has, now), True
+                state.begin_wait(has, now)
+                waits = True
             else:
                 waits |= now - state.awaited[1] < STALLED_S
         return waits
@@ -358,10 +246,7 @@ class ReplicaSet:
         :param acknowledged: covers all writes that the peer had acknowledged by then;
             None if that is unknown.
         """
-        state, mine = self.of(peer), self.replica.durable.vv
-        state.stored.told(asked_at, stored, mine)
-        if acknowledged is not None:
-            state.acknowledged.told(asked_at, acknowledged, mine)
+        self.of(peer).told(asked_at, stored, acknowledged, self.replica.durable.vv)
 
     def has_all_until(self, peer: Name) -> Moment:
         """
@@ -434,14 +319,14 @@ class ReplicaSet:
         replicas had them, while this node was away.
         """
         if self.keeps(vectors.vv) and self.keeps(vectors.dropped):
-            state = self.of(peer)
-            state.report, state.reported_at = vectors.vv, self._runtime.now()
+            state, report = self.of(peer), vectors.vv
             # Only a proxy that stores nothing reports its clock: one that stores writes
             # would build on them, however old they are (R34).
             if not state.holds_all and not vectors.vv:
-                state.report = join(vectors.clock, vectors.vv)
+                report = join(vectors.clock, vectors.vv)
             if vectors.held_back is not None:
-                state.report = vectors.held_back
+                report = vectors.held_back
+            state.reported(report, self._runtime.now())
 
     def keeps(self, vector: VersionVector) -> bool:
         """

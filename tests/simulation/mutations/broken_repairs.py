@@ -227,7 +227,7 @@ MUTATIONS = (
     Mutation(
         "R23",
         "an overtaken header takes the place of a replica away",
-        "if header.place or header.wall_us > state.wall_us:",
+        "if header.place or header.wall_us > self.wall_us:",
         "if True:",
         "tests.protocol.test_primary.QueueTests.test_an_overtaken_header",
     ),

@@ -86,7 +86,7 @@ class LostWrites:
             cuts.
         """
         known = self.replica_set.replica.cuts
-        self.replica_set.of(peer).cuts = cuts
+        self.replica_set.of(peer).heard_cuts(cuts)
         known.hear(cuts)
         self._take_over()
         return known.known == cuts

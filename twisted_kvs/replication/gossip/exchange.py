@@ -407,7 +407,7 @@ class Exchanges:
                 # is known (R34).
                 self.members.peer(peer).view = known_view
             return False
-        replica_set.of(peer).named = join(vectors.clock, vectors.dropped)
+        replica_set.of(peer).heard_named(vectors)
         self.standing.heard_dropped(peer, vectors.dropped)
         self.messenger.learn_vv(peer, vectors.vv)
         replica_set.learn_report(peer, vectors)
@@ -441,8 +441,7 @@ class Exchanges:
         self.messenger.learn_vv(peer, vv)
         # This node may have just begun to drop its data.
         if theirs.whole and replica_set.keeps(vv):
-            state = replica_set.of(peer)
-            state.report, state.reported_at = vv, self.runtime.now()
+            replica_set.of(peer).reported(vv, self.runtime.now())
         checkable = mine.live_hash is not None and theirs.live_hash is not None
         if checkable and mine.live_hash != theirs.live_hash:
             replica_set.hash_mismatches += 1

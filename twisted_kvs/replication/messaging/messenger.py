@@ -5,7 +5,7 @@ Every message between nodes carries a header with the state of its sender.  This
 writes these headers, and passes on what it learns from those that come in: which peers
 are alive, what they have, and whether they serve.
 
-Rules: R1, identity; R20, retired actors; R23, the primary; R29, protocol version.
+Rules: R1, identity; R20, retired actors; R29, protocol version.
 """
 
 from __future__ import annotations
@@ -239,21 +239,8 @@ class Messenger:
         self._protocol.heard(peer, header)
         self._members.heard_site(peer, header.site)
         replica, state = self._replica_set.replica, self._replica_set.of(peer)
-        state.standing = header.standing
-        state.holds_all = header.holds_all
-        # A request and an answer may overtake each other.  A node that forgot a
-        # replica's place in the failover order could become a second primary (R23).
-        if header.place or header.wall_us > state.wall_us:
-            state.place, state.held_back = header.place, header.held_back
-        state.actor, state.redis = header.actor, header.redis
-        state.retired, state.log = header.retired, header.log
-        state.wall_us, state.release = header.wall_us, header.release
-        state.auth, state.cap, state.bypass = header.auth, header.cap, header.bypass
-        state.lag_s, state.patterns_mark = header.lag_ms / 1000, header.patterns_mark
-        state.keys_at_risk = header.keys_at_risk
-        state.parts_stored, state.undiallable = header.parts_stored, header.undiallable
-        state.clock_ahead_s = (header.wall_us - self._runtime.wall_us()) / 1e6
-        state.clock_ahead_s += self._members.sites.delay_s(peer) / 2
+        ahead_s = (header.wall_us - self._runtime.wall_us()) / 1e6
+        state.heard_header(header, ahead_s + self._members.sites.delay_s(peer) / 2)
         self._members.liveness.heard_of(header.ages_ms, self._runtime.now())
         replica.hear_lamport(header.lamport)
         self._replica_set.share_generation()
@@ -264,7 +251,7 @@ class Messenger:
                 "two, or give it a name of its own",
                 peer=peer,
             )
-        state.hears_double = hears_double
+        state.heard_double(hears_double=hears_double)
         if header.actor == replica.actor and boot_id != self._runtime.boot_id:
             self._log.error(
                 "{peer} uses this node's identity {actor}; continuing under a new "
@@ -280,6 +267,6 @@ class Messenger:
         Record a peer's version vector, and check it for writes under this node's
         identity that this node never made, as after cloning a machine (R1).
         """
-        self._replica_set.of(peer).vv = vv
+        self._replica_set.of(peer).heard_vv(vv)
         self._replica_set.notice_clash(peer, vv)
         self._standing.heard_vv(peer)

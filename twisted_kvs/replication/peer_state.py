@@ -1,0 +1,228 @@
+"""
+What this node knows about one peer: its data, role and process.
+
+A peer's *report* is the vector of the writes that it has confirmed for compaction
+(R12).
+
+Invariant: other modules read the fields of ``PeerState``, and change them only through
+its methods.
+
+Rules: R12, stable; R20, retired actors; R23, the primary; R25, staleness;
+R28, lost writes; R38, failover and handover; R40, round trips; R45, eviction;
+R46, absent members.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, field
+
+from twisted_kvs.cluster.runtime import NEVER, Moment
+from twisted_kvs.core.causality import (
+    EMPTY,
+    Actor,
+    Name,
+    VersionVector,
+    join,
+    leq,
+)
+from twisted_kvs.core.gc.retired_actors import NOTHING
+from twisted_kvs.core.messages.peer import (
+    Cap,
+    DroppedEvictions,
+    Header,
+    RedisAddress,
+    Standing,
+    Vectors,
+)
+
+
+@dataclass(slots=True)
+class CaughtUp:
+    """The latest moment at which one peer had nothing that this node lacks now."""
+
+    _until: Moment = NEVER
+    _ahead: list[tuple[Moment, VersionVector]] = field(default_factory=list)
+    """Moments that this node has yet to reach, each with the peer's vector then."""
+
+    def told(self, asked_at: Moment, had: VersionVector, mine: VersionVector) -> None:
+        """
+        Record the vector ``had`` that the peer had when this node asked it.
+
+        :param mine: this node's durable version vector.
+        """
+        self.until(mine)
+        # Under constant writes each new vector is a little ahead of this node.  So keep
+        # the oldest until it is covered; a read may be waiting for one of the latest.
+        del self._ahead[1:-2]
+        self._ahead.append((asked_at, had))
+
+    def until(self, mine: VersionVector) -> Moment:
+        """
+        Return the latest moment at which the peer had no write that ``mine`` lacks;
+        ``NEVER`` if that is unknown.
+        """
+        if reached := [at for at, had in self._ahead if leq(had, mine)]:
+            self._until = max(self._until, *reached)
+            self._ahead = [point for point in self._ahead if point[0] > self._until]
+        return self._until
+
+
+@dataclass(slots=True)
+class PeerState:
+    """What a peer has last reported about its data, role and process."""
+
+    actor: Actor | None = None
+    """The actor under which the peer writes now."""
+    retired: str = NOTHING
+    """The generation of retired actors that the peer uses (R20)."""
+    log: str = ""
+    """The peer's ``Retired.log``; if it differs, gossip sends the generations."""
+    clock_ahead_s: float = 0.0
+    """Clock skew: how far the peer's wall clock is ahead of this node's.  The transit
+    time of its last message makes this too small."""
+    wall_us: int = 0
+    """The peer's wall clock in its last message, in microseconds since the epoch."""
+    release: str | None = None
+    """None until the peer has sent a header."""
+    auth: bytes | None = None
+    """The fingerprint of the peer's auth file: ``Header.auth`` of its last message."""
+    cap: Cap | None = None
+    """The peer's cap on its data; None if it has none (R45)."""
+    keys_at_risk: tuple[str, ...] = ()
+    patterns_mark: int = 0
+    parts_stored: int = 0
+    bypass: DroppedEvictions | None = None
+    """The members for which the peer's evictions have not waited (R46)."""
+    purged: DroppedEvictions | None = None
+    """The peer's last ``bypass`` whose outdated values this node has evicted."""
+    lag_s: float = 0.0
+    """The event loop lag that the peer has last reported (R40)."""
+    hears_double: bool = False
+    """Whether the peer hears a second process under this node's name; no writes are
+    given up meanwhile (R28)."""
+    standing: Standing = Standing.LAGGING
+    place: int = 0
+    """The peer's place in the failover order; 0: it cannot be the primary (R23)."""
+    held_back: tuple[Name, ...] = ()
+    """The replicas to which the peer does not yield yet (R38)."""
+    undiallable: tuple[Name, ...] = ()
+    """The live members that neither the peer nor its primary can dial (R23)."""
+    redis: RedisAddress | None = None
+    """The address at which the peer accepts Redis clients; None if it accepts none."""
+    holds_all: bool = False
+    vv: VersionVector = field(default_factory=dict)
+    """The peer's last known version vector; empty after it has restarted."""
+    report: VersionVector | None = None
+    """None if the peer has made no report since any peer restarted."""
+    reported_at: float = -math.inf
+    """When this node accepted the peer's last report, in monotonic seconds."""
+
+    acknowledged: CaughtUp = field(default_factory=CaughtUp)
+    """Until when this node has all writes that the peer had acknowledged to clients;
+    bounds the staleness of reads (R25)."""
+    stored: CaughtUp = field(default_factory=CaughtUp)
+    """Until when this node has all writes that the peer had on its disk; used to detect
+    lost writes (R28)."""
+    cuts: VersionVector = field(default_factory=dict)
+    """The cuts that the peer has adopted (R28)."""
+    named: VersionVector = field(default_factory=dict)
+    """The causally closed vector of all writes that the peer has heard of, received or
+    not (R28)."""
+
+    awaited: tuple[int, float] | None = None
+    """While deletes wait for the peer: how many writes it has, and since when."""
+
+    def heard_header(self, header: Header, clock_ahead_s: float) -> None:
+        """
+        Take over what the peer says about itself in each message.
+
+        Only a header with a later wall clock than the last one takes its place away.  A
+        request and an answer may overtake each other, and a node that forgot a
+        replica's place in the failover order could become a second primary (R23).
+        """
+        self.standing = header.standing
+        self.holds_all = header.holds_all
+        if header.place or header.wall_us > self.wall_us:
+            self.place, self.held_back = header.place, header.held_back
+        self.actor, self.redis = header.actor, header.redis
+        self.retired, self.log = header.retired, header.log
+        self.wall_us, self.release = header.wall_us, header.release
+        self.auth, self.cap, self.bypass = header.auth, header.cap, header.bypass
+        self.lag_s, self.patterns_mark = header.lag_ms / 1000, header.patterns_mark
+        self.keys_at_risk = header.keys_at_risk
+        self.parts_stored, self.undiallable = header.parts_stored, header.undiallable
+        self.clock_ahead_s = clock_ahead_s
+
+    def heard_double(self, *, hears_double: bool) -> None:
+        """Record ``hears_double``; it holds until the peer's next header."""
+        self.hears_double = hears_double
+
+    def heard_vv(self, vv: VersionVector) -> None:
+        """Replace the version vector.  It may shrink, and is not a report."""
+        self.vv = vv
+
+    def heard_cuts(self, cuts: VersionVector) -> None:
+        """Replace the peer's cuts, whether or not this node has the same (R28)."""
+        self.cuts = cuts
+
+    def heard_named(self, vectors: Vectors) -> None:
+        """Replace ``named``; both nodes must know the same cuts (R28)."""
+        self.named = join(vectors.clock, vectors.dropped)
+
+    def told(
+        self,
+        asked_at: Moment,
+        stored: VersionVector,
+        acknowledged: VersionVector | None,
+        mine: VersionVector,
+    ) -> None:
+        """
+        Record which writes the peer had when this node asked it.  The moment counts
+        only once this node has these writes on disk (R25).
+        """
+        self.stored.told(asked_at, stored, mine)
+        if acknowledged is not None:
+            self.acknowledged.told(asked_at, acknowledged, mine)
+
+    def reported(self, report: VersionVector, now: float) -> None:
+        """Accept a report; this node must keep all writes that the peer had (R12)."""
+        self.report, self.reported_at = report, now
+
+    def void_report(self) -> None:
+        """Forget the report, but not when it was accepted (R12)."""
+        self.report = None
+
+    def forget_progress(self) -> None:
+        """Forget all that is valid only while this node keeps its data."""
+        self.void_report()
+        self.acknowledged, self.stored = CaughtUp(), CaughtUp()
+
+    def evicted_outdated(self, bypass: DroppedEvictions) -> None:
+        """
+        Record that this node has evicted all that ``bypass`` outdates.  The peer may
+        have sent a newer one meanwhile, which then remains to be done (R46).
+        """
+        self.purged = bypass
+
+    def begin_wait(self, writes: int, now: float) -> None:
+        """
+        Let deletes wait from now on for the peer, whose disk is full.
+
+        :param writes: how many it has; -1 while it lacks too few to be waited for.
+        """
+        self.awaited = writes, now
+
+    def end_wait(self) -> None:
+        """Let no delete wait for the peer: it has room again, or is believed dead."""
+        self.awaited = None
+
+    def restarted(self) -> None:
+        """
+        Forget what the peer may have lost by restarting.  The caller must also void the
+        reports of all peers (R12).
+        """
+        self.standing, self.place = Standing.LAGGING, 0
+        self.vv = EMPTY
+        self.actor = self.redis = self.release = None
+        self.retired, self.log = NOTHING, ""
