@@ -118,23 +118,24 @@ class Process:
             storage=storage,
             committer=self.committer,
         )
-        standing = OwnStanding(runtime, members, replica_set)
+        local = runtime, members, replica_set, self.replica, self.committer
+        standing = OwnStanding(*local)
         protocol = CommonProtocol(runtime, members, self.replica)
         primary_order = PrimaryOrder(members, replica_set, standing=standing)
         self.messenger = messenger = Messenger(
-            runtime,
-            members,
-            replica_set,
+            *local,
             standing=standing,
             primary_order=primary_order,
             protocol=protocol,
             transport=self,
         )
-        lost_writes = LostWrites(runtime, members, replica_set, standing=standing)
+        lost_writes = LostWrites(*local, standing=standing)
         self.sender = DeltaSender(runtime, members, replica_set, standing)
         self.receiver = DeltaReceiver(
             runtime,
             replica_set,
+            self.replica,
+            self.committer,
             standing,
             messenger=messenger,
             polls=Polls(runtime, members, messenger, protocol, lambda *_: Deferred()),

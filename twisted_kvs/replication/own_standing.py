@@ -33,7 +33,9 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.view_changes import ViewChange
 from twisted_kvs.core.causality import Name, VersionVector, actor_name, leq
 from twisted_kvs.core.messages.peer import Standing
+from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.metrics import Metric, gauge
+from twisted_kvs.storage.committer import Committer
 
 from .replica_set import ReplicaSet
 
@@ -54,12 +56,19 @@ class OwnStanding:
     _log = Logger()
 
     def __init__(
-        self, runtime: Runtime, members: Members, replica_set: ReplicaSet
+        self,
+        runtime: Runtime,
+        members: Members,
+        replica_set: ReplicaSet,
+        replica: Replica,
+        committer: Committer,
     ) -> None:
         """Start as lagging; nothing happens before ``start``."""
         self._runtime = runtime
         self._members = members
         self._replica_set = replica_set
+        self._replica = replica
+        self._committer = committer
         self.level = Standing.LAGGING
         self.pulling = True
         """Whether this node pulls from peers; False once a demoted replica has
@@ -147,7 +156,7 @@ class OwnStanding:
         if any(replica_set.of(name).standing is _SERVING for name in replicas):
             return True
         # With a full disk this node cannot catch up, and it still answers reads.
-        if replica_set.committer.falls_behind and replica_set.replica.durable.vv:
+        if self._committer.falls_behind and self._replica.durable.vv:
             return False
         return any(
             self._may_answer(name) and members.reaches(name) for name in self._ahead()
@@ -155,7 +164,7 @@ class OwnStanding:
 
     @property
     def _after_move(self) -> bool:
-        return self._replica_set.replica.membership.record.after_move
+        return self._replica.membership.record.after_move
 
     @property
     def catches_up(self) -> bool:
@@ -170,16 +179,16 @@ class OwnStanding:
 
     def start(self) -> None:
         """Start as lagging, and look for a replica to catch up with."""
-        members, replica_set = self._members, self._replica_set
+        members = self._members
         members.follow_view()
         # Only presumed alive: nothing is logged until a member proves dead.
         self._alive = members.alive()
         if members.is_replica:
-            replica_set.replica.set_holds_all(True)
+            self._replica.set_holds_all(True)
         self.was_replica = None
         self.lag()
         self.settle()
-        replica_set.committer.kick()
+        self._committer.kick()
 
     def settle(self) -> None:
         """
@@ -190,7 +199,7 @@ class OwnStanding:
         A promoted node starts to pull at once.  A demoted one keeps its data for a
         while, see ``step_down``.
         """
-        members, replica = self._members, self._replica_set.replica
+        members, replica = self._members, self._replica
         self._note_alive(members.alive())
         is_replica = members.is_replica and not members.removed
         if not is_replica:
@@ -203,7 +212,7 @@ class OwnStanding:
         elif not replica.holds_all or self.was_replica is False:
             # A demoted node may still have its data, but lacks what was written since.
             replica.set_holds_all(True)
-            self._replica_set.committer.kick()
+            self._committer.kick()
             self.pulling = True
             self._lagging_since = self._runtime.now()
             if self._search_waiters is None:
@@ -239,7 +248,7 @@ class OwnStanding:
             return
         behind = self._is_behind()
         if members.alone and not behind and self._search_waiters is None:
-            replica = self._replica_set.replica
+            replica = self._replica
             views = replica.membership.record, replica.membership.durable
             # Only a change of the view can be undone; a journal stays pending (R55).
             is_stored = views[0].entries == views[1].entries
@@ -259,7 +268,7 @@ class OwnStanding:
 
     def _may_resume(self) -> bool:
         waited_s = self._runtime.now() - self._lagging_since
-        has_served = self._replica_set.replica.membership.record.has_served
+        has_served = self._replica.membership.record.has_served
         has_served = has_served and not self._was_proxy
         return has_served and waited_s >= self._runtime.settings.resume_s
 
@@ -292,7 +301,7 @@ class OwnStanding:
         List the nodes that were asked during catch-up and may have writes that this
         node lacks.
         """
-        durable = self._replica_set.replica.durable.vv
+        durable = self._replica.durable.vv
         return [
             name
             for name, vv in self._must_cover.items()
@@ -327,11 +336,11 @@ class OwnStanding:
         self._replica_set.forget_strangers()
         late = self._members.is_replica and not self.serves
         if late and change.moved and not self._members.removed:
-            self._replica_set.replica.membership.set_after_move(True)
+            self._replica.membership.set_after_move(True)
         if change.joined:
             # What it has served so far was not the data of this cluster.
-            self._replica_set.replica.membership.set_has_served(False)
-        self._replica_set.committer.kick()
+            self._replica.membership.set_has_served(False)
+        self._committer.kick()
         if change.joined or (late and (change.removed or change.moved)):
             self.lag()
         self.settle()
@@ -384,7 +393,7 @@ class OwnStanding:
         if not self._after_move:
             return False
         vv = self._must_cover.get(peer)
-        has_all = vv is not None and leq(vv, self._replica_set.replica.durable.vv)
+        has_all = vv is not None and leq(vv, self._replica.durable.vv)
         # A former replica says that it serves until it hears of the move, and a pull
         # does not tell it.
         return not (has_all and peer in self._members.replicas())
@@ -477,10 +486,10 @@ class OwnStanding:
         self.level = Standing.SERVING
         self._served_since_promotion, self._has_resumed = True, False
         self._was_proxy = False
-        membership = self._replica_set.replica.membership
+        membership = self._replica.membership
         membership.set_after_move(False)
         membership.set_has_served(True)
-        self._replica_set.committer.kick()
+        self._committer.kick()
         self._log.info("{me} is now serving: {why}", me=self._members.me, why=why)
         self._announce_soon()
 
@@ -510,7 +519,7 @@ class OwnStanding:
         self.pulling = self._still_pulls()
 
     def _still_pulls(self) -> bool:
-        members, replica = self._members, self._replica_set.replica
+        members, replica = self._members, self._replica
         if members.is_replica or members.removed:
             return True
         if not replica.holds_all:
@@ -519,7 +528,7 @@ class OwnStanding:
         own_only = all(actor_name(a) == members.me for a in replica.applied.vv)
         if not self._served_since_promotion and own_only:
             replica.set_holds_all(False)
-            self._replica_set.committer.kick()
+            self._committer.kick()
             return False
         now = self._runtime.now()
         since = now if self._demoted_at is None else self._demoted_at
@@ -535,7 +544,7 @@ class OwnStanding:
         partitioned once is often partitioned again soon.
         """
         now = self._runtime.now()
-        if not self._replica_set.replica.applied.vv or not self._covered():
+        if not self._replica.applied.vv or not self._covered():
             self._covered_since = None
         elif self._covered_since is None:
             self._covered_since = now
@@ -543,7 +552,7 @@ class OwnStanding:
         return since is not None and now - since >= self._runtime.settings.demotion_s
 
     def _covered(self) -> bool:
-        vv, replicas = self._replica_set.replica.applied.vv, self._members.replicas()
+        vv, replicas = self._replica.applied.vv, self._members.replicas()
         return bool(replicas) and all(
             leq(vv, self._replica_set.of(r).vv) for r in replicas
         )
@@ -574,15 +583,15 @@ class OwnStanding:
             self._must_cover[peer] = replica_set.of(peer).vv
         if not self._may_drop or peer not in members.replicas():
             return
-        if self._covered() and replica_set.replica.idle:
+        if self._covered() and self._replica.idle:
             self._log.info(
                 "{me} is a proxy and deletes its data, which every replica has",
                 me=members.me,
             )
             self._may_drop = False
-            replica_set.replica.forget_all(self._runtime.rng)
+            self._replica.forget_all(self._runtime.rng)
             replica_set.forget_reports()
-            replica_set.committer.kick()
+            self._committer.kick()
 
     def metrics(self) -> Iterator[Metric]:
         yield gauge(

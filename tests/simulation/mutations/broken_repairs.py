@@ -206,7 +206,7 @@ MUTATIONS = (
         "a restart ends the wait of a new replica for the former one",
         "        self.was_replica = None\n",
         "        self.was_replica = None\n"
-        "        replica_set.replica.membership.set_after_move(False)\n",
+        "        self._replica.membership.set_after_move(False)\n",
         "tests.protocol.test_catching_up.CatchUpTests.test_restart_after_a_move",
     ),
     Mutation(

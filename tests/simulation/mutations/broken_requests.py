@@ -139,8 +139,8 @@ MUTATIONS = (
     Mutation(
         "R15",
         "a demoted node drops writes that other replicas lack",
-        "if self._covered() and replica_set.replica.idle:",
-        "if members.replicas() and replica_set.replica.idle:",
+        "if self._covered() and self._replica.idle:",
+        "if members.replicas() and self._replica.idle:",
         History(
             "kill node=n0; advance milliseconds=5000; partition members=n2; "
             "put node=n2; advance milliseconds=200; start node=n0; "

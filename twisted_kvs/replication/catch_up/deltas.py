@@ -45,6 +45,7 @@ from twisted_kvs.core.messages.peer import (
     Refused,
 )
 from twisted_kvs.core.replica.outcomes import Frontier, Stage
+from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Version
 from twisted_kvs.metrics import Metric, counter
 from twisted_kvs.replication.messaging.messenger import Messenger
@@ -59,6 +60,7 @@ from twisted_kvs.replication.messaging.site_routes import (
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.api import START, Cursor, SnapshotLost
+from twisted_kvs.storage.committer import Committer
 from twisted_kvs.storage.sqlite.snapshot import SqliteSnapshot
 
 from .lost_writes import LostWrites
@@ -334,6 +336,8 @@ class DeltaReceiver:
 
     runtime: Runtime
     replica_set: ReplicaSet
+    replica: Replica
+    committer: Committer
     standing: OwnStanding
     _: KW_ONLY
     messenger: Messenger
@@ -351,7 +355,7 @@ class DeltaReceiver:
     @property
     def takes_parts(self) -> bool:
         """Whether to ask for a multi-part delta; it costs its sender a snapshot."""
-        return self.receiving is None and not self.replica_set.committer.pauses_deltas
+        return self.receiving is None and not self.committer.pauses_deltas
 
     def may_take(self, peer: Name, delta: Delta) -> bool:
         """
@@ -371,7 +375,7 @@ class DeltaReceiver:
             applied then.
         """
         replica_set = self.replica_set
-        if not (self.may_take(peer, delta) and replica_set.replica.holds_all):
+        if not (self.may_take(peer, delta) and self.replica.holds_all):
             return False
         # Check before applying: this node's next write must reuse no dot of the delta.
         replica_set.notice_clash(peer, delta.claim)
@@ -381,26 +385,25 @@ class DeltaReceiver:
             return await self._take_whole(peer, delta, asked_s)
         if delta.session and self.receiving is not None:
             return False
-        with replica_set.committer.storing_delta(delta.claim):
+        with self.committer.storing_delta(delta.claim):
             take = self._take_parts if delta.session else self._take_whole
             return await take(peer, delta, asked_s)
 
     async def _take_whole(
         self, peer: Name, delta: Delta, asked_s: float | None
     ) -> bool:
-        replica_set = self.replica_set
-        commit = replica_set.replica.apply_delta(delta)
+        commit = self.replica.apply_delta(delta)
         if commit is None:
             return False
         self.applied += len(delta.versions)
-        await replica_set.committer.durable(commit)
+        await self.committer.durable(commit)
         self.standing.completed(peer, delta.standing, asked_s)
         return True
 
     async def _take_parts(
         self, peer: Name, delta: Delta, asked_s: float | None
     ) -> bool:
-        replica, committer = self.replica_set.replica, self.replica_set.committer
+        replica, committer = self.replica, self.committer
         # Begin first: it raises for a bad delta, which must not count as under way.
         stage = replica.staging.begin(delta)
         self.receiving, self.received = peer, 0
@@ -439,7 +442,6 @@ class DeltaReceiver:
 
         :returns: False if the sender has closed its snapshot before the last part.
         """
-        replica_set = self.replica_set
         versions, live, more, index = delta.versions, None, bool(delta.session), 0
         listed = stage.fence.listed if stage.fence else {}
         while True:
@@ -452,7 +454,7 @@ class DeltaReceiver:
             await stored
             self.received = stage.versions
             # A node that has become a proxy meanwhile would discard all parts.
-            if fetched is None or not replica_set.replica.holds_all:
+            if fetched is None or not self.replica.holds_all:
                 return True
             if isinstance(fetched, Refused) and fetched.status == EXPIRED:
                 return False
@@ -468,13 +470,11 @@ class DeltaReceiver:
         self, stage: Stage, versions: list[Version], live: LiveDots | None
     ) -> None:
         """Store one part, in commits that do not hold up other writes for long."""
-        replica_set, size = self.replica_set, 2 * self.runtime.settings.fold_versions
+        size = 2 * self.runtime.settings.fold_versions
         for at in range(0, len(versions) or 1, size):
             dots = live if at + size >= len(versions) else None
-            commit = replica_set.replica.staging.add(
-                stage, versions[at : at + size], dots
-            )
-            await replica_set.committer.durable(commit)
+            commit = self.replica.staging.add(stage, versions[at : at + size], dots)
+            await self.committer.durable(commit)
 
     async def _resume(self, peer: Name, stage: Stage) -> Delta:
         """
@@ -484,7 +484,7 @@ class DeltaReceiver:
         :raises PeerError: if the sender does not give it.
         """
         replica_set, messenger = self.replica_set, self.messenger
-        base, staged = replica_set.replica.durable.vv, dict(stage.staged)
+        base, staged = self.replica.durable.vv, dict(stage.staged)
         answer = await self._ask_for(
             peer, Pull(header=messenger.header(), base=base, staged=staged)
         )
@@ -493,7 +493,7 @@ class DeltaReceiver:
         if not isinstance(answer, PullAnswer) or answer.delta is None:
             raise PeerError(f"{peer} does not send the rest of a delta now")
         replica_set.notice_clash(peer, answer.delta.claim)
-        replica_set.replica.staging.resume(stage, answer.delta)
+        self.replica.staging.resume(stage, answer.delta)
         return answer.delta
 
     async def _ask_for(
@@ -532,6 +532,8 @@ class Pulls:
     runtime: Runtime
     members: Members
     replica_set: ReplicaSet
+    replica: Replica
+    committer: Committer
     standing: OwnStanding
     _: KW_ONLY
     messenger: Messenger
@@ -639,7 +641,7 @@ class Pulls:
         self, peer: Name, connect_s: float, *, one_part: bool, total_s: float = 0.0
     ) -> bool | None:
         """Pull once; return as ``pull`` fires, or None if the delta was withheld."""
-        replica, messenger = self.replica_set.replica, self.messenger
+        replica, messenger = self.replica, self.messenger
         if not replica.holds_all:
             return True
         asked_at = self.runtime.moment()
@@ -649,7 +651,7 @@ class Pulls:
                 Pull(
                     header=messenger.header(),
                     base=replica.durable.vv,
-                    one_part=one_part or self.replica_set.committer.pauses_deltas,
+                    one_part=one_part or self.committer.pauses_deltas,
                 ),
                 connect_s=connect_s,
                 total_s=total_s or self.runtime.settings.gossip_progress_s,

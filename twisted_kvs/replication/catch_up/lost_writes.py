@@ -29,9 +29,11 @@ from twisted_kvs.core.names import name_order
 from twisted_kvs.core.queries.feed import until
 from twisted_kvs.core.replica.operations.returned_writes import ReturnedWrites
 from twisted_kvs.core.replica.records.cuts import below
+from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.metrics import Metric, counter
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.storage.committer import Committer
 
 EXAMINED_MAX = 100
 """How many versions a node examines in one turn while it writes copies."""
@@ -55,6 +57,8 @@ class LostWrites:
     runtime: Runtime
     members: Members
     replica_set: ReplicaSet
+    replica: Replica
+    committer: Committer
     _: KW_ONLY
     standing: OwnStanding
 
@@ -85,7 +89,7 @@ class LostWrites:
         :returns: whether the rest of the message may be used: both nodes know the same
             cuts.
         """
-        known = self.replica_set.replica.cuts
+        known = self.replica.cuts
         self.replica_set.of(peer).heard_cuts(cuts)
         known.hear(cuts)
         self._take_over()
@@ -93,14 +97,14 @@ class LostWrites:
 
     def _take_over(self) -> None:
         """Adopt the cuts of peers, after copying the versions above them, if any."""
-        replica = self.replica_set.replica
+        replica = self.replica
         cuts, vv = replica.cuts, replica.applied.vv
         if cuts.settled or self._writing:
             return
         self._write_below_cuts()
         if leq(vv, below(vv, cuts.new)):
             cuts.take_over()
-            self.replica_set.committer.kick()
+            self.committer.kick()
         elif self._copied is not None and self._copied.cuts is cuts.heard:
             self._finish(self._copied)
         elif self._leads():
@@ -111,7 +115,7 @@ class LostWrites:
         """
         Take a new incarnation if the present one has a cut: peers would ignore it.
         """
-        replica = self.replica_set.replica
+        replica = self.replica
         if any(actor in replica.cuts.heard for actor in all_actors(replica.actor)):
             replica.take_incarnation(self.runtime.rng)
 
@@ -121,7 +125,7 @@ class LostWrites:
         still have.  If each of them did, there would be as many copies.
         """
         replica_set, members = self.replica_set, self.members
-        known = replica_set.replica.cuts.known
+        known = self.replica.cuts.known
         if replica_set.clashed or not members.is_replica or members.removed:
             return True
         alike = [
@@ -133,7 +137,7 @@ class LostWrites:
 
     async def _write_again(self) -> None:
         """Copy all versions above the new cuts; ``_finish`` then adopts the cuts."""
-        replica, committer = self.replica_set.replica, self.replica_set.committer
+        replica, committer = self.replica, self.committer
         if committer.full or committer.result.unfolded or replica.antichains.validating:
             return  # The next beat tries again.
         await committer.durable(replica.last_commit)
@@ -162,7 +166,7 @@ class LostWrites:
         """
         replica_set, members, runtime = self.replica_set, self.members, self.runtime
         late = runtime.now() >= copied.at + runtime.settings.dead_after_s
-        cuts, copies = replica_set.replica.cuts, copied.returned.dots
+        cuts, copies = self.replica.cuts, copied.returned.dots
         if late or all(
             leq(copies, replica_set.of(name).vv)
             for name in members.replicas()
@@ -172,7 +176,7 @@ class LostWrites:
             copied.returned.end()
             cuts.take_over()
             replica_set.clashed = False
-            replica_set.committer.kick()
+            self.committer.kick()
 
     def _ended(self, result: Failure | None) -> None:
         self._writing = False
@@ -184,7 +188,7 @@ class LostWrites:
     def beat(self) -> None:
         """Give up the writes that no member has; call in every round of gossip."""
         self._take_over()
-        replica, now = self.replica_set.replica, self.runtime.now()
+        replica, now = self.replica, self.runtime.now()
         if not (
             self.standing.level is Standing.SERVING
             and replica.compactable
@@ -205,7 +209,7 @@ class LostWrites:
         lost = replica.give_up(self._named[1])
         self._write_below_cuts()
         self.given_up += sum(n - vv.get(actor, 0) for actor, n in lost.items())
-        stored = self.replica_set.committer.durable(replica.last_commit)
+        stored = self.committer.durable(replica.last_commit)
         stored.addCallbacks(lambda _: self.standing.announce(), lambda _: None)
         self._log.error(
             "gave up {writes}: no member has these writes any more; their node has "
@@ -228,7 +232,7 @@ class LostWrites:
         """
         peers = sorted(self.members.peers)
         named = [self.replica_set.of(peer).named for peer in peers]
-        return join(self.replica_set.replica.durable.clock, self._read, *named)
+        return join(self.replica.durable.clock, self._read, *named)
 
     def _is_lost(self, since: float) -> bool:
         """
@@ -240,7 +244,7 @@ class LostWrites:
         replica_set, members, mine = (
             self.replica_set,
             self.members,
-            self.replica_set.replica.durable,
+            self.replica.durable,
         )
         if any(replica_set.of(peer).hears_double for peer in members.peers):
             return False  # This node cannot ask the other process under its name.

@@ -33,9 +33,11 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector, leq, meet
 from twisted_kvs.core.errors import PeerError
 from twisted_kvs.core.messages.peer import Committed, Hello, HelloAnswer, TryCommit
+from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.gossip.exchange import Exchanges
 from twisted_kvs.replication.primary import BACK, BAND, NEXT, PrimaryOrder
 from twisted_kvs.replication.replica_set import TIER, ReplicaSet
+from twisted_kvs.storage.committer import Committer
 
 from .takeover import Takeover
 
@@ -62,6 +64,8 @@ class Handover:
     runtime: Runtime
     members: Members
     replica_set: ReplicaSet
+    replica: Replica
+    committer: Committer
     _: KW_ONLY
     takeover: Takeover
     exchanges: Exchanges
@@ -82,7 +86,7 @@ class Handover:
 
     def beat(self) -> None:
         """Hand over if another replica should be the primary; call it in each round."""
-        if self.replica_set.committer.is_stalled and self._giving_way.called:
+        if self.committer.is_stalled and self._giving_way.called:
             self._giving_way = ensureDeferred(self._give_way())
         order, now, heir = self._order, self.runtime.now(), None
         for name in order.queue()[1:2] if order.is_primary else ():
@@ -114,13 +118,13 @@ class Handover:
 
     async def _give_way(self) -> None:
         me, order = self.members.me, self._order
-        durable = self.replica_set.replica.durable_commit
+        durable = self.replica.durable_commit
         led = [
             o for o in order.with_sites() if o.first == me or o.last_decision > durable
         ]
         heirs = sorted({n for o in led for n in [n for n in o.queue() if n != me][:1]})
         is_sound = heirs and all([await self._can_commit(name) for name in heirs])
-        if is_sound and self.replica_set.replica.durable_commit == durable:
+        if is_sound and self.replica.durable_commit == durable:
             self._log.warn(
                 "node failure: this node's disk stalls, so {heir} takes over without "
                 "its last writes; check the disk",
@@ -215,8 +219,8 @@ class Handover:
         self, orders: list[PrimaryOrder], until: float = math.inf
     ) -> str | None:
         """Gossip until the successors have all writes so far; else return why not."""
-        runtime, committer = self.runtime, self.replica_set.committer
-        replica, of = self.replica_set.replica, self.replica_set.of
+        runtime, committer = self.runtime, self.committer
+        replica, of = self.replica, self.replica_set.of
         commit, began = replica.last_commit, runtime.now()
         written: VersionVector | None = None
         progress: tuple[object, float] = None, began

@@ -28,11 +28,13 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import ANSWER_TRIPS
 from twisted_kvs.core.causality import Name, VersionVector, covers, leq, own_writes
 from twisted_kvs.core.messages.peer import Hello
+from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.catch_up.deltas import Pulls
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.messaging.probes import Probes
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import TIER, ReplicaSet
+from twisted_kvs.storage.committer import Committer
 
 
 @dataclass(eq=False, repr=False)
@@ -44,6 +46,8 @@ class Takeover:
     runtime: Runtime
     members: Members
     replica_set: ReplicaSet
+    replica: Replica
+    committer: Committer
     _: KW_ONLY
     primary_order: PrimaryOrder
     messenger: Messenger
@@ -173,7 +177,7 @@ class Takeover:
 
     def _warn_of_missing(self) -> None:
         """Say what a node that was killed during its handover could not log itself."""
-        of, vv = self.replica_set.of, self.replica_set.replica.applied_vv
+        of, vv = self.replica_set.of, self.replica.applied_vv
         for name in sorted(self.members.peers):
             if not (self.must_ask(name) or leq(own_writes(of(name).vv, name), vv)):
                 self._log.warn(
@@ -214,10 +218,10 @@ class Takeover:
 
     async def _fetch(self, peer: Name, vv: VersionVector) -> bool:
         """Pull from a peer; return whether this node then has all of ``vv`` on disk."""
-        if not leq(vv, self.replica_set.replica.durable.vv):
+        if not leq(vv, self.replica.durable.vv):
             connect_s = self.runtime.settings.gossip_connect_s
             await self.pulls.pull(peer, connect_s=connect_s)
-        return leq(vv, self.replica_set.replica.durable.vv)
+        return leq(vv, self.replica.durable.vv)
 
     async def objects(self, asker: Name) -> bool:
         """Return whether this node objects to ``asker`` becoming the primary now."""
@@ -234,7 +238,7 @@ class Takeover:
             return True
         if primary_order.has_unconfirmed():
             return True
-        replica, committer = self.replica_set.replica, self.replica_set.committer
+        replica, committer = self.replica, self.committer
         if committer.early.owed:
             if committer.full:
                 return False  # They may wait for room for a long time (R55).

@@ -56,6 +56,7 @@ from twisted_kvs.core.messages.peer import (
     Standing,
     Vectors,
 )
+from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.metrics import Metric, Outcome, counter
 from twisted_kvs.replication.catch_up.deltas import DeltaReceiver, DeltaSender, Pulls
 from twisted_kvs.replication.catch_up.lost_writes import LostWrites
@@ -70,6 +71,7 @@ from twisted_kvs.replication.messaging.site_routes import (
 from twisted_kvs.replication.own_standing import ExchangeWanted, OwnStanding
 from twisted_kvs.replication.pushes.large_values import LargeValues
 from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.storage.committer import Committer
 
 
 @dataclass(eq=False, repr=False)
@@ -81,6 +83,8 @@ class Exchanges:
     runtime: Runtime
     members: Members
     replica_set: ReplicaSet
+    replica: Replica
+    committer: Committer
     _: KW_ONLY
     standing: OwnStanding
     views: ViewChanges
@@ -149,7 +153,7 @@ class Exchanges:
         Whether this node, after its removal, may stop gossiping: a member has all of
         its data and knows its view (R16).
         """
-        mine, members = self.replica_set.replica.applied.vv, self.members
+        mine, members = self.replica.applied.vv, self.members
         return any(
             leq(mine, self.replica_set.of(peer).vv) and members.knows_view(peer)
             for peer in members.peers
@@ -206,7 +210,7 @@ class Exchanges:
             self.start(name)
 
     async def _exchange_with(self, peer: Name) -> Outcome:
-        messenger, replica = self.messenger, self.replica_set.replica
+        messenger, replica = self.messenger, self.replica
         mine, vv = messenger.header(), replica.durable.vv
         view = self.members.reported_view
         asked_at = self.runtime.moment()
@@ -241,7 +245,7 @@ class Exchanges:
         self, peer: Name, header: Header, vectors: Vectors
     ) -> Outcome:
         """Send a peer the writes that it lacks, and take those that this node lacks."""
-        messenger, replica = self.messenger, self.replica_set.replica
+        messenger, replica = self.messenger, self.replica
         crosses = crosses_sites(self.members, peer)
         delta, more = self._give(peer, header, vectors)
         asked_s = self.runtime.now()
@@ -271,7 +275,7 @@ class Exchanges:
         vectors as its report (R12).  Gossip with the peer goes on meanwhile (R41).
         """
         members, replica_set = self.members, self.replica_set
-        if not (replica_set.replica.holds_all and self.standing.pulling):
+        if not (self.replica.holds_all and self.standing.pulling):
             return
         state = replica_set.of(peer)
         before = members.last_loss, state.reported_at
@@ -333,7 +337,7 @@ class Exchanges:
         equal = request.header.digest == header.digest
         vectors = None if equal else self.messenger.vectors(peer)
         # A node with a full disk fetches in vain, and must not hold up its site.
-        competes = request.fetches and not self.replica_set.committer.falls_behind
+        competes = request.fetches and not self.committer.falls_behind
         objects = competes and self.pulls.turn.objects(peer)
         return HelloAnswer(header, vectors, objects, poll_me=self.polls.expects(peer))
 
@@ -348,7 +352,7 @@ class Exchanges:
             self._pass_on_signs_of_life(peer)
         mine = self.messenger.header()
         if request.header.digest == mine.digest:
-            vv, view = self.replica_set.replica.durable.vv, self.members.reported_view
+            vv, view = self.replica.durable.vv, self.members.reported_view
             self._equal(peer, mine, request.header, vv, view, asked_s=None)
 
     async def answer_exchange(self, peer: Name, request: Exchange) -> ExchangeAnswer:
@@ -390,16 +394,12 @@ class Exchanges:
         :returns: whether the vectors say what the peer has: both nodes have the same
             cuts (R28).
         """
-        replica_set, replica, view = (
-            self.replica_set,
-            self.replica_set.replica,
-            View(vectors.view),
-        )
+        replica_set, replica, view = self.replica_set, self.replica, View(vectors.view)
         known_view, self.members.peer(peer).view = self.members.peer(peer).view, view
         if vectors.retired:
             known = replica.applied.retired
             replica.retire(Retired.decode(vectors.retired, known=known))
-            replica_set.committer.kick()
+            self.committer.kick()
         self.standing.view_changed(self.views.adopt(view, vectors.replica_count))
         if not self.lost_writes.learn(peer, vectors.cuts):
             if self.members.view.removed(peer):
@@ -453,7 +453,7 @@ class Exchanges:
                     peer=peer,
                 )
         # With K=1 no other member stores the data, but all know which one is first.
-        if replica_set.replica.holds_all and (theirs.holds_all or self.members.k == 1):
+        if self.replica.holds_all and (theirs.holds_all or self.members.k == 1):
             self.standing.completed(peer, theirs.standing, asked_s)
 
     def metrics(self) -> Iterator[Metric]:

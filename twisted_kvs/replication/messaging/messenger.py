@@ -43,11 +43,13 @@ from twisted_kvs.core.messages.peer import (
 )
 from twisted_kvs.core.messages.retired_markers import convert_pasts, grow, shrink
 from twisted_kvs.core.release import RELEASE
+from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Version
 from twisted_kvs.peers.api import PeerTransport, Reply
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.storage.committer import Committer
 
 _Message = TypeVar("_Message", bound=PeerRequest | PeerAnswer)
 _WITHOUT_MARKERS = PushAnswer
@@ -69,6 +71,8 @@ class Messenger:
     _runtime: Runtime
     _members: Members
     _replica_set: ReplicaSet
+    _replica: Replica
+    _committer: Committer
     _standing: OwnStanding
     _primary_order: PrimaryOrder
     _protocol: CommonProtocol
@@ -146,23 +150,23 @@ class Messenger:
         """
         if isinstance(message, _WITHOUT_MARKERS):
             return message
-        return grow(message, self._replica_set.replica.durable.retired)
+        return grow(message, self._replica.durable.retired)
 
     def shorten_for(self, peer: Name, message: _Message) -> _Message:
         """Shorten the vectors of a message by a marker, if the peer knows that."""
-        retired = self._replica_set.replica.durable.retired
+        retired = self._replica.durable.retired
         if not retired.head or isinstance(message, _WITHOUT_MARKERS):
             return message
         known = self._replica_set.of(peer).retired == retired.head
         generation = retired.head if known else NOTHING
         if isinstance(message, Push):
             # The same for all peers, so that its size is known when it is queued.
-            generation = self._replica_set.replica.shared_generation
+            generation = self._replica.shared_generation
         return shrink(message, retired, generation)
 
     def as_pushed(self, versions: Sequence[Version]) -> Sequence[Version]:
         """Return versions with the markers that a push gives them, to measure them."""
-        replica = self._replica_set.replica
+        replica = self._replica
         retired, shared = replica.durable.retired, replica.shared_generation
         if not shared:
             return versions
@@ -173,7 +177,7 @@ class Messenger:
 
     def header(self) -> Header:
         """Return the header for a message to a peer, with this node's present state."""
-        replica, result = self._replica_set.replica, self._replica_set.committer.result
+        replica, result = self._replica, self._committer.result
         durable = replica.durable
         checkable = replica.holds_all and not result.unfolded
         may_tell = self._protocol.version >= UNDIALLABLE_PROTOCOL
@@ -212,7 +216,7 @@ class Messenger:
         """
         Return this node's durable vectors, view, K and retired actors, for a peer.
         """
-        replica = self._replica_set.replica
+        replica = self._replica
         durable, entries = replica.durable, self._members.reported_view.entries
         same = self._replica_set.of(peer).log == durable.retired.log
         held_back = replica.held_back
@@ -238,7 +242,7 @@ class Messenger:
         """Learn the state of a peer from the header of a message that was ``heard``."""
         self._protocol.heard(peer, header)
         self._members.heard_site(peer, header.site)
-        replica, state = self._replica_set.replica, self._replica_set.of(peer)
+        replica, state = self._replica, self._replica_set.of(peer)
         ahead_s = (header.wall_us - self._runtime.wall_us()) / 1e6
         state.heard_header(header, ahead_s + self._members.sites.delay_s(peer) / 2)
         self._members.liveness.heard_of(header.ages_ms, self._runtime.now())

@@ -34,12 +34,14 @@ from twisted_kvs.core.causality import Actor, Dot, Name, VersionVector, covers, 
 from twisted_kvs.core.errors import PeerError
 from twisted_kvs.core.messages.peer import PeerAnswer, Push, PushAnswer, SpeculativePush
 from twisted_kvs.core.replica.records.cuts import cuts_id
+from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.settings import LARGE_BYTES, Settings
 from twisted_kvs.core.versions import Version
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.speculation import Speculation, may_send
+from twisted_kvs.storage.committer import Committer
 
 from .large_values import LargeValues
 
@@ -90,6 +92,8 @@ class Pushes:
     _runtime: Runtime
     _members: Members
     _replica_set: ReplicaSet
+    _replica: Replica
+    _committer: Committer
     _messenger: Messenger
     _large_values: LargeValues
 
@@ -117,9 +121,9 @@ class Pushes:
         settings, versions = self._runtime.settings, commit.minted
         if (
             settings.redis_commit_ms
-            or self._replica_set.committer.refuses_data
+            or self._committer.refuses_data
             or len(versions) > settings.push_batch_versions_max
-            or not may_send(self._replica_set.replica, commit)
+            or not may_send(self._replica, commit)
             or sum(map(_size, self._messenger.as_pushed(versions)))
             > min(settings.push_batch_bytes_max, LARGE_BYTES)
         ):
@@ -196,7 +200,7 @@ class Pushes:
             return peers
         if self._runtime.settings.write_copies == 1:
             return []
-        if any(one.digest for one in self._replica_set.replica.executed.of(versions)):
+        if any(one.digest for one in self._replica.executed.of(versions)):
             # The client may repeat its ``Idempotency-Key`` at any replica (R22).
             return peers
         awaited = [peer for peer in peers if peer in self.forwarders]
@@ -330,7 +334,7 @@ class Pushes:
         of: Commit | None = None,
     ) -> None:
         """:param of: the commit in progress, if the push is speculative."""
-        replica, settings = self._replica_set.replica, self._runtime.settings
+        replica, settings = self._replica, self._runtime.settings
         # On a thin link a batch takes seconds, and a pull would send it again.
         is_far = self._members.sites.is_far(peer)
         total_s = settings.gossip_total_s if is_far else settings.gossip_progress_s
