@@ -55,7 +55,8 @@ class KeyTests(MachinesCase):
             if method != "GET" and route.right is not Right.ADMIN
         }
         # The console goes through the Redis port, which redirects foreign keys.
-        self.assertEqual(writing, {*bodies, "POST /kvs/console"})
+        # A machine with groups refuses links.
+        self.assertEqual(writing, {*bodies, "POST /kvs/console", "POST /v1/link"})
         machine, expected = self.machine(2), set()
         for number, (name, port) in enumerate(product(bodies, (None, 0))):
             key = key_in(1, 2, f"r{number}-")

@@ -33,9 +33,7 @@ WITHOUT_NODE = (
 )
 """A launcher needs neither."""
 LAUNCHER = ("-c", WITHOUT_NODE + RUN_TWISTD, *TWISTD[2:])
-SMALL_QUEUE = (
-    "from twisted_kvs.service import log_queue; log_queue.QUEUE_CHARS_MAX = 5000;"
-)
+SMALL_QUEUE = "from twisted_kvs.service.log import queue; queue.QUEUE_CHARS_MAX = 5000;"
 REQUESTS = 200
 
 

@@ -27,6 +27,7 @@ from twisted_kvs.core.errors import (
     NotFound,
     NotServing,
     Overloaded,
+    OwnedByLink,
     Removed,
     RequestTimedOut,
     SlowDisk,
@@ -36,6 +37,7 @@ from twisted_kvs.core.errors import (
     Unauthorized,
     UnsupportedBody,
     ValueDamaged,
+    WritesMissing,
 )
 
 from .blocking import Client
@@ -91,6 +93,7 @@ __all__ = [
     "NotFound",
     "NotServing",
     "Overloaded",
+    "OwnedByLink",
     "Removed",
     "RequestTimedOut",
     "Requests",
@@ -108,6 +111,7 @@ __all__ = [
     "Version",
     "Versions",
     "ViewChanged",
+    "WritesMissing",
     "Written",
     "base_url",
 ]

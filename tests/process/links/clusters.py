@@ -12,10 +12,7 @@ from pathlib import Path
 from secrets import token_hex
 from typing import Any
 
-import redis
 from click.testing import CliRunner
-from redis.backoff import NoBackoff
-from redis.retry import Retry
 
 from tests.process.asking import HTTPS
 from tests.process.harness import (
@@ -39,6 +36,7 @@ _PATHS = re.compile(r"KVS_\w+_FILE|KVS_TLS_\w+")
 
 def until(what: str, look: Callable[[], object]) -> None:
     """Wait until something is true; a node may refuse Redis commands meanwhile."""
+    import redis  # The README's test command does without it.
 
     def patiently() -> object:
         try:
@@ -78,7 +76,7 @@ class Cluster:
 
     def __post_init__(self) -> None:
         self.asked = self.nodes[0]
-        self._clients: dict[NodeProcess, redis.Redis] = {}
+        self._clients: dict[NodeProcess, Any] = {}
 
     def start(self) -> None:
         start_all(self.nodes)
@@ -102,8 +100,12 @@ class Cluster:
         for client in self._clients.values():
             client.close()
 
-    def connect(self, node: NodeProcess, token: str | None) -> redis.Redis:
+    def connect(self, node: NodeProcess, token: str | None) -> Any:
         """Return a new client that repeats no command."""
+        import redis
+        from redis.backoff import NoBackoff
+        from redis.retry import Retry
+
         return redis.Redis(
             node.name.split(":")[0],
             int(node.settings["KVS_REDIS_LISTEN"].split(":")[-1]),
@@ -119,7 +121,7 @@ class Cluster:
         """Send a Redis command."""
         if (node := at or self.asked) not in self._clients:
             self._clients[node] = self.connect(node, self.environ.get("KVS_TOKEN"))
-        client: Any = self._clients[node]
+        client = self._clients[node]
         with node.place.inside():
             return client.execute_command(*command)
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import redis
-
 from .clusters import ShopsCase
 
 
@@ -15,6 +13,8 @@ class FirstShopTests(ShopsCase):
         office, shop = self.start_both()
         self.assertIn(f"https://{office.asked.name}", self.link.read_text("utf-8"))
         self.assert_works(shop)
+        import redis  # The README's test command does without it.
+
         for end, key, cause in (
             (shop, "price:probe", "is pulled from head office"),
             (office, "shop37:sale:probe", "is pushed by the shop shop37"),

@@ -10,8 +10,6 @@ from http.client import HTTPResponse, HTTPSConnection, IncompleteRead
 from importlib import import_module
 from secrets import token_hex
 
-import redis
-
 from tests.hosts.clocks import TWISTD, WallClock
 from tests.process.asking import Answer, ask
 from twisted_kvs.core.auth.link_tokens import DAY_S
@@ -85,6 +83,8 @@ class RightsTests(TokenCase):
                 self.assertIn("only for its link", answer.fields["msg"])
                 refused += 1
         self.assertGreater(refused, 20)
+        import redis  # The README's test command does without it.
+
         with office.connect(office.asked, self.token()) as client:
             self.assertRaises(redis.AuthenticationError, client.get, "price:probe")
         for call in (

@@ -46,7 +46,7 @@ CAP_BYTES = 4 * MIB
 """Far above the data: only the plan evicts, and the filter has no false positives."""
 COMMIT_MS = 20
 """The window of one subject in three (R55); it ends well within ``PROMPT_S``."""
-_BUDGET = "replication.outage_compaction.EVICTIONS_SHARE"
+_BUDGET = "replication.compaction.absence.EVICTIONS_SHARE"
 _MISSING = -2
 """The expiry of a key that does not exist."""
 _COMPACTED_S = 4
