@@ -120,7 +120,7 @@ class RefusalTests(ChainCase):
         self.chain.reach("live")
 
     def test_deleted_during_its_copy(self) -> None:
-        """No part of a large value stays, since nobody else could delete it."""
+        """The link deletes its partial copy, because clients cannot delete it."""
         self.start()
         self.chain.delay_s = 0.2
         self.office("RPUSH", "price:large", *range(8000))

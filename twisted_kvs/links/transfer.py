@@ -58,11 +58,11 @@ class Transfer:
         :param choices: what operators have chosen, by the id of the hold.
         :raises WritesMissing: if going on could delete or repeat data.
         """
-        raise NotImplementedError
+        raise NotImplementedError  # Mirror and Queue implement it.
 
     async def assess(self) -> Hold:
         """After ``WritesMissing``, count what going on would delete or repeat."""
-        raise NotImplementedError
+        raise NotImplementedError  # Mirror and Queue implement it.
 
     def interrupt(self) -> None:
         """End a run that waits for changes, so that the next one compares the ends."""

@@ -46,7 +46,7 @@ def _links(client: Client) -> list[Value]:
     except NotFound:  # The node runs an earlier release.
         return []
     except KVSError as error:
-        warn(f"cannot tell whether the cluster has links: {error}")
+        warn(f"the request for the links has failed: {error}")
         return []
 
 
