@@ -64,7 +64,7 @@ class JoinTests(JoinCase):
         self.cluster.disks[NEW].delay_s = 0.05, 0.05
         self.cluster.advance(8)
         self.assert_joined(NEW)
-        self.assertLess(node.receiver.received, 20)
+        self.assertLess(node.delta_receiver.received, 20)
 
     def test_a_single_node_will_do(self) -> None:
         """A node without a view founds a cluster, and its data is replicated."""

@@ -85,7 +85,7 @@ class ViewTests(ClusterCase):
                 self.assertEqual(self.replicas(name), self.names[1:])
                 self.assertEqual(self.client().get(name, "k0"), "v")
         self.cluster.advance(35)
-        self.assertFalse(self.node(0).replica_set.replica.durable.vv)
+        self.assertFalse(self.node(0).replica.durable.vv)
         self.assertRaises(BadRequest, self.change_view, 0, "last", FRESH)
 
     def test_a_move_does_not_undo_a_removal_that_its_node_has_missed(self) -> None:

@@ -191,7 +191,7 @@ class CatchUpTests(ClusterCase):
     def test_restart_after_a_move(self) -> None:
         """A new replica that restarts still waits for the former one (R16)."""
         self.begin(k=1)
-        self.patch(self.node(1).receiver, "may_take", lambda *_: False)
+        self.patch(self.node(1).delta_receiver, "may_take", lambda *_: False)
         self.change_view(1, "last", self.names[0])
         self.cluster.advance(0.1)
         self.injector.partition(0b001)
@@ -218,8 +218,8 @@ class CatchUpTests(ClusterCase):
         """A node that hears of its removal only with its return catches up."""
         self.begin(k=3)
         node = self.node(2)
-        held = self.patch(node.receiver, "may_take", lambda *_: False)
-        deaf = self.patch(node.exchanges.views, "adopt", lambda *_: None)
+        held = self.patch(node.delta_receiver, "may_take", lambda *_: False)
+        deaf = self.patch(node.exchanges.view_changes, "adopt", lambda *_: None)
         self.change_view(0, "remove", node.me)
         self.client().put(self.names[0], "key", "new")
         self.change_view(0, "add", node.me)

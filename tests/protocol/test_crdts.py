@@ -47,7 +47,7 @@ class RemovedNodeTests(MergingCase):
         """A delete is kept until the members have the node's last writes."""
         self.delete_meanwhile()
         held = [
-            self.patch(self.node(at).receiver, "may_take", lambda *_: False)
+            self.patch(self.node(at).delta_receiver, "may_take", lambda *_: False)
             for at in (0, 1)
         ]
         self.injector.heal()

@@ -67,7 +67,7 @@ class PartTests(ReplicaCase):
         for key, value in (("k0", "a"), ("k1", "old"), ("k1", "new"), ("k2", "b")):
             writer.put(one, key, value)
         simulation.injector.heal()
-        receiver = simulation.cluster.nodes[two].receiver
+        receiver = simulation.cluster.nodes[two].delta_receiver
         for _ in range(9000):
             simulation.cluster.advance(0.001)
             if receiver.received:
@@ -211,7 +211,9 @@ class DeltaTests(ReplicaCase):
         """Make what one of two nodes would send the other now."""
         source, target = simulation.names[sender], simulation.names[1 - sender]
         had = simulation.cluster.nodes[target].replica.durable.vv
-        delta = simulation.cluster.nodes[source].sender.make(target, had, one_part=True)
+        delta = simulation.cluster.nodes[source].delta_sender.make(
+            target, had, one_part=True
+        )
         assert delta is not None
         self.assertNotEqual(dict(had), {})
         return delta
@@ -224,7 +226,7 @@ class DeltaTests(ReplicaCase):
         simulation.injector.start(receiver)
         node = simulation.cluster.nodes[simulation.names[receiver]]
         peer = simulation.names[1 - receiver]
-        taking = ensureDeferred(node.receiver.take(peer, delta, None))
+        taking = ensureDeferred(node.delta_receiver.take(peer, delta, None))
         self.assertFalse(simulation.cluster.wait(taking))
 
 
@@ -288,7 +290,7 @@ class AbandonedDeltaTests(ClusterCase):
         self.start(3, k=3, delta_part_versions_max=1, delta_sessions_max=2)
         for key in "abc":
             self.client().put(self.names[0], key, "v")
-        sender = self.node(0).sender
+        sender = self.node(0).delta_sender
         for _ in range(2):
             sender.make(self.names[1], {}, one_part=False)
         self.assertEqual(sender.sending, 2)
@@ -310,7 +312,7 @@ class ResumedFullJoinTests(CappedCase):
         self.ask("LPUSH", "jobs", *[VALUE] * 5)
         self.cluster.advance(20)
         self.cluster.network.heal()
-        receiver = self.node(1).receiver
+        receiver = self.node(1).delta_receiver
         self.cluster.advance(5, until=lambda: receiver.receiving is not None)
         closed = 0
         for key in range(150):

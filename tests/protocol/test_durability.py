@@ -34,7 +34,7 @@ class DiskTests(SynchronousTestCase):
         node, missing = cluster.nodes[A], Payload({make_actor(C, 1): 1}, 0)
         answers = Answers(node)
         # B gets a gap in the writes of the second actor, and cannot fill it.
-        self.patch(cluster.nodes[B].receiver, "may_take", lambda *_: False)
+        self.patch(cluster.nodes[B].delta_receiver, "may_take", lambda *_: False)
         lost = self.patch(node.pushes, "push", lambda _: None)
         cluster.wait(answers.put("gap", b"1", missing))
         lost.restore()

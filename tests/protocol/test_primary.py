@@ -80,7 +80,7 @@ class StopTests(FailoverCase):
 
     def test_stop_while_a_request_times_out(self) -> None:
         """The last request of a node may end in the tick of its timer."""
-        keepalive = self.node(3)._keepalive
+        keepalive = self.node(3).keepalive
         waiting = ensureDeferred(
             keepalive.wait(Deferred[None](), self.names[0], "id", silence_s=0.1)
         )

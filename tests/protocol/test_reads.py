@@ -64,7 +64,7 @@ class LostDotTests(SynchronousTestCase):
         client.put(A, "k", "1")
         self.assertIsNone(client.get(C, "k"))
         self.assertTrue(client.stale)
-        fetch, actor = cluster.nodes[C].fetch, cluster.nodes[A].replica.actor
+        fetch, actor = cluster.nodes[C].causal_fetch, cluster.nodes[A].replica.actor
         self.assertEqual(fetch.obtainable({actor: 1}), {})
         self.assertEqual(fetch.obtainable({actor: 2}), {})
         cluster.network.heal()
@@ -81,9 +81,9 @@ class FarReadTests(SynchronousTestCase):
         cluster, (near, far) = simulation.cluster, simulation.names
         cluster.advance(5)
         node, wanted = cluster.nodes[near], {cluster.nodes[far].replica.actor: 1}
-        ensureDeferred(node.fetch.for_read("", wanted, node.runtime.now() + 0.3))
+        ensureDeferred(node.causal_fetch.for_read("", wanted, node.runtime.now() + 0.3))
         cluster.advance(0.25)
-        self.assertEqual(node.fetch.obtainable(wanted), wanted)
+        self.assertEqual(node.causal_fetch.obtainable(wanted), wanted)
 
     @slow
     def test_session_moves_to_a_far_proxy(self) -> None:

@@ -25,14 +25,14 @@ class ManySealsTests(ClusterCase):
         node, wall_us = self.node(0), self.cluster.wall_us(self.names[0])
         deletes = [(key, None, 0) for key in KEYS]
         made = node.replica.put_together(deletes, Payload({}, 0), wall_us=wall_us)
-        node.replica_set.committer.expect([one.version for one in made])
-        node.replica_set.committer.kick()
+        node.committer.expect([one.version for one in made])
+        node.committer.kick()
         self.cluster.advance(20, until=lambda: self.sealer.seals > 0)
 
     def assert_only_graves_are_left(self) -> None:
         self.cluster.advance(20)
         for node in self.nodes():
-            storage = node.replica_set.storage
+            storage = node.storage
             self.assertEqual((storage.count(), storage.count_graves()), (0, len(KEYS)))
 
     def test_slow_replica(self) -> None:

@@ -33,7 +33,7 @@ class ReportTests(SynchronousTestCase):
         )
         self.assertIsNotNone(replica_set.of(A).report)
         # The old data is on disk until the next commit.
-        replica_set.replica.forget_all(Random(1))
+        replica_set._replica.forget_all(Random(1))
         replica_set.forget_reports()
         replica_set.learn_report(A, vectors)
         self.assertIsNone(replica_set.of(A).report)

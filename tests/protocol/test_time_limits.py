@@ -47,14 +47,14 @@ class ReplyTimeTests(FailoverCase):
     def test_many_silent_tries(self) -> None:
         """All tries of an increment together end within the promised 12 s."""
         for at in range(3):
-            self.patch(self.node(at)._forwarded, "answer", lambda *_: Deferred())
+            self.patch(self.node(at).forwarded, "answer", lambda *_: Deferred())
         self.lines[3].send("INCR", "n")
         self.cluster.advance(12)
         self.assertEqual(len(self.lines[3].received()), 1)
 
     def test_request_that_is_passed_on_to_a_silent_primary(self) -> None:
         """The node in between stops confirming it, so both timeouts run at once."""
-        keepalive = self.node(3)._keepalive
+        keepalive = self.node(3).keepalive
         waiting = keepalive.wait(Deferred[None](), self.names[0], "id", silence_s=3)
         ensureDeferred(waiting)
         self.assertEqual(keepalive.without_silent(["id"]), ["id"])
@@ -98,7 +98,7 @@ class RefusalTests(SitesCase):
                 await Deferred()
             return Refused(421, "not serving")
 
-        self.patch(self.node(first)._forwarded, "answer", answer)
+        self.patch(self.node(first).forwarded, "answer", answer)
         began = self.cluster.clock.seconds()
         reply = self.lines[2].ask(*command.split(), limit_s=12)
         self.assertNotIsInstance(reply, RefusedCommand)

@@ -13,7 +13,7 @@ class SilentPrimaryTests(SitesCase):
         self.spread("aa", 0, k=2, named=False)
         producer, consumer = self.lines
         consumer.ask("LLEN", "jobs")
-        self.patch(self.node(1).receiver, "may_take", lambda *_: False)
+        self.patch(self.node(1).delta_receiver, "may_take", lambda *_: False)
         self.patch(self.node(0).pushes, "_kick", lambda *_: None)
         producer.ask("RPUSH", "jobs", "read")
         self.assertEqual(consumer.ask("LRANGE", "jobs", 0, 0), [b"read"])

@@ -179,7 +179,7 @@ class BacklogTests(PrimaryCase):
         self.assertEqual(self.shown(), 0)
 
     def stored(self) -> int:
-        return self.node(0).receiver.received
+        return self.node(0).delta_receiver.received
 
     def shown(self) -> int:
         """Count the keys of the batch that the first node has applied."""
@@ -236,7 +236,9 @@ class BacklogTests(PrimaryCase):
         self.diverge()
         self.simulation.injector.partition(1)
         self.cluster.advance(10)
-        self.assertEqual((self.shown(), self.node(0).receiver.receiving), (0, None))
+        self.assertEqual(
+            (self.shown(), self.node(0).delta_receiver.receiving), (0, None)
+        )
         self.simulation.injector.heal()
         hide(self.simulation, 1, seconds=0)
         self.assert_arrives()
@@ -258,7 +260,7 @@ class BacklogTests(PrimaryCase):
         """The transfer resumes, and keeps the parts that are stored."""
         self.diverge()
         self.cluster.advance(1, until=lambda: self.stored() >= 50)
-        self.node(1).sender.stop()
+        self.node(1).delta_sender.stop()
         self.assert_arrives()
         self.assertLess(self.node(0).replica.staging.parts_stored, 25)
 

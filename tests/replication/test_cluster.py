@@ -60,7 +60,7 @@ class CausalityTests(ClusterCase):
         self.simulation.injector.heal()
         self.assertEqual(client.get(three, "k"), "v")
         self.assertFalse(client.stale)
-        self.assertEqual(self.node(2).fetch.fetches, 1)
+        self.assertEqual(self.node(2).causal_fetch.fetches, 1)
 
     def test_a_write_looks_first_whether_it_creates(self) -> None:
         """201 and 200 are right even where the node lags behind its client."""
@@ -241,7 +241,7 @@ class DurabilityTests(ClusterCase):
         for number in range(120):
             client.put(one, f"k{number}", str(number))
         self.simulation.injector.heal()
-        receiver, seen = self.node(1).receiver, set()
+        receiver, seen = self.node(1).delta_receiver, set()
         for _ in range(8000):
             self.cluster.advance(0.001)
             shown = len(self.node(1).replica.durable.vv) > 0
@@ -265,7 +265,7 @@ class DurabilityTests(ClusterCase):
         for number in range(30):
             client.put(one, f"k{number}", "v")
         self.simulation.injector.heal()
-        receiver = self.node(1).receiver
+        receiver = self.node(1).delta_receiver
         for _ in range(8000):
             self.cluster.advance(0.001)
             if receiver.received >= 4:

@@ -98,7 +98,7 @@ class PagesCase(RedisCase):
 
     def rows(self) -> int:
         """Return the number of pages in a node's store."""
-        storage = self.node(0).replica_set.storage
+        storage = self.node(0).storage
         # The list may name rows whose removal is still in the write buffer.
         return sum(
             k < "\x12" and bool(storage.versions(k))

@@ -35,7 +35,7 @@ class CatchingUpTests(RedisCase):
 
     def hold_copies(self, *nodes: int) -> Callable[[], None]:
         """Let these nodes receive no data until the returned function is called."""
-        receivers = [self.node(at).receiver for at in nodes]
+        receivers = [self.node(at).delta_receiver for at in nodes]
         patches = [self.patch(one, "may_take", lambda *_: False) for one in receivers]
 
         def release() -> None:
@@ -112,7 +112,7 @@ class CatchingUpTests(RedisCase):
         exchange = Exchange(
             header=peer.messenger.header(),
             vectors=peer.messenger.vectors(name),
-            delta=peer.exchanges.sender.make(name, {}, one_part=True),
+            delta=peer.exchanges.delta_sender.make(name, {}, one_part=True),
         )
         self.miss_a_write()
         answering = self.node(1).exchanges.answer_exchange(peer.me, exchange)

@@ -238,7 +238,9 @@ class NoLossTests(TogetherCase):
         for _ in range(2):
             self.assertEqual(self.reply(1, "GET k"), b"new")
         routed.restore()
-        self.assertEqual(self.node(1).unsettled.vector, self.node(0).early.promised)
+        self.assertEqual(
+            self.node(1).unsettled.vector, self.node(0).early_answers.promised
+        )
         self.count_during(lambda: self.injector.view(1, 0), 1)
 
 

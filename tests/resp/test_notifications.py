@@ -98,9 +98,7 @@ class EventTests(EventCase):
         self.assert_told(0.1, "k set", "k del")
         late = self.subscribed(0)
         self.assert_told(15)
-        self.assertEqual(
-            (self.node(0).replica_set.storage.count(), told(late)), (0, [])
-        )
+        self.assertEqual((self.node(0).storage.count(), told(late)), (0, []))
 
     def test_expiry(self) -> None:
         """It is told once, soon, and not for a value that was renewed or replaced."""

@@ -154,7 +154,7 @@ class HeadTests(PagesCase):
         self.ask("SADD", "k", *range(20))
         self.cluster.advance(10)
         node, before = self.node(0), self.rows()
-        [row] = node.replica_set.storage.keys(rows_of("k"), 1)
+        [row] = node.storage.keys(rows_of("k"), 1)
         [page] = node.replica.antichains.durable(row)
         late = (pages_of("k", bytes(16)), page.value, 0), page.ts, ()
         node.committer.expect(node.replica.put_dated([late]))

@@ -112,16 +112,12 @@ class Process:
         )
         members = Members(runtime, self.replica)
         self.replica_set = replica_set = ReplicaSet(
-            runtime,
-            members,
-            replica=self.replica,
-            storage=storage,
-            committer=self.committer,
+            runtime, members, self.replica, self.committer
         )
         local = runtime, members, replica_set, self.replica, self.committer
         standing = OwnStanding(*local)
         protocol = CommonProtocol(runtime, members, self.replica)
-        primary_order = PrimaryOrder(members, replica_set, standing=standing)
+        primary_order = PrimaryOrder(*local[1:], standing)
         self.messenger = messenger = Messenger(
             *local,
             standing=standing,
@@ -130,7 +126,9 @@ class Process:
             transport=self,
         )
         lost_writes = LostWrites(*local, standing=standing)
-        self.sender = DeltaSender(runtime, members, replica_set, standing)
+        self.sender = DeltaSender(
+            runtime, members, replica_set, self.replica, storage, standing
+        )
         self.receiver = DeltaReceiver(
             runtime,
             replica_set,

@@ -34,6 +34,7 @@ from twisted_kvs.core.replica.operations.eviction import (
     has_deferred_delete,
     is_evicting,
 )
+from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.settings import MIB
 from twisted_kvs.core.values import EMPTIED, merges
 from twisted_kvs.core.versions import Antichain, Version, visible
@@ -43,6 +44,8 @@ from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.replica_set import TIER, ReplicaSet
 from twisted_kvs.storage.api import END, Expiry, VersionSummary, is_full
+from twisted_kvs.storage.committer import Committer
+from twisted_kvs.storage.sqlite.store import SqliteStorage
 
 from .outdated import OutdatedWrites
 from .read_sharing import ReadSharing
@@ -87,22 +90,26 @@ class Evictor:
     runtime: Runtime
     members: Members
     replica_set: ReplicaSet
+    replica: Replica
+    committer: Committer
+    storage: SqliteStorage
     _: KW_ONLY
     standing: OwnStanding
     compactor: Compactor
     messenger: Messenger
-    linked: LinkedKeys
+    linked_keys: LinkedKeys
+    victims: Victims
+    read_sharing: ReadSharing
 
     def __post_init__(self) -> None:
-        self._settings, self._replica = self.runtime.settings, self.replica_set.replica
+        self._settings = self.runtime.settings
         self._cap = self._settings.data_bytes_max or 0
-        self._victims = Victims(self.runtime, self.replica_set, self.linked)
-        self._sharing = ReadSharing(
-            self.runtime, self.members, self.replica_set, messenger=self.messenger
-        )
         self.outdated = OutdatedWrites(
             self.runtime,
             self.replica_set,
+            self.replica,
+            self.committer,
+            self.storage,
             absences=self.compactor.absences,
             messenger=self.messenger,
             evict=lambda keys: self.evict(keys),  # noqa: PLW0108  # the simulator wraps it
@@ -122,9 +129,7 @@ class Evictor:
         the scan may restart; infinite if there is none to wait for."""
         self._was_over = self._stopped = self._is_counting = False
         self._timer: IDelayedCall | None = None
-        self._has_forgotten = self._settings.evicts and bool(
-            self._replica.applied.floor
-        )
+        self._has_forgotten = self._settings.evicts and bool(self.replica.applied.floor)
         """Whether evictions may be gone that an absent member has not seen.  A new
         process assumes so until each member has reported the floor."""
         self._logged_caps: dict[Name, Cap] = {}
@@ -141,14 +146,14 @@ class Evictor:
     def data_bytes(self) -> int:
         """The size of the durable keys and values that clients can read."""
         orphaned = self.compactor.rows.orphaned_bytes
-        storage = self.replica_set.storage
+        storage = self.storage
         size = storage.usage.data if storage.count_fault else storage.readable.size
         return max(0, size - orphaned)
 
     @property
     def refuses(self) -> bool:
         """Whether writes that add data are refused."""
-        return self.replica_set.committer.is_short or bool(
+        return self.committer.is_short or bool(
             self._cap and self._exhausted and self._excess(self._cap)
         )
 
@@ -156,7 +161,7 @@ class Evictor:
         """Return the error for writes that add data; None if they are allowed."""
         if not self.refuses:
             return None
-        if self.replica_set.committer.is_short:
+        if self.committer.is_short:
             return StorageFull(_DISK_FULL)
         # The rows of a list that has just gone may be all that exceeds the cap.
         if self._able:
@@ -164,7 +169,7 @@ class Evictor:
             if self.compactor.rows.hurry() or not self.refuses:
                 return None
         kept = ["majority keys"] * bool(self._settings.majority_keys)
-        kept += ["the keys of links"] * self.linked.any
+        kept += ["the keys of links"] * self.linked_keys.any
         spared = f" ({' and '.join(kept)} are never evicted)" if kept else ""
         return CapReached(
             f"{_REFUSED}the data exceeds the cap of {self._cap} bytes, and the policy "
@@ -192,20 +197,20 @@ class Evictor:
             would fail, and stop all deletes for a second.
         """
         if size > SMALL_BYTES:
-            waiting = self.replica_set.committer.waiting_bytes
-            if size + waiting > self.replica_set.storage.write_bytes_max:
+            waiting = self.committer.waiting_bytes
+            if size + waiting > self.storage.write_bytes_max:
                 raise StorageFull(_DISK_FULL)
         is_bulk_delete = len(writes) >= BULK_KEYS and writes[0][1] is None
         if is_bulk_delete and self.replica_set.outruns_full_disk():
             raise Overloaded("a replica with a full disk is still deleting; try again")
         seeks = self._cap and self._exhausted and self._settings.evicts
         if seeks and any(
-            expires > EMPTIED and self._victims.allows(key, expires)
+            expires > EMPTIED and self.victims.allows(key, expires)
             for key, _, expires in writes
         ):
             # A key gets a TTL, so a volatile policy has a candidate again.
             self._exhausted, self._debt = False, 0
-            self._useful_lap = self._victims.laps
+            self._useful_lap = self.victims.laps
         if self._exhausted or not size:
             return
         allowed = self._cap // OVERSHOOT_SHARE + self._settings.commit_bytes_max
@@ -218,7 +223,7 @@ class Evictor:
     ) -> None:
         """Note the rows that writes may free; their client may use the room at once."""
         for key, _, _ in writes if self._cap else ():
-            if any(map(_has_rows, self._replica.antichains.applied(key))):
+            if any(map(_has_rows, self.replica.antichains.applied(key))):
                 self.compactor.rows.changed(key)
 
     def keep_pace(self) -> None:
@@ -235,24 +240,24 @@ class Evictor:
 
     def beat(self) -> None:
         """Do the periodic work; call it in every round of gossip."""
-        self._sharing.beat()
+        self.read_sharing.beat()
         self._log_trouble()
         self.outdated.beat()
-        if not self.replica_set.committer.full:
+        if not self.committer.full:
             age_us = BLOCKED_AGE_US if self.compactor.blocked_by() else HIDDEN_AGE_US
-            self.replica_set.storage.hide_expired(self.runtime.wall_us(), age_us=age_us)
+            self.storage.hide_expired(self.runtime.wall_us(), age_us=age_us)
         if self._cap or self.compactor.blocked_by():
             self._count_expired()
         if not self._cap:
             return
         self._fit_cap_to_disk()
-        floor, stable = self._replica.applied.floor, self.compactor.stable
+        floor, stable = self.replica.applied.floor, self.compactor.stable
         # In a healthy cluster, too, a peer's floor may arrive before the reports.
         is_in_doubt = self._has_forgotten or not stable or self.compactor.blocked_by()
         self._has_forgotten = bool(
             self._settings.evicts and is_in_doubt and not leq(floor, stable)
         )
-        self._victims.refresh()
+        self.victims.refresh()
         is_over = self._excess(self._cap) > 0
         # Not at once: the writer's evictions, or a peer's reads, may be on their way.
         if (is_over and self._was_over) or self._debt:
@@ -265,7 +270,7 @@ class Evictor:
         replica_set, members, now = self.replica_set, self.members, self.runtime.now()
         # What one replica evicts is gone at all, so one full disk is no reason.
         if not (
-            replica_set.committer.is_short
+            self.committer.is_short
             and self._settings.evicts
             and self.standing.serves
             # Most replicas may have room, on the other side of a partition.
@@ -278,7 +283,7 @@ class Evictor:
         ):
             self._cap, self._survey = self._settings.data_bytes_max or 0, None
         elif now - self._lowered_at >= LOWERED_S and self._can_end_shortage():
-            fitting = self.data_bytes - replica_set.storage.missing_bytes
+            fitting = self.data_bytes - self.storage.missing_bytes
             self._cap, self._lowered_at = max(1, min(self._cap, fitting)), now
             self._log.warn(
                 "all replicas have a full disk: this node evicts keys down to {bytes} "
@@ -288,8 +293,8 @@ class Evictor:
 
     def _can_end_shortage(self) -> bool:
         """Whether eviction is known to free enough; finding out may take some calls."""
-        self._survey = survey = self._survey or accumulate(self._victims.disk_bytes())
-        missing = self.replica_set.storage.missing_bytes
+        self._survey = survey = self._survey or accumulate(self.victims.disk_bytes())
+        missing = self.storage.missing_bytes
         for _ in range(SURVEY_QUERIES):
             if (found := next(survey, None)) is None:
                 self._survey, self._lowered_at = None, self.runtime.now()
@@ -319,13 +324,13 @@ class Evictor:
         """
         if not (keys and self._able):
             return []
-        replica, committer = self._replica, self.replica_set.committer
-        self.linked.refresh(replica.antichains)
+        replica, committer = self.replica, self.committer
+        self.linked_keys.refresh(replica.antichains)
         shown = [
             version
             for key, ts in keys.items()
             if (version := visible(replica.antichains.applied(key)))
-            if version.ts <= ts and self._victims.allows(key, version.expires)
+            if version.ts <= ts and self.victims.allows(key, version.expires)
         ]
         stable = self.compactor.stable if replica.holds_all else EMPTY
         made = evict(replica, shown, stable)
@@ -336,25 +341,25 @@ class Evictor:
     @property
     def _able(self) -> bool:
         """Whether this node can write, and knows the size of its data."""
-        committer = self.replica_set.committer
+        committer = self.committer
         # Until a large delta is folded, the versions that it replaces count, too.
-        folds = committer.result.unfolded or self._replica.antichains.validating
+        folds = committer.result.unfolded or self.replica.antichains.validating
         return not (folds or committer.full or self.members.removed or self._stopped)
 
     @property
     def _chooses(self) -> bool:
         """Whether this node may choose victims: its copies and reads are up to date."""
-        waits = self.standing.reaches_missing_data or self._sharing.awaits_reads()
-        if self.replica_set.committer.is_short:
+        waits = self.standing.reaches_missing_data or self.read_sharing.awaits_reads()
+        if self.committer.is_short:
             waits = waits or self.replica_set.outruns_full_disk()
         return self._able and not waits
 
     def _excess(self, limit: int) -> int:
         """Return by how many bytes the applied state exceeds a limit, or 0."""
         stored = self.data_bytes
-        if stored + self.replica_set.committer.waiting_bytes <= limit:
+        if stored + self.committer.waiting_bytes <= limit:
             return 0
-        stored += self._replica.antichains.growth_bytes(self.runtime.wall_us())
+        stored += self.replica.antichains.growth_bytes(self.runtime.wall_us())
         return int(
             max(0, stored - self._count_expired() - limit) if stored > limit else 0
         )
@@ -366,7 +371,7 @@ class Evictor:
         :returns: about their bytes, which it still counts; infinite if the last commit
             could not take them all.
         """
-        storage, now = self.replica_set.storage, Expiry(self.runtime.wall_us(), END)
+        storage, now = self.storage, Expiry(self.runtime.wall_us(), END)
         if storage.count_fault:
             self._is_counting = False
             return 0
@@ -374,8 +379,8 @@ class Evictor:
         due = [one for one in storage.by_expiry(until) if one.expires <= now.expires]
         self._is_counting = is_full(due) or until > now
         # The wall clock may have been set back.
-        if (due or until > now) and not self.replica_set.committer.full:
-            self._replica.count_expired(now.expires)
+        if (due or until > now) and not self.committer.full:
+            self.replica.count_expired(now.expires)
             self._schedule()
         is_behind = is_full(due) and until.dot != END
         return math.inf if is_behind else sum([len(v.key) + v.length for v in due])
@@ -383,7 +388,7 @@ class Evictor:
     def _slice(self, excess: int) -> int:
         """Free some of ``excess`` bytes; return how many are left and can be freed."""
         if not excess:
-            self._debt, self._useful_lap = 0, self._victims.laps
+            self._debt, self._useful_lap = 0, self.victims.laps
             return 0
         # No key has to go for the rows of a list that was evicted or deleted.
         rows = self.compactor.rows
@@ -401,7 +406,7 @@ class Evictor:
 
     def _evict_next(self, size: int) -> int:
         """Evict up to about ``size`` bytes by the policy; return about how many."""
-        victims, replica = self._victims, self._replica
+        victims, replica = self.victims, self.replica
         if self._evicting_commit <= replica.durable_commit:
             self._evicting_commit = math.inf
             victims.refresh()
@@ -423,10 +428,10 @@ class Evictor:
         chosen, queries, antichains = (
             list[VersionSummary](),
             0,
-            self._replica.antichains,
+            self.replica.antichains,
         )
         while size > 0 and len(chosen) < SLICE_KEYS and queries < SLICE_QUERIES:
-            if (victim := next(self._victims.order)) is None:
+            if (victim := next(self.victims.order)) is None:
                 queries += 1
             else:
                 chosen.append(victim)
@@ -435,13 +440,13 @@ class Evictor:
         for count, one in enumerate(chosen, 1):
             if any(map(_has_rows, antichains.applied(one.key))):
                 self.compactor.rows.changed(one.key)
-                self._victims.give_back(chosen[count:])
+                self.victims.give_back(chosen[count:])
                 del chosen[count:]
         # Of two siblings, the newer one decides.
         return sorted(chosen, key=attrgetter("ts"))
 
     def _commit(self) -> None:
-        committer, last = self.replica_set.committer, self._replica.last_commit
+        committer, last = self.committer, self.replica.last_commit
         # The committer reports a full disk.
         committer.durable(last, with_others=True).addErrback(lambda _: None)
 
@@ -457,7 +462,7 @@ class Evictor:
         if self._is_counting:
             self._count_expired()
         if self._cap and self._chooses:
-            waits = len(self._replica.antichains) > PENDING_MAX
+            waits = len(self.replica.antichains) > PENDING_MAX
             if waits or self._slice(self._excess(self._cap)):
                 self._schedule()
 

@@ -17,6 +17,7 @@ from twisted_kvs.core.causality import Actor, Name
 from twisted_kvs.core.errors import PeerError
 from twisted_kvs.core.messages.peer import READS_SENT_MAX, Hello, HelloAnswer
 from twisted_kvs.core.replica.records.recent_reads import ReadTimes
+from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.replica_set import ReplicaSet
 
@@ -40,6 +41,7 @@ class ReadSharing:
     runtime: Runtime
     members: Members
     replica_set: ReplicaSet
+    replica: Replica
     _: KW_ONLY
     messenger: Messenger
 
@@ -63,7 +65,7 @@ class ReadSharing:
 
     def beat(self) -> None:
         """Send the reads since the last call, if the policy is LRU."""
-        reads, members = self.replica_set.replica.recent_reads, self.members
+        reads, members = self.replica.recent_reads, self.members
         if reads is None:
             return
         self._note_absences()

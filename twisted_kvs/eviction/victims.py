@@ -18,8 +18,8 @@ from twisted_kvs.core.causality import Actor
 from twisted_kvs.core.keys.rows import RECEIPTS, ROWS, head_of, is_internal, outside
 from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.core.replica.records.recent_reads import RecentReads
+from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import visible
-from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.api import (
     END,
     OUTLINES_MAX,
@@ -28,6 +28,7 @@ from twisted_kvs.storage.api import (
     first_outlines,
     is_full,
 )
+from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.storage.sqlite.writing import ROW_BYTES
 
 POOL_MAX = 20_000
@@ -43,10 +44,14 @@ class Victims:
     """Proposes versions to evict; a proposed version may have been replaced since."""
 
     def __init__(
-        self, runtime: Runtime, replica_set: ReplicaSet, linked: LinkedKeys
+        self,
+        runtime: Runtime,
+        replica: Replica,
+        storage: SqliteStorage,
+        linked_keys: LinkedKeys,
     ) -> None:
-        self._linked = linked
-        self._replica, self._storage = replica_set.replica, replica_set.storage
+        self._linked_keys = linked_keys
+        self._replica, self._storage = replica, storage
         self._policy, self._rng = runtime.settings.eviction_policy, runtime.rng
         self._wall_us = runtime.wall_us
         self._volatile = self._policy.startswith("volatile")
@@ -86,7 +91,7 @@ class Victims:
         if is_internal(key) or (self._volatile and not expires):
             return False
         # An eviction asks for no votes, and this node may be cut off unawares (R53).
-        return key not in self._majority_keys and key not in self._linked
+        return key not in self._majority_keys and key not in self._linked_keys
 
     def disk_bytes(self) -> Iterator[int]:
         """Yield about how much disk all candidates take, a query at a time."""

@@ -36,7 +36,6 @@ from twisted_kvs.core.messages.peer import (
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.metrics import Metric, WriteAges, counter, gauge
 from twisted_kvs.storage.committer import Committer
-from twisted_kvs.storage.sqlite.store import SqliteStorage
 
 from .peer_state import PeerState
 from .speculation import AppliedPush
@@ -57,9 +56,8 @@ class ReplicaSet:
 
     _runtime: Runtime
     _members: Members
-    replica: Replica
-    storage: SqliteStorage
-    committer: Committer
+    _replica: Replica
+    _committer: Committer
 
     def __attrs_post_init__(self) -> None:
         self._states: dict[Name, PeerState] = {}
@@ -74,7 +72,7 @@ class ReplicaSet:
         different data (R17)."""
         self.write_ages = WriteAges()
         self.write_ages.found(
-            self.replica.durable.vv, self._runtime.me, self._runtime.now()
+            self._replica.durable.vv, self._runtime.me, self._runtime.now()
         )
 
     def of(self, peer: Name) -> PeerState:
@@ -119,7 +117,7 @@ class ReplicaSet:
                 state.end_wait()
                 continue
             has = sum(state.vv.values())
-            if sum(self.replica.applied_vv.values()) - has <= LAG_MAX:
+            if sum(self._replica.applied_vv.values()) - has <= LAG_MAX:
                 state.begin_wait(-1, now)
             elif state.awaited is None or state.awaited[0] != has:
                 state.begin_wait(has, now)
@@ -130,7 +128,7 @@ class ReplicaSet:
 
     def lacked_writes(self) -> dict[Name, int]:
         """Return how many of this node's writes each other replica may lack."""
-        own = self.replica.writers.first
+        own = self._replica.writers.first
         return {
             name: own.counter - self.of(name).vv.get(own.actor, 0)
             for name in self._members.replicas()
@@ -159,8 +157,8 @@ class ReplicaSet:
         Return a live peer that may have dropped evictions which hide values of this
         node.  This node exchanges no deltas until it has evicted these values (R46).
         """
-        members, vv = self._members, self.replica.durable.vv
-        if not self._runtime.settings.evicts or self.committer.full or members.removed:
+        members, vv = self._members, self._replica.durable.vv
+        if not self._runtime.settings.evicts or self._committer.full or members.removed:
             return None
         for name, state in self._states.items():
             if (
@@ -194,7 +192,9 @@ class ReplicaSet:
 
     def vv_of(self, name: Name) -> VersionVector:
         """Return the writes that a node, maybe this one, is known to have on disk."""
-        return self.replica.durable.vv if name == self._members.me else self.of(name).vv
+        return (
+            self._replica.durable.vv if name == self._members.me else self.of(name).vv
+        )
 
     def awaited_speculation(self) -> Dot | None:
         """
@@ -203,7 +203,7 @@ class ReplicaSet:
         order, may have lost it (R38).
         """
         taken, limit_s = self.taken, 2 * self._runtime.settings.dead_after_s
-        if taken is None or taken.commit <= self.replica.durable_commit:
+        if taken is None or taken.commit <= self._replica.durable_commit:
             return None
         is_recent = self._runtime.now() < taken.at + limit_s
         return taken.last if is_recent and not self.of(taken.sender).place else None
@@ -215,7 +215,7 @@ class ReplicaSet:
     def shown_by_peers(self) -> VersionVector:
         """Return those writes for as long as this node commits some of them."""
         if self._shown:
-            replica = self.replica
+            replica = self._replica
             if leq(meet(self._shown, replica.applied_vv), replica.durable.vv):
                 self._shown = EMPTY
         return self._shown
@@ -226,7 +226,7 @@ class ReplicaSet:
 
         Its own speculative push is left out, or all reads would wait for its disk.
         """
-        has, taken = self.replica.durable.closed, self.taken
+        has, taken = self._replica.durable.closed, self.taken
         is_last = taken and taken.sender == primary and has == taken.after
         return taken.before if taken and is_last else has
 
@@ -246,7 +246,7 @@ class ReplicaSet:
         :param acknowledged: covers all writes that the peer had acknowledged by then;
             None if that is unknown.
         """
-        self.of(peer).told(asked_at, stored, acknowledged, self.replica.durable.vv)
+        self.of(peer).told(asked_at, stored, acknowledged, self._replica.durable.vv)
 
     def has_all_until(self, peer: Name) -> Moment:
         """
@@ -255,17 +255,17 @@ class ReplicaSet:
 
         :returns: ``NEVER`` if that is unknown.
         """
-        return self.of(peer).acknowledged.until(self.replica.durable.vv)
+        return self.of(peer).acknowledged.until(self._replica.durable.vv)
 
     def digest(self) -> bytes:
         """
         Return the hash that gossip compares: of the current view and K, and of the
         durable version vector, retired actors and cuts.
         """
-        durable, view = self.replica.durable, self._members.reported_view
-        count = self.replica.membership.replica_count if view.entries else None
+        durable, view = self._replica.durable, self._members.reported_view
+        count = self._replica.membership.replica_count if view.entries else None
         vv = durable.vv
-        if self.replica.held_back is not None:
+        if self._replica.held_back is not None:
             # No peer may find this equal to its own, and so take it for a report (R12).
             vv = including(vv, (Actor(self._members.me), 1))
         vv = durable.retired.pack(vv, durable.retired.head)
@@ -302,12 +302,12 @@ class ReplicaSet:
         member never forgets a generation, unless it loses its disk: then it marks its
         answers as stale until it has learned the generation again.
         """
-        head = self.replica.durable.retired.head
-        if head != self.replica.shared_generation and all(
+        head = self._replica.durable.retired.head
+        if head != self._replica.shared_generation and all(
             self.of(peer).retired == head for peer in self._members.peers
         ):
-            self.replica.share(head)
-            self.committer.kick()
+            self._replica.share(head)
+            self._committer.kick()
 
     def learn_report(self, peer: Name, vectors: Vectors) -> None:
         """
@@ -333,7 +333,7 @@ class ReplicaSet:
         Return whether this node has the writes of ``vector`` on disk, and is not about
         to drop them.
         """
-        replica = self.replica
+        replica = self._replica
         return leq(vector, replica.durable.vv) and leq(vector, replica.applied.vv)
 
     def notice_clash(self, peer: Name, vv: VersionVector) -> None:
@@ -341,19 +341,19 @@ class ReplicaSet:
         Take a new incarnation if a peer has writes under the present one that this node
         never made, as after cloning a machine (R1).
         """
-        clashes = self.replica.writers.clash(vv)
+        clashes = self._replica.writers.clash(vv)
         if clashes:
             self._log.error(
                 "{peer} has writes under this node's identity {actor} that this node "
                 "never made; continuing under a new identity (this happens when a "
                 "running machine is cloned or restored from a snapshot)",
                 peer=peer,
-                actor=self.replica.actor,
+                actor=self._replica.actor,
             )
-            self.replica.take_incarnation(self._runtime.rng)
+            self._replica.take_incarnation(self._runtime.rng)
             # All nodes rewrite their versions above these cuts, so the writes of both
             # clones survive.
-            self.replica.cuts.hear(clashes)
+            self._replica.cuts.hear(clashes)
             self.clashed = True
 
     def metrics(self) -> Iterator[Metric]:

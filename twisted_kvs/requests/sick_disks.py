@@ -36,8 +36,10 @@ from twisted_kvs.core.causality import (
 from twisted_kvs.core.errors import NotServing, Overloaded, ValueDamaged
 from twisted_kvs.core.messages.results import Listed, Replied, Result
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
+from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import TIER, ReplicaSet
+from twisted_kvs.storage.committer import Committer
 
 from .early_answers.at_primary import EarlyAnswers
 from .request import TOO_BUSY, KeyRequest
@@ -53,9 +55,11 @@ class SickDisks:
     runtime: Runtime
     members: Members
     replica_set: ReplicaSet
+    replica: Replica
+    committer: Committer
     primary_order: PrimaryOrder
     forwarder: Forwarder
-    early: EarlyAnswers
+    early_answers: EarlyAnswers
 
     def after_shown(self, request: KeyRequest) -> KeyRequest:
         """Let a read see the writes that peers have shown in this node's place."""
@@ -71,7 +75,7 @@ class SickDisks:
 
         :raises Overloaded: if the request's time is up.
         """
-        replica_set, replica = self.replica_set, self.replica_set.replica
+        replica_set, replica = self.replica_set, self.replica
         own = restrict(request.payload.vector, [replica.actor])
         is_slow = bool(shown := replica_set.shown_by_peers())
         needed = join(own, meet(shown, replica.applied_vv))
@@ -82,7 +86,7 @@ class SickDisks:
                 if (found := await self._ask(request, holders)) and found.fresh:
                     replica_set.note_shown(found.payload.vector)
                     return found
-            if await self.early.commit(0) or replica_set.committer.full:
+            if await self.early_answers.commit(0) or self.committer.full:
                 break
             if self.runtime.now() >= request.starts_by:
                 raise Overloaded(TOO_BUSY)
@@ -116,7 +120,7 @@ class SickDisks:
         sites, peers = self.members.sites, self.replica_set.serving_peers()
         asked = [self._ask(request, [n]) for n in peers if not sites.is_distant(n)]
         results = [await one for one in [*map(ensureDeferred, asked)]]
-        if results and self.replica_set.replica.holds_all:
+        if results and self.replica.holds_all:
             with suppress(NotServing, ValueDamaged):
                 results.append(await here(_unordered(request)))
         found = [one for one in results if isinstance(one, Replied | Listed)]

@@ -34,9 +34,10 @@ from twisted_kvs.core.messages.peer import (
     PeerRequest,
     Refused,
 )
+from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.own_standing import OwnStanding
-from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.storage.committer import Committer
 
 
 class ViewResult(NamedTuple):
@@ -57,10 +58,11 @@ class ViewRequests:
 
     runtime: Runtime
     members: Members
-    replica_set: ReplicaSet
+    replica: Replica
+    committer: Committer
     _: KW_ONLY
     standing: OwnStanding
-    views: ViewChanges
+    view_changes: ViewChanges
     messenger: Messenger
 
     async def update(self, kind: str, name: Name) -> ViewResult:
@@ -82,7 +84,7 @@ class ViewRequests:
         if adding and name == members.me and not members.view.entries:
             return ViewResult(0, 1)
         if kind == "remove":
-            self.views.check_removable(name)
+            self.view_changes.check_removable(name)
         probed, sent = set(members.peers), members.view
         if adding and name != members.me:
             probed.add(name)
@@ -93,11 +95,11 @@ class ViewRequests:
         self._found_dead(dead)
         change = None
         if kind == "add" and name not in members.view.members:
-            change = self.views.add(name, self._view_of(name, answers))
+            change = self.view_changes.add(name, self._view_of(name, answers))
         elif kind == "remove":
-            change = self.views.remove(name)
+            change = self.view_changes.remove(name)
         elif kind == "last":
-            change = self.views.put_last(name, _views(answers, sent))
+            change = self.view_changes.put_last(name, _views(answers, sent))
         self.standing.view_changed(change)
         self.standing.settle()
         await self._until_durable(change, deadline)
@@ -121,7 +123,7 @@ class ViewRequests:
         answers = await self._probe([name], deadline)
         # Check after the probe, during which either node may have been removed.
         self._check_admissible(name)
-        change = self.views.add(name, self._view_of(name, answers))
+        change = self.view_changes.add(name, self._view_of(name, answers))
         self.standing.view_changed(change)
         await self._until_durable(change, deadline)
         await self._tell(sorted(members.peers & members.alive()), [], deadline)
@@ -148,7 +150,7 @@ class ViewRequests:
         if peer in members.view.members:
             # Before the change, which may remove the dead members.
             self._found_dead(tell.dead)
-        change = self.views.adopt(View(tell.view), tell.replica_count)
+        change = self.view_changes.adopt(View(tell.view), tell.replica_count)
         self.standing.view_changed(change)
         if peer not in members.view.members and not members.removed:
             return  # Its view was refused, so it says nothing about our members.
@@ -179,12 +181,10 @@ class ViewRequests:
         return View(answer.vectors.view)
 
     async def _until_durable(self, change: ViewChange | None, deadline: float) -> None:
-        commit = (
-            self.replica_set.replica.last_commit if change is None else change.commit
-        )
+        commit = self.replica.last_commit if change is None else change.commit
         try:
             # Leaves time to send the change to the members.
-            await self.replica_set.committer.durable(commit).addTimeout(
+            await self.committer.durable(commit).addTimeout(
                 self._limit_s(deadline, share=2 / 3), self.runtime.clock
             )
         except DeferredTimeoutError:
@@ -212,7 +212,7 @@ class ViewRequests:
         tell = AnnounceView(
             header=self.messenger.header(),
             view=dict(self.members.view.entries),
-            replica_count=self.replica_set.replica.membership.replica_count,
+            replica_count=self.replica.membership.replica_count,
             dead=dead,
         )
         await self._ask_all(peers, tell, self._limit_s(deadline))

@@ -30,9 +30,7 @@ class DeleteCase(ClusterCase):
     def stored(self) -> set[int]:
         """Return how many versions the replicas store."""
         return {
-            node.replica_set.storage.count()
-            for node in self.nodes()
-            if node.members.is_replica
+            node.storage.count() for node in self.nodes() if node.members.is_replica
         }
 
     def values(self, key: str) -> set[str | None]:
@@ -100,9 +98,7 @@ class CompactionTests(DeleteCase):
         self.assertEqual(self.stored(), {10})
         for node in self.nodes():
             if node.members.is_replica:
-                antichains = [
-                    node.replica_set.storage.versions(f"k{n}") for n in range(20)
-                ]
+                antichains = [node.storage.versions(f"k{n}") for n in range(20)]
                 self.assertEqual([len(c) for c in antichains], [0] * 10 + [1] * 10)
                 self.assertFalse(
                     any(v.past for siblings in antichains for v in siblings)
@@ -194,7 +190,7 @@ class CompactionTests(DeleteCase):
             client.put(self.names[0], f"k{number}", "v")
         self.cluster.advance(10)
         slices = 0
-        storage = self.node(0).replica_set.storage
+        storage = self.node(0).storage
         whole = storage.uncompacted
 
         def counted(
@@ -264,7 +260,7 @@ class CompactionTests(DeleteCase):
         self.cluster.advance(3 * REST_S)
         self.assertEqual([one for one in read if one.is_seal], [])
         self.assertEqual([replica.antichains.durable(key) for key in keys], [()] * 5)
-        storage = self.node(1).replica_set.storage
+        storage = self.node(1).storage
         self.assertEqual((storage.count(), storage.count_graves()), (0, 5))
 
     def test_a_store_survives_a_kill_in_the_middle_of_it(self) -> None:
@@ -298,12 +294,12 @@ class ProxyTests(DeleteCase):
             client.put(proxy, f"k{number}", "v")
             if number % 2:
                 client.delete(proxy, f"k{number}")
-        self.assertGreater(self.node(3).replica_set.storage.count(), 10)
+        self.assertGreater(self.node(3).storage.count(), 10)
         self.simulation.injector.heal()
         self.cluster.advance(10)
         self.assertEqual(client.delete(self.names[0], "k0").status, 200)
         self.cluster.advance(self.cluster.settings.demotion_s + REST_S)
-        counts = [node.replica_set.storage.count() for node in self.nodes()]
+        counts = [node.storage.count() for node in self.nodes()]
         self.assertEqual(counts, [9, 9, 9, 0])
         self.assertEqual(self.node(3).replica.durable.vv, {})
         # They told what was all here then, and is not any more (R12).
@@ -327,7 +323,7 @@ class ProxyTests(DeleteCase):
             self.client().put(name, f"k{number}", "v")
         self.change_view(0, "add", name)
         self.cluster.advance(self.cluster.settings.demotion_s + REST_S)
-        self.assertEqual(self.cluster.nodes[name].replica_set.storage.count(), 0)
+        self.assertEqual(self.cluster.nodes[name].storage.count(), 0)
         self.assertEqual(self.stored(), {5})
         self.assertEqual(self.values("k4"), {"v"})
 
@@ -375,9 +371,7 @@ class ReturnTests(DeleteCase):
         for number in range(3):
             client.delete(self.names[1], f"k{number}")
         self.cluster.advance(self.cluster.settings.leaving_s + REST_S)
-        self.assertEqual(
-            {self.node(i).replica_set.storage.count() for i in (0, 1, 2)}, {2}
-        )
+        self.assertEqual({self.node(i).storage.count() for i in (0, 1, 2)}, {2})
         self.simulation.injector.heal()
         self.change_view(0, "add", away)
         self.cluster.advance(REST_S)

@@ -100,7 +100,7 @@ class SessionTests(ClusterCase):
 
     def test_a_withheld_delta_is_not_read(self) -> None:
         """A peer that is far behind asks for one part in every exchange."""
-        self.patch(self.node(0).sender, "_list", lambda *_: self.fail("was read"))
+        self.patch(self.node(0).delta_sender, "_list", lambda *_: self.fail("was read"))
         self.assertIsNone(self.pull(one_part=True))
 
     def test_deltas_in_parts_are_few_at_a_time(self) -> None:
@@ -108,7 +108,7 @@ class SessionTests(ClusterCase):
         sessions = [self.pull(), self.pull(by=parse_name("10.0.0.201:8080"))]
         self.assertNotIn(None, sessions)
         self.assertIsNone(self.pull(by=STRANGER))
-        self.assertEqual(self.node(0).sender.sending, 2)
+        self.assertEqual(self.node(0).delta_sender.sending, 2)
         first = sessions[0]
         assert first is not None
         self.part(first.session, 1)
@@ -130,7 +130,7 @@ class SessionTests(ClusterCase):
         first, second = self.pull(), self.pull()
         third = self.pull()
         assert first is not None and second is not None and third is not None
-        self.assertEqual(self.node(0).sender.sending, 2)
+        self.assertEqual(self.node(0).delta_sender.sending, 2)
         self.assertIsInstance(self.part(first.session, 1), Refused)
         self.assertIsInstance(self.part(second.session, 1), PartAnswer)
         self.cluster.advance(1.5)
@@ -145,7 +145,7 @@ class SessionTests(ClusterCase):
         first = self.pull()
         assert first is not None
         self.cluster.advance(11)
-        self.assertEqual(self.node(0).sender.sending, 0)
+        self.assertEqual(self.node(0).delta_sender.sending, 0)
         self.assertIsInstance(self.part(first.session, 1), Refused)
         self.simulation.end_faults()
 
@@ -172,7 +172,7 @@ class FullJoinTests(ClusterCase):
             delta = self.pull()
             assert delta is not None
             self.assertTrue(delta.full)
-        self.assertEqual(self.node(0).sender.sending, 2)
+        self.assertEqual(self.node(0).delta_sender.sending, 2)
 
 
 @slow
@@ -192,9 +192,9 @@ class ReceiverTests(ClusterCase):
             session=1,
             floor={make_actor(peer, 1): 1},
         )
-        taking = ensureDeferred(node.receiver.take(peer, bad, None))
+        taking = ensureDeferred(node.delta_receiver.take(peer, bad, None))
         self.assertRaises(BadPeerMessage, self.cluster.wait, taking)
-        self.assertIsNone(node.receiver.receiving)
+        self.assertIsNone(node.delta_receiver.receiving)
 
     def test_a_copy_ends_although_messages_are_lost(self) -> None:
         """An empty node gets 300 parts, and the network loses one message in 50."""
@@ -205,7 +205,7 @@ class ReceiverTests(ClusterCase):
         self.simulation.injector.lose(2)
         self.simulation.injector.start(1)
         copied = self.cluster.advance(
-            60, until=lambda: self.node(1).receiver.applied == 300
+            60, until=lambda: self.node(1).delta_receiver.applied == 300
         )
         self.assertTrue(copied)
 
@@ -221,12 +221,12 @@ class ReceiverTests(ClusterCase):
             self.client().put(self.names[0], f"k{number}", "new")
             self.simulation.injector.close_snapshots(0)
         self.assertEqual(self.client().get(self.names[1], "k199"), "v")
-        self.assertGreaterEqual(self.node(1).receiver.applied, 200)
+        self.assertGreaterEqual(self.node(1).delta_receiver.applied, 200)
         self.simulation.end_faults()
 
     def is_copying(self) -> bool:
         """Whether the last node receives a delta in parts."""
-        return self.nodes()[-1].receiver.receiving is not None
+        return self.nodes()[-1].delta_receiver.receiving is not None
 
     def test_a_copy_that_goes_on_removes_what_was_deleted(self) -> None:
         """A member returns with old data, wherever its copy breaks off (H11)."""
@@ -264,7 +264,7 @@ class ReceiverTests(ClusterCase):
         told = Exchange(
             header=peer.messenger.header(),
             vectors=peer.messenger.vectors(one),
-            delta=peer.sender.make(one, node.replica.durable.vv, one_part=True),
+            delta=peer.delta_sender.make(one, node.replica.durable.vv, one_part=True),
             pull_me=False,
             one_part=False,
             wants=False,

@@ -35,7 +35,7 @@ class SlowPullTests(SynchronousTestCase):
         runtime.moment = lambda _: Moment(0, 0)
         members = Fake(sites=Fake(longest_delay_s=lambda _: 0))
         staleness_bound = StalenessBound(
-            runtime, members, Fake(), pulls=Fake(pull=pull)
+            runtime, members, Fake(), Fake(), pulls=Fake(pull=pull)
         )
         self.patch(staleness_bound, "_behind", lambda *_: ["peer"])
         request = Fake(options=Fake(max_staleness_s=0), deadline=10)
@@ -54,7 +54,7 @@ class SilentReplicaTests(SynchronousTestCase):
         runtime = Fake(clock=clock, now=clock.seconds, settings=Settings())
         members = Fake(peers={silent}, sites=Fake(longest_delay_s=lambda _: 0))
         pulls = Fake(pull=lambda *_, **__: Deferred())
-        bound = StalenessBound(runtime, members, Fake(), pulls=pulls)
+        bound = StalenessBound(runtime, members, Fake(), Fake(), pulls=pulls)
 
         def waits(*, conditional: bool) -> bool:
             options = Fake(tried=(silent,))

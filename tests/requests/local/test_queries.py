@@ -291,7 +291,7 @@ class LiveTests(ClusterCase):
         """A change is sent at once, even while another reader gets a long list."""
         self.start(1, k=1)
         clock = Clock()
-        replica = self.node(0).replica_set.replica
+        replica = self.node(0).replica
         live = FeedWaiters(clock, replica, make_pace(clock, busy=0.1))
 
         def read_page(_: object) -> None:

@@ -43,7 +43,7 @@ class ExpiryTests(ChangeCase):
 
     def stored(self) -> list[int]:
         """Return how many versions each replica has."""
-        return [self.node(node).replica_set.storage.count() for node in range(3)]
+        return [self.node(node).storage.count() for node in range(3)]
 
     def test_every_node_hides_it(self) -> None:
         """Every node hides a value when it expires, but not earlier."""
@@ -150,9 +150,7 @@ class PaceTests(ChangeCase):
             for make in rounds:
                 self.ask(1, BATCH, *[make(f"{key}{number}") for key in "ab"])
             self.cluster.advance(0.4)
-            most = max(
-                most, *[self.node(n).replica_set.storage.count() for n in (0, 1)]
-            )
+            most = max(most, *[self.node(n).storage.count() for n in (0, 1)])
         return most
 
     def test_expired_values(self) -> None:

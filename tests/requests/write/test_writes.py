@@ -214,7 +214,7 @@ class RepeatedTests(ChangeCase):
         self.patch(Forwarder, "try_one", lose)
         for number in range(4):
             self.assertEqual(self.ask(0, PUT, Write(f"{number}", b"1")).status, 201)
-        written = self.node(0).replica_set.replica.applied.vv
+        written = self.node(0).replica.applied.vv
         self.assertEqual((len(written), sum(written.values())), (2, 4))
 
     def test_a_repeated_delete_deletes_nothing_new(self) -> None:

@@ -45,7 +45,7 @@ class ComparisonTests(SynchronousTestCase):
 
     def test_report(self) -> None:
         """It has the faults, only the commands of the wrong key, and the replay."""
-        hasty = property(lambda self: self._replica_set.replica.durable.vv)
+        hasty = property(lambda self: self._replica.durable.vv)
         self.patch(Compactor, "stable", hasty)
         order = Order(seed=1, runs=1, modes=("control",))
         text = "\n".join(violation(*explain(Broken(DELETE, "control", "")), order))

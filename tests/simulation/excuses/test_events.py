@@ -179,9 +179,7 @@ class AfterLostDiskTests(ExcuseCase):
 
     def test_what_is_stable(self) -> None:
         """Here a replica takes all that it has for stable."""
-        self.patch(
-            Compactor, "stable", property(lambda c: c._replica_set.replica.durable.vv)
-        )
+        self.patch(Compactor, "stable", property(lambda c: c._replica.durable.vv))
         self.injector.partition(0b001)
         with self.caught("stability", "is stable at"):
             for node in (1, 0):

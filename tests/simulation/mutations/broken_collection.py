@@ -15,7 +15,7 @@ MUTATIONS = (
     Mutation(
         "R46",
         "a new filter of evicted keys replaces the stored one",
-        "bytearray(self._replica_set.replica.forgotten or size)",
+        "bytearray(self._replica.forgotten or size)",
         "bytearray(size)",
         "tests.protocol.test_absent_versions.EvictedTests."
         "test_filter_survives_a_restart",

@@ -69,7 +69,7 @@ MUTATIONS = (
     Mutation(
         "R46",
         "a restart discards the filter",
-        "self._replica_set.replica.forgotten or size",
+        "self._replica.forgotten or size",
         "size",
         "tests.protocol.test_absent_versions.EvictedTests."
         "test_filter_survives_a_restart",
@@ -311,7 +311,7 @@ MUTATIONS = (
     Mutation(
         "R45",
         "expired values count for the cap",
-        "self._replica.count_expired(now.expires)",
+        "self.replica.count_expired(now.expires)",
         "return 0",
         "tests.eviction.test_counting.UnreadTests.test_expired_values",
     ),

@@ -135,7 +135,7 @@ MUTATIONS = (
     Mutation(
         "R47",
         "the sweeper reserves no bytes for the head that it empties",
-        "self._replica_set.committer.expect(empty_head(replica, key))",
+        "self._committer.expect(empty_head(replica, key))",
         "empty_head(replica, key)",
         "tests.protocol.test_pages.SweepTests.test_both_sides_remove_the_last_members",
     ),

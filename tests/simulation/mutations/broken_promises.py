@@ -94,8 +94,8 @@ MUTATIONS = (
     Mutation(
         "R38",
         "a primary consents to a takeover before its last write is on disk",
-        "self.last_decision = self._replica_set.replica.last_commit",
-        "self.last_decision = self._replica_set.replica.durable_commit",
+        "self.last_decision = self._replica.last_commit",
+        "self.last_decision = self._replica.durable_commit",
         "tests.requests.routing.test_policy.RaceTests.test_resignation_during_a_commit",
     ),
 )

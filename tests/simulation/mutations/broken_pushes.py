@@ -156,7 +156,7 @@ MUTATIONS = (
     Mutation(
         "R38",
         "a stalled primary objects between its commits",
-        "order.last_decision, self._replica_set.replica.durable_commit",
+        "order.last_decision, self._replica.durable_commit",
         "order.last_decision, 2**60",
         "tests.protocol.test_sick_disks.SiteTests.test_after_a_failover",
     ),
@@ -187,7 +187,7 @@ MUTATIONS = (
         "R38",
         "a stalled primary fails over only if all members are updated",
         "self.members.peer(name).speaks < GIVE_WAY_PROTOCOL",
-        "self.replica_set.replica.membership.durable.protocol < GIVE_WAY_PROTOCOL",
+        "self.replica.membership.durable.protocol < GIVE_WAY_PROTOCOL",
         "tests.protocol.test_sick_disks.StallFailoverTests."
         "test_a_member_of_the_last_release",
     ),

@@ -70,9 +70,9 @@ MUTATIONS = (
     Mutation(
         "R25",
         "what a peer had counts from when this node covers it",
-        "return self.of(peer).acknowledged.until(self.replica.durable.vv)",
+        "return self.of(peer).acknowledged.until(self._replica.durable.vv)",
         "from twisted_kvs.cluster.runtime import NEVER\n"
-        "        known = self.of(peer).acknowledged.until(self.replica.durable.vv)\n"
+        "        known = self.of(peer).acknowledged.until(self._replica.durable.vv)\n"
         "        return NEVER if known == NEVER else self._runtime.moment()",
         History(
             "slow node=n1 delay_ms=900; put node=n0; advance milliseconds=700; "

@@ -103,7 +103,7 @@ MUTATIONS = (
     Mutation(
         "R14",
         "a read does not wait for the writes that its payload names",
-        "await self._fetch.for_read(key, payload.vector, request.deadline)",
+        "await self._causal_fetch.for_read(key, payload.vector, request.deadline)",
         "assert payload",
         "tests.replication.test_cluster.CausalityTests."
         "test_a_read_fetches_what_its_payload_names",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.simulation.mutations.mutation import History, Mutation
 
-_WAITS_FOR_DISK = "await self.replica_set.committer.durable(commit, with_others=True)"
+_WAITS_FOR_DISK = "await self.committer.durable(commit, with_others=True)"
 _RANK = "return version.ts, name_order(version.origin), version.actor, version.counter"
 _KEEPS_ALL = "return (*[x for x in siblings if not dominates(version, x)], version)"
 _PAST = "past = join(self.replaced(write[0] for write in writes), payload.vector)"
@@ -74,7 +74,7 @@ MUTATIONS = (
         "R3",
         "a write is acknowledged before it is on disk",
         _WAITS_FOR_DISK,
-        "self.replica_set.committer.durable(commit).addErrback(lambda _: None)",
+        "self.committer.durable(commit).addErrback(lambda _: None)",
         History("slow node=n0 delay_ms=900; put node=n0; advance milliseconds=200"),
     ),
     Mutation(

@@ -29,7 +29,7 @@ MUTATIONS = (
     Mutation(
         "R41",
         "idle sites gossip as busy ones do",
-        "self._idle.thin_out(targets)",
+        "self.idle_peers.thin_out(targets)",
         "targets",
         "tests.replication.test_site_links.IdleTests.test_traffic",
     ),

@@ -252,7 +252,7 @@ MUTATIONS = (
     Mutation(
         "R38",
         "a primary that has stepped down executes the requests that have waited",
-        "order.is_primary or self._replica_set.committer.full",
+        "order.is_primary or self._committer.full",
         "True",
         "tests.resp.test_busy_node.ScriptTests.test_the_primary_steps_down",
     ),
@@ -260,7 +260,7 @@ MUTATIONS = (
         "R38",
         "a node with a full disk stops before the members know it",
         "while order.has_unconfirmed() or (",
-        "while not self.replica_set.committer.full and (",
+        "while not self.committer.full and (",
         "tests.protocol.test_primary.StopTests.test_stop_with_a_full_disk",
     ),
     Mutation(

@@ -114,7 +114,7 @@ class Reports:
     async def survey(self) -> list[LinkStatus]:
         """Return this cluster's own link, if it is a shop, and those of its shops."""
         store, links = self.store, dict[str, LinkRules]()
-        if own := store.node.linked.own:
+        if own := store.node.linked_keys.own:
             links[""] = own
         for entry in await store.entries(marked_key(0, SHOPS.encode())):
             if rules := decoded(entry.value, LinkRules):

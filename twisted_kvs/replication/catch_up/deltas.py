@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import KW_ONLY, dataclass
 
+from attrs import define
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.logger import Logger
@@ -62,6 +63,7 @@ from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.api import START, Cursor, SnapshotLost
 from twisted_kvs.storage.committer import Committer
 from twisted_kvs.storage.sqlite.snapshot import SqliteSnapshot
+from twisted_kvs.storage.sqlite.store import SqliteStorage
 
 from .lost_writes import LostWrites
 
@@ -95,26 +97,24 @@ class _Session:
         return self.cursor is None and self.listed is None
 
 
+@define(eq=False, repr=False, slots=False)
 class DeltaSender:
     """Makes deltas, and serves large ones part by part."""
 
     _log = Logger()
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        members: Members,
-        replica_set: ReplicaSet,
-        standing: OwnStanding,
-    ) -> None:
-        self._runtime = runtime
-        self._members = members
-        self._replica_set = replica_set
-        self._standing = standing
+    _runtime: Runtime
+    _members: Members
+    _replica_set: ReplicaSet
+    _replica: Replica
+    _storage: SqliteStorage
+    _standing: OwnStanding
+
+    def __attrs_post_init__(self) -> None:
         self._sessions: dict[int, _Session] = {}
         # Random, so that a peer cannot continue a delta at another process that uses
         # this node's name, such as this node after a restart.
-        self._numbers = runtime.rng.getrandbits(SESSION_BITS)
+        self._numbers = self._runtime.rng.getrandbits(SESSION_BITS)
 
     @property
     def sending(self) -> int:
@@ -164,7 +164,7 @@ class DeltaSender:
         :returns: the delta or its first part; None if it needs several parts, and these
             are not wanted or too many such deltas are under way.
         """
-        replica = self._replica_set.replica
+        replica = self._replica
         durable = replica.durable
         if leq(durable.vv, asker):
             # Even an empty delta of a proxy needs a base: the asker may have lost data
@@ -173,7 +173,7 @@ class DeltaSender:
             return self._delta(base, durable, [])
         self.forget_idle()
         held = False
-        snapshot = self._replica_set.storage.snapshot()
+        snapshot = self._storage.snapshot()
         try:
             state = snapshot.state
             frontier = replica.frontier_of(state)
@@ -323,7 +323,7 @@ class DeltaSender:
             standing=self._standing.level,
             versions=versions,
             floor=frontier.floor,
-            executed=self._replica_set.replica.executed.between(base, frontier.vv),
+            executed=self._replica.executed.between(base, frontier.vv),
             cuts=dict(frontier.cuts),
         )
 
@@ -537,7 +537,7 @@ class Pulls:
     standing: OwnStanding
     _: KW_ONLY
     messenger: Messenger
-    receiver: DeltaReceiver
+    delta_receiver: DeltaReceiver
 
     def __post_init__(self) -> None:
         self._running: dict[Name, list[Deferred[bool]]] = {}
@@ -547,7 +547,7 @@ class Pulls:
 
     @property
     def receiving(self) -> bool:
-        return self.receiver.receiving is not None
+        return self.delta_receiver.receiving is not None
 
     def pull(
         self, peer: Name, *, connect_s: float, large: bool = False
@@ -646,7 +646,7 @@ class Pulls:
             return True
         asked_at = self.runtime.moment()
         try:
-            answer = await self.receiver.polls.ask(
+            answer = await self.delta_receiver.polls.ask(
                 peer,
                 Pull(
                     header=messenger.header(),
@@ -659,7 +659,7 @@ class Pulls:
             if isinstance(answer, PullAnswer):
                 if answer.delta is None:
                     return None
-                if not self.receiver.may_take(peer, answer.delta):
+                if not self.delta_receiver.may_take(peer, answer.delta):
                     return False
                 # Record what the peer has even if the delta cannot be applied, for
                 # example with a full disk.
@@ -669,7 +669,9 @@ class Pulls:
                 if answer.header.whole or answer.dropped:
                     whole = join(answer.delta.claim, answer.dropped, answer.early or {})
                 self.replica_set.told(peer, asked_at, answer.delta.claim, whole)
-                return await self.receiver.take(peer, answer.delta, asked_at.steady_s)
+                return await self.delta_receiver.take(
+                    peer, answer.delta, asked_at.steady_s
+                )
         except PeerError as error:
             self._log.debug("pull from {peer} failed: {error}", peer=peer, error=error)
             self.members.skip(peer)

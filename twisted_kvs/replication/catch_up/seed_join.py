@@ -60,7 +60,7 @@ class SeedJoin:
     _: KW_ONLY
     first_view: View
     """The option VIEW; empty unless this node is a founder."""
-    views: ViewChanges
+    view_changes: ViewChanges
     standing: OwnStanding
     messenger: Messenger
     is_stopping: Callable[[], bool]
@@ -142,7 +142,7 @@ class SeedJoin:
 
     def _found_cluster(self) -> None:
         self._log.info("no seed has a cluster, so this node founds that of VIEW")
-        self.standing.view_changed(self.views.adopt(self.first_view, None))
+        self.standing.view_changed(self.view_changes.adopt(self.first_view, None))
 
     async def _join_through(self, seed: Name) -> str:
         """Ask a seed to add this node; return the reason if no view has arrived."""

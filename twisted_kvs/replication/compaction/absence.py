@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from math import inf
 from typing import NamedTuple
 
+from attrs import define
 from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
@@ -30,11 +31,14 @@ from twisted_kvs.core.replica.operations.eviction import (
     seal,
     winning_eviction,
 )
+from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.values import EMPTIED, merges
 from twisted_kvs.core.versions import SEAL_TS, Version, has_eviction, is_freed_early
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.api import END, Expiry, VersionSummary, outlines_between
+from twisted_kvs.storage.committer import Committer
+from twisted_kvs.storage.sqlite.store import SqliteStorage
 
 EVICTIONS_SHARE, FILTER_SHARE = 4, 64
 """The cap divided by these numbers: the budget for the tombstones of evictions, and the
@@ -53,16 +57,21 @@ class Absence(NamedTuple):
     """A time that the clocks of the other members have passed."""
 
 
+@define(eq=False, repr=False, slots=False)
 class AbsenceCompaction:
     """Removes what no join with the versions of absent members can need."""
 
     _log = Logger()
 
-    def __init__(
-        self, runtime: Runtime, members: Members, replica_set: ReplicaSet
-    ) -> None:
-        self._runtime, self._members, self._replica_set = runtime, members, replica_set
-        settings = runtime.settings
+    _runtime: Runtime
+    _members: Members
+    _replica_set: ReplicaSet
+    _replica: Replica
+    _committer: Committer
+    _storage: SqliteStorage
+
+    def __attrs_post_init__(self) -> None:
+        settings = self._runtime.settings
         self._cap = (settings.data_bytes_max or 0) if settings.evicts else 0
         self.freed_early = 0
         """How many keys this node would have shown if their values were not freed."""
@@ -72,7 +81,7 @@ class AbsenceCompaction:
         self._begin()
 
     def _begin(self) -> None:
-        self._actor = self._replica_set.replica.actor
+        self._actor = self._replica.actor
         self._freed = Expiry(EMPTIED, END)
         self._walked: VersionVector = EMPTY
         self._forgotten: VersionVector = EMPTY
@@ -89,7 +98,7 @@ class AbsenceCompaction:
     def prepare(self) -> None:
         """Drop the progress that a new pass cannot build on."""
         # Under a new actor, earlier slices may have been rolled back (R6).
-        if not self._dead or self._actor != self._replica_set.replica.actor:
+        if not self._dead or self._actor != self._replica.actor:
             self._begin()
 
     def slices(self, absence: Absence, *, seals: bool) -> Iterator[int]:
@@ -100,7 +109,7 @@ class AbsenceCompaction:
         """
         if seals:
             yield from self._free_expired(absence)
-        settings, storage = self._runtime.settings, self._replica_set.storage
+        settings, storage = self._runtime.settings, self._storage
         budget = self._cap // EVICTIONS_SHARE or settings.tombstone_bytes_min
         # Not for a few: each dropped seal makes the members return by a full join.
         are_many = storage.usage.tombstones > min(budget, settings.tombstone_bytes_min)
@@ -120,7 +129,7 @@ class AbsenceCompaction:
                 storage.by_counter, self._forgotten, self._walked
             ):
                 evictions = self._evictions(found, self._walked)
-                seal(self._replica_set.replica, [one.key for one in evictions])
+                seal(self._replica, [one.key for one in evictions])
                 yield len(found)
             self._forgotten, self._evicted_bytes = self._walked, 0
         elif self._were_sealed and not seals and any(one.bypass for one in peers):
@@ -141,7 +150,7 @@ class AbsenceCompaction:
             self._were_sealed |= bool(evictions)
 
     def _count_freed_early(self, commit: Commit) -> None:
-        durable = self._replica_set.replica.antichains.durable
+        durable = self._replica.antichains.durable
         keys = {
             one.key: None for one in commit.insert if one.is_freed or merges(one.value)
         }
@@ -158,7 +167,7 @@ class AbsenceCompaction:
                 self._freed = Expiry(one.expires - 1, END)
 
     def _free_expired(self, absence: Absence) -> Iterator[int]:
-        replica, storage = self._replica_set.replica, self._replica_set.storage
+        replica, storage = self._replica, self._storage
         passed_us = int(min(absence.passed_us, *map(self._clock_us, absence.members)))
         while replica.may_seal and (
             due := [v for v in storage.by_expiry(self._freed) if v.expires <= passed_us]
@@ -176,21 +185,21 @@ class AbsenceCompaction:
     def free(self, keys: list[str], passed_us: int) -> list[Version]:
         """Free the space of the expired values among ``keys``; return the writes."""
         # With a clock that is ahead, this would evict them without a vote.
-        if majority := self._replica_set.replica.majority_writes:
+        if majority := self._replica.majority_writes:
             keys = [key for key in keys if key not in majority.keys]
-        made = free_expired(self._replica_set.replica, keys, passed_us)
-        self._replica_set.committer.expect(made)
+        made = free_expired(self._replica, keys, passed_us)
+        self._committer.expect(made)
         return made
 
     def _drop_seals(self, found: list[VersionSummary], stable: VersionVector) -> None:
         keys = {one.key: None for one in found if one.ts == SEAL_TS}
-        self._replica_set.replica.drop_seals(list(keys), stable)
+        self._replica.drop_seals(list(keys), stable)
 
     def _evictions(
         self, found: list[VersionSummary], upto: VersionVector
     ) -> list[Version]:
         """Return the winners of the keys that have only evictions below ``upto``."""
-        antichains = self._replica_set.replica.antichains
+        antichains = self._replica.antichains
         keys = {
             one.key: None
             for one in found
@@ -210,7 +219,7 @@ class AbsenceCompaction:
             size = max(
                 min(self._cap // FILTER_SHARE, FILTER_BYTES_MAX), FILTER_BYTES_MIN
             )
-            self._filter = bytearray(self._replica_set.replica.forgotten or size)
+            self._filter = bytearray(self._replica.forgotten or size)
         for one in evictions:
             # That of a CRDT hides no write.
             if one.evicted and self._filter is not None:
@@ -219,7 +228,7 @@ class AbsenceCompaction:
 
     def _record(self, absence: Absence, budget: int) -> None:
         """Store the filter and the absent members, before the tombstones go."""
-        replica = self._replica_set.replica
+        replica = self._replica
         last = replica.bypass or DroppedEvictions(members=[], had={}, until_us=0)
         new = sorted(absence.members.difference(last.members))
         for name in new:

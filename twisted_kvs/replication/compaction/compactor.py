@@ -42,11 +42,14 @@ from twisted_kvs.core.gc.retired_actors import may_retire
 from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.core.names import name_order
 from twisted_kvs.core.replica.crdt_editor import Forgettable, process_of, writer_of
+from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.metrics import Metric, counter, gauge
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.api import START, Expiry
+from twisted_kvs.storage.committer import Committer
+from twisted_kvs.storage.sqlite.store import SqliteStorage
 
 from .absence import Absence, AbsenceCompaction
 from .row_sweeper import RowSweeper
@@ -67,7 +70,12 @@ class Compactor:
     _runtime: Runtime
     _members: Members
     _replica_set: ReplicaSet
+    _replica: Replica
+    _committer: Committer
+    _storage: SqliteStorage
     _standing: OwnStanding
+    absences: AbsenceCompaction
+    _passes: CompactionPasses
 
     def __attrs_post_init__(self) -> None:
         """Do nothing before the first ``beat``."""
@@ -75,13 +83,11 @@ class Compactor:
         self._backoff_seals = 0
         """The backoff ends early when this many seals of other nodes have arrived."""
         self._running = False
-        self.absences = AbsenceCompaction(
-            self._runtime, self._members, self._replica_set
-        )
-        self._passes = CompactionPasses(self._runtime, self._replica_set, self.absences)
         self.rows = RowSweeper(
             self._runtime,
-            self._replica_set,
+            self._replica,
+            self._committer,
+            self._storage,
             lambda: self._passes.able and self._seals(),
         )
         self.keep_pace = self._passes.keep_pace
@@ -116,8 +122,8 @@ class Compactor:
 
     def _stable_without(self, absent: frozenset[Name]) -> VersionVector:
         members, of = self._members, self._replica_set.of
-        if (vv := self._replica_set.replica.held_back) is None:
-            vv = self._replica_set.replica.durable.vv
+        if (vv := self._replica.held_back) is None:
+            vv = self._replica.durable.vv
         peers = [of(peer) for peer in sorted(members.peers - absent)]
         # A member may have fetched a removed node's writes after its last report.
         reported_at = min((peer.reported_at for peer in peers), default=None)
@@ -190,9 +196,7 @@ class Compactor:
         # An absent member keeps the stable vector still, so no key is read again.
         if absence is None and now < self._backoff_ends:
             return
-        last = self._replica_set.storage.expiring(
-            Expiry(passed_us + 1, START), versions_max=1
-        )
+        last = self._storage.expiring(Expiry(passed_us + 1, START), versions_max=1)
         goal = CompactionGoal(
             self.stable, seals, last[0][0] if last and seals else None, absence
         )
@@ -210,7 +214,7 @@ class Compactor:
         Tell the CRDT editor which metadata it may garbage-collect, and log the CRDT
         versions whose changes a merge may have ignored (R34).
         """
-        editor, stable_vv = self._replica_set.replica.editor, self.stable
+        editor, stable_vv = self._replica.editor, self.stable
         ended = lru_cache(maxsize=1)(partial(self._ended_writers, stable_vv))
         kept_from_us = self._kept_from_us()
         passed_us, kept = self._passed_us(), self._runtime.settings.writers_kept
@@ -243,7 +247,7 @@ class Compactor:
         Whether a node removed in the last day has writes that this replica lacks; CRDTs
         then keep the history needed to merge those.
         """
-        members, replica = self._members, self._replica_set.replica
+        members, replica = self._members, self._replica
         since = self._runtime.now() - self._runtime.settings.removed_dial_s
         return replica.holds_all and any(
             not leq(self._replica_set.of(name).vv, replica.durable.vv)
@@ -255,7 +259,7 @@ class Compactor:
         Return the processes that have ended, and whose writes every member has
         confirmed, as CRDTs name them.
         """
-        applied = self._replica_set.replica.applied
+        applied = self._replica.applied
         done = meet(applied.retired.entries(applied.retired.head), stable_vv)
         ended = [actor for actor in done if not self._may_run(actor)]
         writing = [a for a, n in applied.vv.items() if done.get(a, 0) < n]
@@ -265,7 +269,7 @@ class Compactor:
         """Whether a retired actor may still write, as that of a removed node can."""
         name, members = actor_name(actor), self._members
         if name == members.me:
-            return actor in all_actors(self._replica_set.replica.actor)
+            return actor in all_actors(self._replica.actor)
         if name not in members.peers and name not in members.unaware():
             return False
         present = self._replica_set.of(name).actor
@@ -279,7 +283,7 @@ class Compactor:
         Actors are collected for ``retire_interval_s``, because each generation is
         stored forever.
         """
-        replica, now = self._replica_set.replica, self._runtime.now()
+        replica, now = self._replica, self._runtime.now()
         peers = [self._replica_set.of(peer) for peer in sorted(self._members.peers)]
         actors = [replica.actor, *(peer.actor for peer in peers if peer.actor)]
         if now < self._next_retiring or len(actors) <= len(peers):
@@ -293,7 +297,7 @@ class Compactor:
         if retired is not applied.retired:
             self._next_retiring = now + self._runtime.settings.retire_interval_s
             replica.retire(retired)
-            self._replica_set.committer.kick()
+            self._committer.kick()
 
     def _seals(self) -> bool:
         """
@@ -303,7 +307,7 @@ class Compactor:
         members = self._members
         return (
             self._standing.level is Standing.SERVING
-            and self._replica_set.replica.may_seal
+            and self._replica.may_seal
             and min(members.replicas(), key=name_order, default=None) == members.me
         )
 
@@ -349,7 +353,7 @@ class Compactor:
 
     def _note_blocking_members(self) -> None:
         peers, now = self._members.peers, self._runtime.now()
-        mine = self._replica_set.replica.durable.vv
+        mine = self._replica.durable.vv
         for name in [n for n in self._unreported if n not in peers]:
             del self._unreported[name]
         for name in sorted(peers):
@@ -362,7 +366,7 @@ class Compactor:
         self._log_blocking_members()
 
     def _note_missing_writes(self) -> None:
-        replica, now = self._replica_set.replica, self._runtime.now()
+        replica, now = self._replica, self._runtime.now()
         vv, clock = replica.durable.vv, replica.durable.clock
         # Only on replicas: a proxy has always heard of more writes than it stores.
         behind = replica.holds_all and not leq(clock, vv)

@@ -87,15 +87,16 @@ class Exchanges:
     committer: Committer
     _: KW_ONLY
     standing: OwnStanding
-    views: ViewChanges
+    view_changes: ViewChanges
     messenger: Messenger
-    sender: DeltaSender
-    receiver: DeltaReceiver
+    delta_sender: DeltaSender
+    delta_receiver: DeltaReceiver
     pulls: Pulls
     polls: Polls
     lost_writes: LostWrites
     large_values: LargeValues
     problems: PeerProblems
+    idle_peers: IdleRemotePeers
 
     def __post_init__(self) -> None:
         self._shuffle = PeerShuffle()
@@ -103,9 +104,6 @@ class Exchanges:
         """Picks the next removed member to contact, among those that may not know of
         their removal."""
         self._next_unaware = 0.0
-        self._idle = IdleRemotePeers(
-            self.runtime, self.members, self.replica_set, self.messenger
-        )
         self._dialled: dict[Name, float] = {}
         """When this node last started an exchange with each peer."""
         self.under_way: dict[Name, list[Deferred[bool]]] = {}
@@ -145,7 +143,7 @@ class Exchanges:
             if unaware is not None:
                 self._next_unaware = now + settings.suspect_dial_s
                 targets.append(unaware)
-        for name in self._idle.thin_out(targets) + detours(members):
+        for name in self.idle_peers.thin_out(targets) + detours(members):
             self.start(name)
 
     def _offered(self) -> bool:
@@ -206,7 +204,7 @@ class Exchanges:
         return outcome in (Outcome.EQUAL, Outcome.EXCHANGED)
 
     def _pass_on_signs_of_life(self, peer: Name) -> None:
-        for name in self._idle.to_tell(peer):
+        for name in self.idle_peers.to_tell(peer):
             self.start(name)
 
     async def _exchange_with(self, peer: Name) -> Outcome:
@@ -223,7 +221,7 @@ class Exchanges:
             self._equal(peer, mine, hello.header, vv, view, asked_s=asked_at.steady_s)
             whole = join(vv, hello.early or EMPTY) if hello.header.whole else None
             self.replica_set.told(peer, asked_at, vv, whole)
-            self._idle.exchanged(peer, self._dialled[peer], hello.header.digest)
+            self.idle_peers.exchanged(peer, self._dialled[peer], hello.header.digest)
             return Outcome.EQUAL
         if self._is_stranger(peer, View(hello.vectors.view)):
             return Outcome.REFUSED
@@ -233,12 +231,12 @@ class Exchanges:
             self.replica_set.told(peer, asked_at, had, whole)
         # The digests of a proxy and a replica differ even if both are idle.  A peer
         # that cannot dial this node learns only from an exchange what it lacks.
-        if self._idle.has_no_news(peer, hello.header.digest) and not hello.poll_me:
+        if self.idle_peers.has_no_news(peer, hello.header.digest) and not hello.poll_me:
             outcome = Outcome.EQUAL
         else:
             outcome = await self._swap_deltas(peer, hello.header, hello.vectors)
         if outcome is not Outcome.REFUSED:
-            self._idle.exchanged(peer, self._dialled[peer], hello.header.digest)
+            self.idle_peers.exchanged(peer, self._dialled[peer], hello.header.digest)
         return outcome
 
     async def _swap_deltas(
@@ -256,7 +254,7 @@ class Exchanges:
                 vectors=messenger.vectors(peer),
                 delta=delta,
                 pull_me=more,
-                one_part=crosses or not self.receiver.takes_parts,
+                one_part=crosses or not self.delta_receiver.takes_parts,
                 wants=replica.holds_all and self.standing.pulling,
             ),
         )
@@ -320,7 +318,7 @@ class Exchanges:
         if not header.holds_all or self._awaits_push(header, vectors):
             return None, False
         try:
-            delta = self.sender.offer(peer, vectors.vv, one_part=True)
+            delta = self.delta_sender.offer(peer, vectors.vv, one_part=True)
         except ValueDamaged as error:
             self.problems.warn(peer, error)
             return None, False
@@ -370,7 +368,7 @@ class Exchanges:
             self.pulls.pull_soon(peer)
         delta = None
         if request.wants and not self._awaits_push(request.header, request.vectors):
-            delta = self.sender.offer(
+            delta = self.delta_sender.offer(
                 peer, request.vectors.vv, one_part=request.one_part
             )
         return ExchangeAnswer(
@@ -382,7 +380,7 @@ class Exchanges:
     ) -> None:
         """Apply a peer's delta, then take its vectors as its report (R12)."""
         boot_id = self.members.peer(peer).boot_id
-        await self.receiver.take(peer, delta, asked_s)
+        await self.delta_receiver.take(peer, delta, asked_s)
         # After a restart of the peer the report is void: it may have lost its data.
         if self.members.peer(peer).boot_id == boot_id:
             self.replica_set.learn_report(peer, vectors)
@@ -400,7 +398,7 @@ class Exchanges:
             known = replica.applied.retired
             replica.retire(Retired.decode(vectors.retired, known=known))
             self.committer.kick()
-        self.standing.view_changed(self.views.adopt(view, vectors.replica_count))
+        self.standing.view_changed(self.view_changes.adopt(view, vectors.replica_count))
         if not self.lost_writes.learn(peer, vectors.cuts):
             if self.members.view.removed(peer):
                 # The peer has not confirmed its removal until its last version vector

@@ -23,6 +23,7 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, join, leq
 from twisted_kvs.core.messages.peer import Delta, Hello, Standing
+from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.replica_set import ReplicaSet
 
 from .messenger import Messenger
@@ -143,6 +144,7 @@ class IdleRemotePeers:
     _runtime: Runtime
     _members: Members
     _replica_set: ReplicaSet
+    _replica: Replica
     _messenger: Messenger
 
     def __attrs_post_init__(self) -> None:
@@ -220,7 +222,7 @@ class IdleRemotePeers:
         ]
 
     def _note_changes(self) -> None:
-        members, replica = self._members, self._replica_set.replica
+        members, replica = self._members, self._replica
         header = replace(self._messenger.header(), lamport=0, ages_ms={}, wall_us=0)
         live = members.alive() & members.peers
         state = header, replica.reported_clock, live, members.last_loss

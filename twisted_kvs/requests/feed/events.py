@@ -27,10 +27,11 @@ from twisted_kvs.core.messages.requests import ExpiryCursor
 from twisted_kvs.core.messages.results import EventName, KeyEvent
 from twisted_kvs.core.queries.feed import EXAMINED_MAX, FeedPage
 from twisted_kvs.core.replica.operations.eviction import is_eviction
+from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.versions import Antichain, Version, has_crdt, visible, winner
-from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.api import START, Cursor, Expiry
+from twisted_kvs.storage.sqlite.store import SqliteStorage
 
 EXPIRY_S = 0.1
 """How often a reader of keyspace events asks which values have expired."""
@@ -98,8 +99,10 @@ def _is_same_write(one: Version, other: Version) -> bool:
 class KeyEvents:
     """Records the changes of recent commits, and turns pages into events."""
 
-    def __init__(self, runtime: Runtime, replica_set: ReplicaSet) -> None:
-        self._runtime, self._replica_set = runtime, replica_set
+    def __init__(
+        self, runtime: Runtime, replica: Replica, storage: SqliteStorage
+    ) -> None:
+        self._runtime, self._replica, self._storage = runtime, replica, storage
         self._commits: deque[tuple[VersionVector, list[KeyChange]]] = deque()
         """For each recent commit: the version vector after it, and its changes of
         keys."""
@@ -123,7 +126,7 @@ class KeyEvents:
 
     def _changes(self, commit: Commit) -> list[KeyChange]:
         durable, wall_us = (
-            self._replica_set.replica.antichains.durable,
+            self._replica.antichains.durable,
             self._runtime.wall_us(),
         )
         removed: defaultdict[str, list[Version]] = defaultdict(list)
@@ -210,7 +213,7 @@ class KeyEvents:
             after = ExpiryCursor(place.upto_us, place.upto_us)
         else:
             after = ExpiryCursor(place.done_us, place.upto_us, *found[-1][0])
-        antichains = self._replica_set.replica.antichains
+        antichains = self._replica.antichains
         expired: dict[str, None] = {}
         for position, key in reversed(found):
             shown = visible(antichains.durable(key))
@@ -229,7 +232,7 @@ class KeyEvents:
         Return a time up to which ``expired`` events may be sent: no pending commit
         changes a TTL that ends by then.
         """
-        antichains = self._replica_set.replica.antichains
+        antichains = self._replica.antichains
         for key in antichains.pending_keys():
             shown = visible(antichains.durable(key))
             if shown and place.upto_us < shown.expires <= upto_us:
@@ -242,7 +245,7 @@ class KeyEvents:
         below, found = Expiry(place.below_us, Cursor(place.below_dot)), []
         # Mostly nothing is due, and the index may be full of earlier times.
         for most in (1, EXAMINED_MAX):
-            found = self._replica_set.storage.expiring(below, versions_max=most)
+            found = self._storage.expiring(below, versions_max=most)
             found = [one for one in found if one[0].expires > place.done_us]
             if not found:
                 break

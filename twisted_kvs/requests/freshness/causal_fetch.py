@@ -33,10 +33,12 @@ from twisted_kvs.core.causality import (
 )
 from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.gc.retired_actors import has_marker
+from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.metrics import Metric, counter
 from twisted_kvs.replication.catch_up.deltas import Pulls
 from twisted_kvs.replication.gossip.exchange import Exchanges
 from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.storage.committer import Committer
 
 LOST_ACTORS_MAX = 4096
 LOOK_S = 0.005
@@ -53,6 +55,8 @@ class CausalFetch:
     runtime: Runtime
     members: Members
     replica_set: ReplicaSet
+    replica: Replica
+    committer: Committer
     pulls: Pulls
     _exchanges: Exchanges
 
@@ -76,7 +80,7 @@ class CausalFetch:
         suffices = limit >= settings.causal_read_spread_s + 2 * delay_s
 
         def missing() -> VersionVector:
-            return self.replica_set.replica.lacks(key, self._expanded(vector))
+            return self.replica.lacks(key, self._expanded(vector))
 
         if limit > 0:
             await self._wait(_Fetch(self, missing, limit, timeout_means_lost=suffices))
@@ -86,7 +90,7 @@ class CausalFetch:
         Wait briefly for the writes of ``vector`` that this node lacks, to learn whether
         a PUT creates ``key`` or replaces its value (R3).
         """
-        settings, replica = self.runtime.settings, self.replica_set.replica
+        settings, replica = self.runtime.settings, self.replica
         left = deadline - settings.answer_reserve_s - self.runtime.now()
 
         def missing() -> VersionVector:
@@ -105,7 +109,7 @@ class CausalFetch:
             fetch.stop()
 
     def _expanded(self, vector: VersionVector) -> VersionVector:
-        return self.replica_set.replica.durable.retired.unpack(vector)
+        return self.replica.durable.retired.unpack(vector)
 
     def ask(self, peer: Name, missing: VersionVector) -> Deferred[bool]:
         """
@@ -121,9 +125,7 @@ class CausalFetch:
     async def _learn_markers(self, peer: Name) -> bool:
         await self._exchanges.start(peer)
         with suppress(DiskFull):
-            await self.replica_set.committer.durable(
-                self.replica_set.replica.last_commit
-            )
+            await self.committer.durable(self.replica.last_commit)
         return await self.ask(peer, {})
 
     def obtainable(self, missing: VersionVector) -> VersionVector:
@@ -134,7 +136,7 @@ class CausalFetch:
         Later dots of the same actor are left out, too: the version vector can cover
         them only after the lost one.  A dot that has arrived since is no longer lost.
         """
-        now, vv = self.runtime.now(), self.replica_set.replica.durable.vv
+        now, vv = self.runtime.now(), self.replica.durable.vv
         wanted = {}
         for actor, last in missing.items():
             lost, until = self._lost.get(actor, (0, 0.0))
@@ -182,6 +184,7 @@ class _Fetch:
         self._runtime = self._owner.runtime
         self._members = self._owner.members
         self._replica_set = self._owner.replica_set
+        self._replica, self._committer = self._owner.replica, self._owner.committer
         self._done: Deferred[None] = Deferred()
         self._asked: set[Name] = set()
         self._distant: list[Name] = []
@@ -209,9 +212,7 @@ class _Fetch:
         missing = self._owner.obtainable(self._missing())
         if not missing:
             return
-        committed = self._replica_set.committer.durable(
-            self._replica_set.replica.last_commit
-        )
+        committed = self._committer.durable(self._replica.last_commit)
         committed.addBoth(lambda _: self._check())
         if self._done.called:
             return
@@ -227,7 +228,7 @@ class _Fetch:
             self._await_push()
         for name in sorted(origins & alive):
             self._ask(name)
-        if not (self._waiting or self._replica_set.replica.is_committing(missing)):
+        if not (self._waiting or self._replica.is_committing(missing)):
             self._ask_all()
         await self._done
 
@@ -278,7 +279,7 @@ class _Fetch:
             self._busy.discard(name)
         else:
             self._busy.add(name)
-            if not self._replica_set.committer.falls_behind:
+            if not self._committer.falls_behind:
                 self._retry_later(name)
         self._continue()
 

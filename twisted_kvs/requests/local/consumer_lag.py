@@ -41,9 +41,11 @@ class Backlog(NamedTuple):
 class ConsumerLag:
     """Keeps track of the streams with consumer groups, and counts them in turns."""
 
-    def __init__(self, keyspace: Callable[[], Keyspace], order: PrimaryOrder) -> None:
+    def __init__(
+        self, keyspace: Callable[[], Keyspace], primary_order: PrimaryOrder
+    ) -> None:
         """:param keyspace: opens the durable state."""
-        self._keyspace, self._order = keyspace, order
+        self._keyspace, self._primary_order = keyspace, primary_order
         self._streams: OrderedDict[str, dict[bytes, Backlog]] = OrderedDict()
         """The last counts, in the order in which they are renewed."""
         self._next = b""
@@ -58,7 +60,7 @@ class ConsumerLag:
 
     def count(self) -> list[Backlog]:
         """Renew some counts, and return all."""
-        if not (self._streams and self._order.is_primary):
+        if not (self._streams and self._primary_order.is_primary):
             return []
         keyspace = self._keyspace()
         for key in list(self._streams):

@@ -28,7 +28,7 @@ def node_parts(
     site_rules: SiteRules,
     may_use: Callable[[str], bool],
     has_shortcuts: bool,
-    linked: LinkedKeys,
+    linked_keys: LinkedKeys,
 ) -> NodeParts:
     """Return the parts that reads and writes have in common."""
     return NodeParts(
@@ -45,7 +45,7 @@ def node_parts(
         id_keys=site_rules.id_keys,
         id_offset=site_rules.id_offset,
         entry_offset=site_rules.entry_offset,
-        linked=linked,
+        linked=linked_keys,
     )
 
 

@@ -25,10 +25,12 @@ from twisted_kvs.cluster.sites import ANSWER_TRIPS
 from twisted_kvs.core.causality import Name, VersionVector
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.peer import AskVote, Hello, Vote
+from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.catch_up.lost_writes import LostWrites
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.storage.committer import Committer
 
 from .voter import LEASE_S, Voter
 
@@ -71,6 +73,8 @@ class Rounds:
     runtime: Runtime
     members: Members
     replica_set: ReplicaSet
+    replica: Replica
+    committer: Committer
     _: KW_ONLY
     primary_order: PrimaryOrder
     messenger: Messenger
@@ -135,7 +139,7 @@ class Rounds:
     @contextmanager
     def deciding(self, *, writes: bool) -> Iterator[Decision]:
         """Keep a decision open; rounds then fail if another primary was ahead of it."""
-        decision = Decision(self.replica_set.replica.durable.vv, writes)
+        decision = Decision(self.replica.durable.vv, writes)
         self.open[decision] = None
         try:
             yield decision
@@ -170,7 +174,7 @@ class Rounds:
 
     async def _round(self) -> str | None:
         """Ask the members for their votes; return why there is no majority, if so."""
-        order, durable = self.primary_order, self.replica_set.replica.durable
+        order, durable = self.primary_order, self.replica.durable
         reached, began = self.reached(), self.runtime.now()
         term = order.term if order.is_primary else None
         if not self.is_majority(reached):
@@ -217,8 +221,8 @@ class Rounds:
         """Return the writes that the next primary must have."""
         replica_set, mark = self.replica_set, self.runtime.settings.patterns_mark
         writes, stored = (
-            replica_set.replica.majority_writes,
-            replica_set.committer.stored,
+            self.replica.majority_writes,
+            self.committer.stored,
         )
         heard = [one for one in map(replica_set.of, self.members.peers) if one.wall_us]
         # A member with other patterns may send requests for any key.

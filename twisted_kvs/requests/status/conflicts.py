@@ -46,11 +46,12 @@ from twisted_kvs.core.pages.paths import following, pages_of
 from twisted_kvs.core.pages.tree import PageTree
 from twisted_kvs.core.queries.losers import ITEMS, lost_items, lost_versions
 from twisted_kvs.core.replica.crdt_editor import process_of, writer_of
+from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.values import DAMAGED, merges
 from twisted_kvs.core.versions import Antichain, winner
 from twisted_kvs.replication.messaging.messenger import Messenger
-from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.storage.sqlite.store import SqliteStorage
 
 STEPS_MAX, SCANNED_MAX = 100, 200
 """Limits for the steps of a slice, and for the versions that one step scans.  Any other
@@ -74,12 +75,12 @@ class Conflicts:
 
     _runtime: Runtime
     _members: Members
-    _replica_set: ReplicaSet
+    _replica: Replica
+    _storage: SqliteStorage
     _messenger: Messenger
     _protocol: CommonProtocol
 
     def __attrs_post_init__(self) -> None:
-        self._replica = self._replica_set.replica
         self._queue = deque[_Steps]()
         """The last one runs first, so that no values wait for a long scan."""
         self._slices, self._is_stopped = LoopingCall(self._work), False
@@ -188,7 +189,7 @@ class Conflicts:
 
     def _scan(self, done: VersionVector, upto: VersionVector) -> _Steps:
         """Examine the keys of a delta in parts, which has bypassed memory (R7)."""
-        antichains, storage = self._replica.antichains, self._replica_set.storage
+        antichains, storage = self._replica.antichains, self._storage
         while True:
             found, last = storage.changed(done, upto, examined_max=SCANNED_MAX)
             keys = sorted({key for _, key in found})

@@ -19,11 +19,14 @@ from attrs import define
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, Name, leq, meet
+from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.eviction.evictor import Evictor
 from twisted_kvs.metrics import Metric, gauge
 from twisted_kvs.replication.compaction.compactor import Compactor
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.storage.committer import Committer
+from twisted_kvs.storage.sqlite.store import SqliteStorage
 
 SAMPLE_INTERVAL_S = 60.0
 SAMPLES_MAX = 61
@@ -47,12 +50,15 @@ class OutageTrends:
     _runtime: Runtime
     _members: Members
     _replica_set: ReplicaSet
+    _replica: Replica
+    _committer: Committer
+    _storage: SqliteStorage
     _compactor: Compactor
     _evictor: Evictor
     _primary_order: PrimaryOrder
 
     def __attrs_post_init__(self) -> None:
-        replica, wall_us = self._replica_set.replica, self._runtime.wall_us()
+        replica, wall_us = self._replica, self._runtime.wall_us()
         self.blocked_since = {
             name: self._runtime.moment(max(0, wall_us - since_us) / 1e6)
             for name, since_us in replica.blocked_since_us.items()
@@ -71,7 +77,7 @@ class OutageTrends:
         if not self._samples or now - self._samples[-1].at >= SAMPLE_INTERVAL_S:
             cap = self._runtime.settings.data_bytes_max
             is_at_cap = bool(cap and self._evictor.data_bytes >= AT_CAP * cap)
-            size = self._replica_set.storage.size_bytes
+            size = self._storage.size_bytes
             self._samples.append(_Sample(now, size, is_at_cap))
         if self.no_primary_s() is None:
             self._had_primary_at = now
@@ -82,7 +88,7 @@ class OutageTrends:
         return {name: now - at.steady_s for name, at in self.blocked_since.items()}
 
     def _store_sites(self) -> None:
-        replica, committer = self._replica_set.replica, self._replica_set.committer
+        replica, committer = self._replica, self._committer
         members = self._members
         sites = {n: site for n in members.view.order if (site := members.site_of(n))}
         if sites != replica.sites and not committer.full:
@@ -91,7 +97,7 @@ class OutageTrends:
 
     def waiting_bytes(self) -> int:
         """Return the stored bytes that no client reads; compaction frees most."""
-        usage = self._replica_set.storage.usage
+        usage = self._storage.usage
         return usage.tombstones + max(0, usage.data - self._evictor.data_bytes)
 
     def growth_bytes_per_s(self) -> float:
@@ -103,7 +109,7 @@ class OutageTrends:
         if samples and samples[-1].is_at_cap:
             # The growth up to the cap does not go on.
             samples = list(dropwhile(lambda one: not one.is_at_cap, samples))
-        if len(samples) < SAMPLES_MIN or self._replica_set.storage.disk_space() is None:
+        if len(samples) < SAMPLES_MIN or self._storage.disk_space() is None:
             return 0.0
         first, last = samples[0], samples[-1]
         return max(0, last.file_bytes - first.file_bytes) / (last.at - first.at)
@@ -146,7 +152,7 @@ class OutageTrends:
 
     def _note_blocking_members(self) -> None:
         replica_set, blocked = self._replica_set, self._compactor.blocked_by()
-        replica, committer = replica_set.replica, replica_set.committer
+        replica, committer = self._replica, self._committer
         # The compactor names no member in its first seconds.  So a member that blocked
         # before the start still does, until it reports the writes of that time.
         self._blocked_at_start = {

@@ -14,6 +14,7 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector, join, leq, own_writes
 from twisted_kvs.core.messages.peer import RedisAddress
+from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.gossip.exchange import Exchanges
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.messaging.probes import Probes
@@ -32,6 +33,7 @@ class Peers:
     _runtime: Runtime
     _members: Members
     _replica_set: ReplicaSet
+    _replica: Replica
     _messenger: Messenger
     _probes: Probes
     _pushes: Pushes
@@ -75,7 +77,7 @@ class Peers:
         runtime, replica_set = self._runtime, self._replica_set
         now, me = runtime.now, runtime.me
         until, pause_s = now() + limit_s, LOOK_S
-        own = own_writes(replica_set.replica.durable.vv, me)
+        own = own_writes(self._replica.durable.vv, me)
         vector = join(own, written)
         while True:
             replicas = self._members.replicas()

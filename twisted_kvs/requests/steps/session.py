@@ -70,14 +70,14 @@ class RedisSession(SessionPast):
         direct: DirectReads,
     ) -> None:
         """:param on_lost: closes all connections, because early answers were lost."""
-        super().__init__(door.replica_set.replica)
+        super().__init__(door.replica)
         self._runtime = runtime = door.runtime
         self._door = door
         self._reads, self._writes = reads, writes
         self._requests, self._direct_reads = steps, direct
         self.written: VersionVector = EMPTY
         """Covers the writes of the clients' commands, at whichever node; for WAIT."""
-        self._owed, self._unsettled = door.early.owed, door.unsettled
+        self._owed, self._unsettled = door.early_answers.owed, door.unsettled
         self._unsettled.on_settled.append(self._settled)
         self._unsettled.on_lost += self._lost, on_lost
         is_early = bool(runtime.settings.redis_commit_ms)

@@ -16,7 +16,7 @@ from twisted_kvs.storage.api import END
 
 def check_key_counts(node: Node) -> None:
     """Raise ``AssertionError`` unless a node's store has counted its keys right."""
-    storage = node.replica_set.storage
+    storage = node.storage
     assert not storage.count_fault, f"{node.me} cannot count: {storage.count_fault}"
     _, (wall_us, dot), counts = storage.readable
     # Nodes do not use a count that has stopped between equal expiry times.

@@ -98,7 +98,7 @@ class QueueDrain:
             > 1
         ):
             return "the nodes disagree on the replicas or the primary"
-        if any(node.in_flight.count or len(node.dispatcher.room) for node in nodes):
+        if any(node.in_flight.count or len(node.pop_server.room) for node in nodes):
             return "a node keeps a request, or a client that has left"
         behind = [p.name for p in self._replicas() if not self.testbed.has_all(p.node)]
         return f"{behind} lack writes" if behind else None

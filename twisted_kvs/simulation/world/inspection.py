@@ -22,7 +22,7 @@ def is_idle(node: Node) -> bool:
     return (
         not node.in_flight.count
         and node.replica.idle
-        and node.receiver.receiving is None
+        and node.delta_receiver.receiving is None
         and not node.committer.result.unfolded
         and not node.committer.full
         and not node.pulls._running

@@ -100,7 +100,7 @@ class NodeTarget:
     ) -> BatchResult:
         node = self._node
         # Head office must be able to restore the keys of shops that are connected.
-        restores = node.protocol.version >= LINKS_PROTOCOL and not node.linked.own
+        restores = node.protocol.version >= LINKS_PROTOCOL and not node.linked_keys.own
         result = await node.writes.change(
             Operation.BATCH,
             writes,
