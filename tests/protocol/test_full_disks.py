@@ -12,7 +12,7 @@ from twisted_kvs.core.errors import StorageFull
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.replica.state import Commit, CommitResult
 from twisted_kvs.eviction import evictor
-from twisted_kvs.replication import replica_set
+from twisted_kvs.replication.compaction import backpressure
 from twisted_kvs.simulation.world.disk import SimulatedDisk
 from twisted_kvs.web.answers import Answers
 
@@ -95,7 +95,7 @@ class ShortTests(FailoverCase):
 
     def test_deletes_wait_for_a_slow_replica(self) -> None:
         """It could not take them all at once.  They do not wait for it forever."""
-        self.patch(replica_set, "LAG_MAX", 20)
+        self.patch(backpressure, "LAG_MAX", 20)
         self.begin()
         parts = [[f"k{part}:{n}" for n in range(30)] for part in range(2)]
         self.lines[0].ask("MSET", *[w for keys in parts for k in keys for w in (k, 1)])

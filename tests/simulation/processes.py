@@ -116,18 +116,19 @@ class Process:
         )
         local = runtime, members, replica_set, self.replica, self.committer
         standing = OwnStanding(*local)
+        lost_writes = LostWrites(*local, standing=standing)
         protocol = CommonProtocol(runtime, members, self.replica)
         primary_order = PrimaryOrder(*local[1:], standing)
         self.messenger = messenger = Messenger(
             *local,
             standing=standing,
+            lost_writes=lost_writes,
             primary_order=primary_order,
             protocol=protocol,
             transport=self,
         )
-        lost_writes = LostWrites(*local, standing=standing)
         self.sender = DeltaSender(
-            runtime, members, replica_set, self.replica, storage, standing
+            runtime, members, replica_set, self.replica, storage, standing, lost_writes
         )
         self.receiver = DeltaReceiver(
             runtime,

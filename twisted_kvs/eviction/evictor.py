@@ -39,10 +39,12 @@ from twisted_kvs.core.settings import MIB
 from twisted_kvs.core.values import EMPTIED, merges
 from twisted_kvs.core.versions import Antichain, Version, visible
 from twisted_kvs.metrics import Metric, counter, gauge
+from twisted_kvs.replication.compaction.backpressure import Backpressure
 from twisted_kvs.replication.compaction.compactor import Compactor
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.own_standing import OwnStanding
-from twisted_kvs.replication.replica_set import TIER, ReplicaSet
+from twisted_kvs.replication.primary import TIER
+from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.api import END, Expiry, VersionSummary, is_full
 from twisted_kvs.storage.committer import Committer
 from twisted_kvs.storage.sqlite.store import SqliteStorage
@@ -96,6 +98,7 @@ class Evictor:
     _: KW_ONLY
     standing: OwnStanding
     compactor: Compactor
+    backpressure: Backpressure
     messenger: Messenger
     linked_keys: LinkedKeys
     victims: Victims
@@ -201,7 +204,7 @@ class Evictor:
             if size + waiting > self.storage.write_bytes_max:
                 raise StorageFull(_DISK_FULL)
         is_bulk_delete = len(writes) >= BULK_KEYS and writes[0][1] is None
-        if is_bulk_delete and self.replica_set.outruns_full_disk():
+        if is_bulk_delete and self.backpressure.outruns_full_disk():
             raise Overloaded("a replica with a full disk is still deleting; try again")
         seeks = self._cap and self._exhausted and self._settings.evicts
         if seeks and any(
@@ -351,7 +354,7 @@ class Evictor:
         """Whether this node may choose victims: its copies and reads are up to date."""
         waits = self.standing.reaches_missing_data or self.read_sharing.awaits_reads()
         if self.committer.is_short:
-            waits = waits or self.replica_set.outruns_full_disk()
+            waits = waits or self.backpressure.outruns_full_disk()
         return self._able and not waits
 
     def _excess(self, limit: int) -> int:

@@ -5,7 +5,7 @@ waits for two disks at the same time (R8).
 The sender may yet lose these writes.  So they must come after exactly its durable
 state, and a replica takes them only if it has that state, too.
 
-Rule: R8, eager push.
+Rules: R8, eager push; R38, failover and handover.
 """
 
 from __future__ import annotations
@@ -13,11 +13,26 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from twisted_kvs.core.causality import Dot, Name, VersionVector, covers, including, leq
+from attrs import define
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import (
+    EMPTY,
+    Dot,
+    Name,
+    VersionVector,
+    covers,
+    including,
+    join,
+    leq,
+    meet,
+)
 from twisted_kvs.core.messages.peer import PushAnswer
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.versions import Version
+
+from .replica_set import ReplicaSet
 
 
 def may_send(replica: Replica, commit: Commit) -> bool:
@@ -52,8 +67,8 @@ class AppliedPush(NamedTuple):
     before: VersionVector
     """The sender's durable state, which is closed."""
     after: VersionVector
-    last: Dot
-    at: float
+    last_dot: Dot
+    applied_at: float
 
 
 @dataclass(slots=True, eq=False)
@@ -96,3 +111,56 @@ class Speculation:
         """Return whether another replica has a write of this commit, or may get it."""
         actor, last = self.commit.minted[-1].dot
         return dot[0] == actor and dot[1] <= last and self.sent != self.lacking
+
+
+@define(eq=False, repr=False, slots=False)
+class SpeculativeWrites:
+    """
+    Tracks the writes that one replica has on disk while another still commits them.
+    """
+
+    _runtime: Runtime
+    _replica_set: ReplicaSet
+    _replica: Replica
+
+    def __attrs_post_init__(self) -> None:
+        self.last_push: AppliedPush | None = None
+        self._shown = EMPTY
+
+    def awaited_write(self) -> Dot | None:
+        """
+        Return the last write of a speculative push that the next primary should wait
+        for: this node still commits it, and its sender, which has left the failover
+        order, may have lost it (R38).
+        """
+        push, limit_s = self.last_push, 2 * self._runtime.settings.dead_after_s
+        if push is None or push.commit <= self._replica.durable_commit:
+            return None
+        is_recent = self._runtime.now() < push.applied_at + limit_s
+        return (
+            push.last_dot
+            if is_recent and not self._replica_set.of(push.sender).place
+            else None
+        )
+
+    def note_shown(self, vector: VersionVector) -> None:
+        """Record the writes that a peer has shown to a client in this node's place."""
+        self._shown = join(self._shown, vector)
+
+    def shown_by_peers(self) -> VersionVector:
+        """Return those writes for as long as this node commits some of them."""
+        if self._shown:
+            replica = self._replica
+            if leq(meet(self._shown, replica.applied_vv), replica.durable.vv):
+                self._shown = EMPTY
+        return self._shown
+
+    def to_read_at(self, primary: Name | None) -> VersionVector:
+        """
+        Return the writes of this node's store that a read at the primary must see.
+
+        Its own speculative push is left out, or all reads would wait for its disk.
+        """
+        has, push = self._replica.durable.closed, self.last_push
+        is_last = push and push.sender == primary and has == push.after
+        return push.before if push and is_last else has

@@ -37,8 +37,9 @@ from twisted_kvs.core.errors import NotServing, Overloaded, ValueDamaged
 from twisted_kvs.core.messages.results import Listed, Replied, Result
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.replica.replica import Replica
-from twisted_kvs.replication.primary import PrimaryOrder
-from twisted_kvs.replication.replica_set import TIER, ReplicaSet
+from twisted_kvs.replication.primary import TIER, PrimaryOrder
+from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.replication.speculation import SpeculativeWrites
 from twisted_kvs.storage.committer import Committer
 
 from .early_answers.at_primary import EarlyAnswers
@@ -55,6 +56,7 @@ class SickDisks:
     runtime: Runtime
     members: Members
     replica_set: ReplicaSet
+    speculative: SpeculativeWrites
     replica: Replica
     committer: Committer
     primary_order: PrimaryOrder
@@ -63,7 +65,7 @@ class SickDisks:
 
     def after_shown(self, request: KeyRequest) -> KeyRequest:
         """Let a read see the writes that peers have shown in this node's place."""
-        if not (shown := self.replica_set.shown_by_peers()):
+        if not (shown := self.speculative.shown_by_peers()):
             return request
         vector, lamport = request.payload
         return replace(request, payload=Payload(join(vector, shown), lamport))
@@ -77,14 +79,14 @@ class SickDisks:
         """
         replica_set, replica = self.replica_set, self.replica
         own = restrict(request.payload.vector, [replica.actor])
-        is_slow = bool(shown := replica_set.shown_by_peers())
+        is_slow = bool(shown := self.speculative.shown_by_peers())
         needed = join(own, meet(shown, replica.applied_vv))
         while replica.is_committing(own) and not leq(needed, replica.durable.vv):
             if is_slow and not request.options.majority:
                 peers = self.forwarder.targets()
                 holders = [name for name in peers if leq(own, replica_set.of(name).vv)]
                 if (found := await self._ask(request, holders)) and found.fresh:
-                    replica_set.note_shown(found.payload.vector)
+                    self.speculative.note_shown(found.payload.vector)
                     return found
             if await self.early_answers.commit(0) or self.committer.full:
                 break

@@ -15,7 +15,7 @@ MUTATIONS = (
     Mutation(
         "R54",
         "a direct read does not name the writes that its node has",
-        "join(past.vector, self.replica_set.to_read_at(primary))",
+        "join(past.vector, self.speculative.to_read_at(primary))",
         "past.vector",
         "tests.resp.test_direct_reads.DeclineTests.test_primary_lacks_a_write",
     ),

@@ -411,7 +411,7 @@ MUTATIONS = (
     Mutation(
         "R45",
         "a bypassed member catches up while it has outdated values",
-        "if replica_set.bypassed_by():",
+        "if self.replica_set.bypassed_by():",
         "if False:",
         "tests.eviction.test_replicas.PartitionTests.test_no_older_value_for_a_moment",
     ),

@@ -100,8 +100,8 @@ MUTATIONS = (
     Mutation(
         "R8",
         "a takeover misses a speculative push that is not durable",
-        "return taken.last if is_recent and",
-        "return taken.last if False and",
+        "return push.last_dot if is_recent and",
+        "return push.last_dot if False and",
         "tests.protocol.test_speculation.FullDiskTests.test_an_unanswered_trim",
     ),
     Mutation(
@@ -135,7 +135,7 @@ MUTATIONS = (
     Mutation(
         "R38",
         "a takeover waits for a stalled replica without end",
-        "self._runtime.now() < taken.at + limit_s",
+        "self._runtime.now() < push.applied_at + limit_s",
         "True",
         "tests.protocol.test_sick_disks.StalledReplicaTests.test_only_copy",
     ),
@@ -229,7 +229,7 @@ MUTATIONS = (
     Mutation(
         "R30",
         "the primary shows an older state than a peer has shown in its place",
-        "replica_set.note_shown(found.payload.vector)",
+        "self.speculative.note_shown(found.payload.vector)",
         "pass",
         "tests.protocol.test_sick_disks.StalledPrimaryTests.test_no_read_goes_back",
     ),

@@ -205,8 +205,8 @@ MUTATIONS = (
     Mutation(
         "R17",
         "different data under equal VVs is not reported",
-        "replica_set.hash_mismatches += 1",
-        "replica_set.hash_mismatches += 0",
+        "self.hash_mismatches += 1",
+        "self.hash_mismatches += 0",
         History("corrupt_disk node=n0"),
     ),
     Mutation(
@@ -263,8 +263,8 @@ MUTATIONS = (
     Mutation(
         "R20",
         "clients get a marker before every member knows it",
-        "self.of(peer).retired == head for peer in",
-        "self.of(peer) for peer in",
+        ".of(peer).retired == head",
+        ".of(peer)",
         "tests.replication.compaction.test_deletes.GrowthTests."
         "test_no_marker_before_all_have_said_that_they_know_it",
     ),

@@ -109,6 +109,7 @@ class DeltaSender:
     _replica: Replica
     _storage: SqliteStorage
     _standing: OwnStanding
+    _lost_writes: LostWrites
 
     def __attrs_post_init__(self) -> None:
         self._sessions: dict[int, _Session] = {}
@@ -122,7 +123,7 @@ class DeltaSender:
 
     def offer_pulled(self, peer: Name, pull: Pull) -> Delta | None:
         """Make the delta that answers a peer's pull."""
-        self._replica_set.notice_clash(peer, pull.base)
+        self._lost_writes.notice_clash(peer, pull.base)
         return self.offer(peer, pull.base, one_part=pull.one_part, staged=pull.staged)
 
     def offer(
@@ -374,12 +375,11 @@ class DeltaReceiver:
         :raises KVSError: if the peer stopped sending or the disk is full; nothing is
             applied then.
         """
-        replica_set = self.replica_set
         if not (self.may_take(peer, delta) and self.replica.holds_all):
             return False
         # Check before applying: this node's next write must reuse no dot of the delta.
-        replica_set.notice_clash(peer, delta.claim)
-        if replica_set.bypassed_by():
+        self.lost_writes.notice_clash(peer, delta.claim)
+        if self.replica_set.bypassed_by():
             return False
         if not (delta.session or delta.versions):
             return await self._take_whole(peer, delta, asked_s)
@@ -483,16 +483,15 @@ class DeltaReceiver:
 
         :raises PeerError: if the sender does not give it.
         """
-        replica_set, messenger = self.replica_set, self.messenger
         base, staged = self.replica.durable.vv, dict(stage.staged)
         answer = await self._ask_for(
-            peer, Pull(header=messenger.header(), base=base, staged=staged)
+            peer, Pull(header=self.messenger.header(), base=base, staged=staged)
         )
         if isinstance(answer, KVSError):
             raise answer
         if not isinstance(answer, PullAnswer) or answer.delta is None:
             raise PeerError(f"{peer} does not send the rest of a delta now")
-        replica_set.notice_clash(peer, answer.delta.claim)
+        self.lost_writes.notice_clash(peer, answer.delta.claim)
         self.replica.staging.resume(stage, answer.delta)
         return answer.delta
 

@@ -73,6 +73,9 @@ class LostWrites:
         """Whether this node is writing copies."""
         self._copied: _Copied | None = None
         """The finished copies, while this node waits for other replicas to get them."""
+        self._has_clashed = False
+        """Whether this node has found foreign writes under its own identity, and has
+        not yet copied them and told its peers."""
         self.given_up = 0
 
     def wanted(self, vector: VersionVector) -> None:
@@ -94,6 +97,26 @@ class LostWrites:
         known.hear(cuts)
         self._take_over()
         return known.known == cuts
+
+    def notice_clash(self, peer: Name, vv: VersionVector) -> None:
+        """
+        Take a new incarnation if a peer has writes under the present one that this node
+        never made, as after cloning a machine (R1).
+        """
+        clashes = self.replica.writers.clash(vv)
+        if clashes:
+            self._log.error(
+                "{peer} has writes under this node's identity {actor} that this node "
+                "never made; continuing under a new identity (this happens when a "
+                "running machine is cloned or restored from a snapshot)",
+                peer=peer,
+                actor=self.replica.actor,
+            )
+            self.replica.take_incarnation(self.runtime.rng)
+            # All nodes rewrite their versions above these cuts, so the writes of both
+            # clones survive.
+            self.replica.cuts.hear(clashes)
+            self._has_clashed = True
 
     def _take_over(self) -> None:
         """Adopt the cuts of peers, after copying the versions above them, if any."""
@@ -126,7 +149,7 @@ class LostWrites:
         """
         replica_set, members = self.replica_set, self.members
         known = self.replica.cuts.known
-        if replica_set.clashed or not members.is_replica or members.removed:
+        if self._has_clashed or not members.is_replica or members.removed:
             return True
         alike = [
             name
@@ -175,7 +198,7 @@ class LostWrites:
             self._copied = None
             copied.returned.end()
             cuts.take_over()
-            replica_set.clashed = False
+            self._has_clashed = False
             self.committer.kick()
 
     def _ended(self, result: Failure | None) -> None:

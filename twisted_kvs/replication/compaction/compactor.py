@@ -45,6 +45,7 @@ from twisted_kvs.core.replica.crdt_editor import Forgettable, process_of, writer
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.metrics import Metric, counter, gauge
+from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.api import START, Expiry
@@ -74,6 +75,7 @@ class Compactor:
     _committer: Committer
     _storage: SqliteStorage
     _standing: OwnStanding
+    _messenger: Messenger
     absences: AbsenceCompaction
     _passes: CompactionPasses
 
@@ -178,7 +180,7 @@ class Compactor:
             return
         self._note_blocking_members()
         self._note_missing_writes()
-        self._replica_set.share_generation()
+        self._messenger.share_generation()
         self._tell_editor()
         self.absences.note(dead := self._members.peers - self._members.alive())
         now = self._runtime.now()

@@ -35,8 +35,8 @@ from twisted_kvs.core.errors import PeerError
 from twisted_kvs.core.messages.peer import Committed, Hello, HelloAnswer, TryCommit
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.gossip.exchange import Exchanges
-from twisted_kvs.replication.primary import BACK, BAND, NEXT, PrimaryOrder
-from twisted_kvs.replication.replica_set import TIER, ReplicaSet
+from twisted_kvs.replication.primary import BACK, BAND, NEXT, TIER, PrimaryOrder
+from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.committer import Committer
 
 from .takeover import Takeover

@@ -11,7 +11,7 @@ other (R19).
 One exchange is under way per peer.  The caller starts exchanges and does not wait for
 them.
 
-Rules: R12, stable; R15, roles; R16, view; R19, gossip;
+Rules: R12, stable; R15, roles; R16, view; R17, self-check; R19, gossip;
 R28, lost writes; R34, garbage collection in CRDTs; R41, links between sites.
 """
 
@@ -109,6 +109,9 @@ class Exchanges:
         self.under_way: dict[Name, list[Deferred[bool]]] = {}
         """For each exchange that this node runs: the Deferreds to fire at its end."""
         self.exchanges = 0
+        self.hash_mismatches = 0
+        """How often the self-check found a peer with the same version vector but
+        different data (R17)."""
         self.outcomes = dict.fromkeys(Outcome, 0)
         self.standing.wanted.get().addCallback(self._start_wanted)
 
@@ -442,7 +445,7 @@ class Exchanges:
             replica_set.of(peer).reported(vv, self.runtime.now())
         checkable = mine.live_hash is not None and theirs.live_hash is not None
         if checkable and mine.live_hash != theirs.live_hash:
-            replica_set.hash_mismatches += 1
+            self.hash_mismatches += 1
             if self.problems.may_log("data differs", peer, every_s=60):
                 self._log.error(
                     "{peer} has received the same writes, but its data differs: this "
@@ -460,4 +463,10 @@ class Exchanges:
             "Gossip exchanges that this node has started, by outcome.",
             self.outcomes,
             "outcome",
+        )
+        yield counter(
+            "kvs_hash_mismatches",
+            "Times that a peer had received the same writes but had different data: a "
+            "broken disk or a bug; see the log.",
+            self.hash_mismatches,
         )

@@ -1,0 +1,86 @@
+"""
+Backpressure: seals and bulk deletes wait for replicas that fall behind.
+
+Rule: R6, knowledge, applied and durable.
+"""
+
+from __future__ import annotations
+
+from attrs import define
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.replication.primary import TIER
+from twisted_kvs.replication.replica_set import ReplicaSet
+
+LAG_MAX, STALLED_S = 2000, 10.0
+"""How many writes a replica with a full disk may lack before deletes wait for it, and
+for how long they wait while it stores none."""
+
+
+@define(eq=False, repr=False, slots=False)
+class Backpressure:
+    """Says whether this node writes faster than the other replicas can follow."""
+
+    _runtime: Runtime
+    _members: Members
+    _replica_set: ReplicaSet
+    _replica: Replica
+
+    def __attrs_post_init__(self) -> None:
+        self._progress: dict[Name, tuple[int, float]] = {}
+        """For each replica with a full disk: how many writes it has, and since when.
+        The number is -1 while the replica lacks too few writes to be waited for."""
+
+    def outruns_full_disk(self) -> bool:
+        """
+        Whether bulk deletes and seals must wait for a replica whose disk is full.
+
+        If they went on, the replica would have to pull them as one delta, which takes
+        disk space before it frees any.
+        """
+        now, waits, before = self._runtime.now(), False, self._progress
+        self._progress = progress = {}
+        for name in self._members.peers:
+            state = self._replica_set.of(name)
+            # A replica has no place for a second after a commit has failed.
+            is_full = state.place > TIER or (name in before and not state.place)
+            if not (is_full and name in self._members.alive()):
+                continue
+            has = sum(state.vv.values())
+            if sum(self._replica.applied_vv.values()) - has <= LAG_MAX:
+                progress[name] = -1, now
+            else:
+                had, since = before.get(name, (-1, now))
+                progress[name] = has, since if had == has else now
+                waits |= now - progress[name][1] < STALLED_S
+        return waits
+
+    def lacked_writes(self) -> dict[Name, int]:
+        """Return how many of this node's writes each other replica may lack."""
+        own = self._replica.writers.first
+        return {
+            name: own.counter - self._replica_set.of(name).vv.get(own.actor, 0)
+            for name in self._members.replicas()
+            if name != self._members.me
+        }
+
+    def outruns_pushes(self) -> bool:
+        """
+        Whether a near replica will soon lack more of this node's writes than fit into
+        one part of a delta.
+
+        Gossip would then stage the writes that are being pushed, so that the replica
+        stores them twice.  A replica that lacks more than a whole queue of pushes does
+        not count: it pulls anyway.
+        """
+        members, settings = self._members, self._runtime.settings
+        return any(
+            settings.delta_part_versions_max // 2
+            < lag
+            <= settings.push_queue_versions_max
+            for name, lag in self.lacked_writes().items()
+            if not (members.skipped(name) or members.sites.is_distant(name))
+        )
