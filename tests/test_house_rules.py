@@ -50,6 +50,13 @@ RULES = (
         "twisted_kvs/node.py\nclass Database(Utility):\n",
     ),
     Rule(
+        "a peer's state changes only through the methods of PeerState",
+        "twisted_kvs/",
+        r"\bof\(\w+\)\.\w+ [-+|]?= ",
+        "twisted_kvs/node.py\nreplica_set.of(peer).place = 0\n",
+        "twisted_kvs/node.py\nif replica_set.of(peer).place == 0:\n",
+    ),
+    Rule(
         "the field's word is primary, CRDT, history or scenario",
         "",
         r"(?i)replica that decides|decider|values? that merges?|merging value"

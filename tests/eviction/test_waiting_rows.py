@@ -97,6 +97,6 @@ class OrphansTests(SynchronousTestCase):
         ):
             orphans.passed("k", "k", "k02")
             orphans.passed("k", "k03", "k04")
-            self.assertEqual(orphans.shortcut("k"), "k02")
+            self.assertEqual(orphans.skip_to("k"), "k02")
             change()
-            self.assertEqual(orphans.shortcut("k"), "k")
+            self.assertEqual(orphans.skip_to("k"), "k")

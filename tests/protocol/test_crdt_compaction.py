@@ -106,7 +106,7 @@ class PassTests(MergingCase):
         self.ask(0, "DEL a b c")
         passes = self.node(0).compactor._passes
         self.assertTrue(self.cluster.advance(9, until=lambda: passes.examined > 0))
-        done = passes.done
+        done = passes.last_goal
         self.injector.pause(0, 2000)
-        self.assertTrue(self.cluster.advance(3, until=lambda: passes.done != done))
+        self.assertTrue(self.cluster.advance(3, until=lambda: passes.last_goal != done))
         self.assertLess(passes.took_s, 1)

@@ -273,7 +273,7 @@ class BusyTests(SynchronousTestCase):
 
         pulls.pull = busy_at_first  # type: ignore[method-assign] # the others are busy
         cluster.network.cut(names.B, names.C)
-        cluster.nodes[names.B].pushes._kick = lambda peer, queue: None  # type: ignore[method-assign] # no peer gets it
+        cluster.nodes[names.B].pushes._send_next = lambda peer, queue: None  # type: ignore[method-assign] # no peer gets it
         client = cluster.client()
         client.put(names.B, "k", "v")
         cluster.network.heal()

@@ -128,7 +128,7 @@ class PreloadTests(RedisCase):
         stored: Deferred[None] = Deferred()
         self.patch(self.cluster.disks[self.names[0]], "preload", lambda _: stored)
         self.line.send("SET", "k", NOISE)
-        self.cluster.advance(large_values.KEPT_S + 1)
+        self.cluster.advance(large_values.IDLE_S + 1)
         stored.callback(None)
         self.assertEqual(self.line.answer(), "OK")
         self.assert_everywhere(NOISE)

@@ -9,8 +9,9 @@ The standing (catch-up state) of this node, and so whether its answers may be st
 * *Provisional*: the node found no serving replica.  It answers, and marks its answers
   as stale.
 
-A replica that restarts with its data and meets no other *resumes*: it serves, so that
-its side of a partition has a primary, but still marks its answers as stale.
+A replica that restarts with its data and meets no other replica resumes with its own
+data.  It serves, so that its side of a partition has a primary, but it still marks its
+answers as stale.
 
 Roles change as soon as a member is believed dead or alive; data follows later, and this
 module decides when.
@@ -42,7 +43,7 @@ from .replica_set import ReplicaSet
 _SERVING = Standing.SERVING  # Attributes of an enum are slow before Python 3.12.
 
 
-class ExchangeWanted(NamedTuple):
+class ExchangeRequest(NamedTuple):
     """A request to gossip with some members at once, ahead of the next round."""
 
     peers: Sequence[Name]
@@ -73,7 +74,7 @@ class OwnStanding:
         self.pulling = True
         """Whether this node pulls from peers; False once a demoted replica has
         stopped."""
-        self.wanted: DeferredQueue[ExchangeWanted] = DeferredQueue()
+        self.exchange_requests: DeferredQueue[ExchangeRequest] = DeferredQueue()
         """Requests for immediate gossip exchanges; ``Exchanges`` takes and starts
         them."""
         self.was_replica: bool | None = None
@@ -83,8 +84,8 @@ class OwnStanding:
         self._demoted_at: float | None = None
         self._covered_since: float | None = None
         """Since when all replicas have had the writes that this proxy has made and
-        stored itself, as during a partition; None if they lack one, or it stores
-        none."""
+        stored itself, as during a partition; None if they lack such a write, or there
+        is none."""
         self._may_drop = False
         """Whether this proxy deletes all its data as soon as every replica is known to
         have it."""
@@ -93,7 +94,8 @@ class OwnStanding:
         lack writes that all replicas had by then."""
         self._served_since_promotion = self._has_resumed = False
         self._was_proxy = False
-        """Since it last served.  A full disk may undo the stored record of that."""
+        """Whether this node has been a proxy since it last served.  The store records
+        that, too, but a full disk may roll it back."""
         self._may_serve_first = False
         """Whether this replica has got a complete delta from a member that would know
         of a serving one.  Only then may it serve first, as after a restart of the whole
@@ -107,9 +109,9 @@ class OwnStanding:
         rolled back, the removal of the others may be, too, so it must catch up
         again."""
         self._search_waiters: list[Deferred[None]] | None = None
-        """The requests that wait for the search for a serving replica; None without
-        one."""
-        self._searches = 0
+        """The requests that wait for the search for a serving replica; None if no
+        search is running."""
+        self._search_count = 0
         """How many searches were started; only the end of the last one counts."""
         self._search_timeout: IDelayedCall | None = None
         self._announcing: IDelayedCall | None = None
@@ -159,7 +161,8 @@ class OwnStanding:
         if self._committer.falls_behind and self._replica.durable.vv:
             return False
         return any(
-            self._may_answer(name) and members.reaches(name) for name in self._ahead()
+            self._may_answer(name) and members.reaches(name)
+            for name in self._nodes_ahead()
         )
 
     @property
@@ -181,7 +184,8 @@ class OwnStanding:
         """Start as lagging, and look for a replica to catch up with."""
         members = self._members
         members.follow_view()
-        # Only presumed alive: nothing is logged until a member proves dead.
+        # At the start all members are presumed alive; log nothing until one proves
+        # dead.
         self._alive = members.alive()
         if members.is_replica:
             self._replica.set_holds_all(True)
@@ -205,7 +209,8 @@ class OwnStanding:
         if not is_replica:
             # Pushes no longer come here, so no peer may catch up with this node.
             self.level, self._has_resumed = Standing.LAGGING, False
-            # Not at a start: the replica of a site is a proxy until it knows who lives.
+            # Skip this just after a start, when even the replica of a site counts as a
+            # proxy until it knows which members are alive.
             if not members.liveness.presumes_any(members.replicas()):
                 replica.membership.set_has_served(False)
                 self._was_proxy = True
@@ -246,17 +251,18 @@ class OwnStanding:
         self._has_resumed = self._has_resumed and not members.alone
         if members.joining or not self.catches_up:
             return
-        behind = self._is_behind()
-        if members.alone and not behind and self._search_waiters is None:
+        is_behind = self._is_behind()
+        if members.alone and not is_behind and self._search_waiters is None:
             replica = self._replica
             views = replica.membership.record, replica.membership.durable
-            # Only a change of the view can be undone; a journal stays pending (R55).
+            # A rollback can undo a change of the view, but not the writes of the
+            # journal (R55).
             is_stored = views[0].entries == views[1].entries
             self._alone_since = 0 if is_stored else replica.last_commit
             self._serve("it is the only member")
         elif self._search_waiters is not None or self._replica_set.serving_peers():
             self.level = Standing.LAGGING
-        elif behind or self._knows_serving_replica():
+        elif is_behind or self._knows_serving_replica():
             self.level = Standing.PROVISIONAL
         elif self._may_serve_first:
             self._serve("no other replica serves, and none has newer data")
@@ -278,11 +284,12 @@ class OwnStanding:
         any member after a reordering of the view, may have writes that this replica
         lacks.
         """
-        heard = self._may_answer
         # After the view was reordered, wait for silent members, too: all were alive at
         # the move, and the former replica may be partitioned now.
         awaited = self._members.peers if self._after_move else ()
-        return any(name in awaited or heard(name) for name in self._ahead())
+        return any(
+            name in awaited or self._may_answer(name) for name in self._nodes_ahead()
+        )
 
     def _may_answer(self, name: Name) -> bool:
         """
@@ -296,7 +303,7 @@ class OwnStanding:
             name in members.alive() and peer.failed_since is None
         )
 
-    def _ahead(self) -> list[Name]:
+    def _nodes_ahead(self) -> list[Name]:
         """
         List the nodes that were asked during catch-up and may have writes that this
         node lacks.
@@ -322,7 +329,10 @@ class OwnStanding:
             self.settle()
 
     def _knows_serving_replica(self) -> bool:
-        """Whether another live replica serves that may answer, even a skipped one."""
+        """
+        Whether another live replica serves that may answer, even if it is skipped after
+        a failed message.
+        """
         return any(
             self._replica_set.of(name).standing is Standing.SERVING
             for name in self._members.replicas()
@@ -334,14 +344,14 @@ class OwnStanding:
         if change is None:
             return
         self._replica_set.forget_strangers()
-        late = self._members.is_replica and not self.serves
-        if late and change.moved and not self._members.removed:
+        is_lagging = self._members.is_replica and not self.serves
+        if is_lagging and change.moved and not self._members.removed:
             self._replica.membership.set_after_move(True)
         if change.joined:
-            # What it has served so far was not the data of this cluster.
+            # What this node has served so far was not the data of this cluster.
             self._replica.membership.set_has_served(False)
         self._committer.kick()
-        if change.joined or (late and (change.removed or change.moved)):
+        if change.joined or (is_lagging and (change.removed or change.moved)):
             self.lag()
         self.settle()
 
@@ -349,9 +359,9 @@ class OwnStanding:
         """
         Record that a complete delta from a peer is durable here.
 
-        Only the answer to a question of this catch-up counts: any other message may be
-        older than this node's start or promotion.  It makes this node ask (R15), or
-        resume if the peer is undiallable.
+        Only the answer to a request of this catch-up counts: any other message may be
+        older than this node's start or promotion.  After such a message this node asks
+        the peer (R15), or resumes if the peer is undiallable.
 
         :param standing: the peer's standing when it made the delta.
         :param asked_s: when this node asked for the delta; None if it did not.
@@ -415,8 +425,8 @@ class OwnStanding:
         self._must_cover = dict.fromkeys(asked)
         if not asked:
             return
-        self._searches += 1
-        search = self._searches
+        self._search_count += 1
+        search = self._search_count
         if self._search_waiters is None:
             # A later search does not restart the timeout: requests would wait longer.
             self._search_waiters = []
@@ -426,14 +436,14 @@ class OwnStanding:
             )
 
         def ended(_: None) -> None:
-            if search == self._searches:
+            if search == self._search_count:
                 self._end_search()
 
-        self._want(asked).addCallback(ended)
+        self._request_gossip(asked).addCallback(ended)
 
-    def _want(self, peers: frozenset[Name]) -> Deferred[None]:
+    def _request_gossip(self, peers: frozenset[Name]) -> Deferred[None]:
         ended: Deferred[None] = Deferred()
-        self.wanted.put(ExchangeWanted(sorted(peers), ended))
+        self.exchange_requests.put(ExchangeRequest(sorted(peers), ended))
         return ended
 
     @property
@@ -505,7 +515,7 @@ class OwnStanding:
         Neither should wait for the next round: proxies prefer serving replicas, and no
         node accepts versions from a peer with other cuts (R28).
         """
-        self._want(self._members.peers)
+        self._request_gossip(self._members.peers)
 
     def step_down(self) -> None:
         """
@@ -544,14 +554,14 @@ class OwnStanding:
         partitioned once is often partitioned again soon.
         """
         now = self._runtime.now()
-        if not self._replica.applied.vv or not self._covered():
+        if not self._replica.applied.vv or not self._replicas_have_all():
             self._covered_since = None
         elif self._covered_since is None:
             self._covered_since = now
         since = self._covered_since
         return since is not None and now - since >= self._runtime.settings.demotion_s
 
-    def _covered(self) -> bool:
+    def _replicas_have_all(self) -> bool:
         vv, replicas = self._replica.applied.vv, self._members.replicas()
         return bool(replicas) and all(
             leq(vv, self._replica_set.of(r).vv) for r in replicas
@@ -583,7 +593,7 @@ class OwnStanding:
             self._must_cover[peer] = replica_set.of(peer).vv
         if not self._may_drop or peer not in members.replicas():
             return
-        if self._covered() and self._replica.idle:
+        if self._replicas_have_all() and self._replica.idle:
             self._log.info(
                 "{me} is a proxy and deletes its data, which every replica has",
                 me=members.me,

@@ -78,8 +78,9 @@ class ReplicaSet:
 
     def bypassed_by(self) -> Name | None:
         """
-        Return a live peer that may have dropped evictions which hide values of this
-        node.  This node exchanges no deltas until it has evicted these values (R46).
+        Return a live peer that has dropped the tombstones of evictions while this node
+        was away, so that this node may have outdated writes.  This node exchanges no
+        deltas until it has evicted these writes (R46).
         """
         members, vv = self._members, self._replica.durable.vv
         if not self._runtime.settings.evicts or self._committer.full or members.removed:
@@ -96,7 +97,10 @@ class ReplicaSet:
         return None
 
     def serving_peers(self) -> list[Name]:
-        """List the other live, serving replicas in view order, without skipped ones."""
+        """
+        List the other live, serving replicas in view order, without those that are
+        skipped after a failed message.
+        """
         members = self._members
         return [
             name
@@ -165,14 +169,14 @@ class ReplicaSet:
         Accept a peer's vectors as its report, if this node has all that they cover
         (R12).
 
-        Otherwise writes that the peer made earlier may still be under way (hole H17).
-        This node must also have the writes that the peer has dropped, because all
-        replicas had them, while this node was away.
+        Without this condition, writes that the peer made earlier could still be under
+        way (hole H17).  This node must also have the writes that the peer has dropped,
+        because all replicas had them, while this node was away.
         """
         if self.keeps(vectors.vv) and self.keeps(vectors.dropped):
             state, report = self.of(peer), vectors.vv
-            # Only a proxy that stores nothing reports its clock: one that stores writes
-            # would build on them, however old they are (R34).
+            # Only a proxy that stores nothing reports its causal clock.  A proxy that
+            # stores writes would build on them, however old they are (R34).
             if not state.holds_all and not vectors.vv:
                 report = join(vectors.clock, vectors.vv)
             if vectors.held_back is not None:

@@ -47,7 +47,10 @@ def may_send(replica: Replica, commit: Commit) -> bool:
 
 
 def may_take(replica: Replica, versions: list[Version]) -> bool:
-    """Return whether a replica could have made these writes itself, just now."""
+    """
+    Return whether a replica may apply a speculative push: it could have made these
+    writes itself, just now.
+    """
     if not versions:
         return False
     upto, has = versions[-1].upto, replica.applied_vv
@@ -76,25 +79,25 @@ class Speculation:
     """The speculative pushes of one commit, and what has become of them."""
 
     commit: Commit
-    due: set[Name]
+    unsent: set[Name]
     """The replicas that get the writes as soon as their earlier pushes have ended."""
     unanswered: set[Name] = field(default_factory=set)
     sent: set[Name] = field(default_factory=set)
     lacking: set[Name] = field(default_factory=set)
-    """Those of ``sent`` that have certainly not stored the writes."""
+    """The replicas in ``sent`` that have certainly not stored the writes."""
     is_stored: bool = False
     """Whether another replica has the writes on disk."""
 
     @property
     def is_under_way(self) -> bool:
-        return bool(self.due or self.unanswered)
+        return bool(self.unsent or self.unanswered)
 
-    def begins(self, peer: Name) -> None:
-        self.due.remove(peer)
+    def push_begins(self, peer: Name) -> None:
+        self.unsent.remove(peer)
         self.sent.add(peer)
         self.unanswered.add(peer)
 
-    def ends(self, peer: Name, outcome: object) -> None:
+    def push_ends(self, peer: Name, outcome: object) -> None:
         """Record the answer to any push to a peer, or its error."""
         if peer in self.unanswered:
             self.unanswered.remove(peer)
@@ -105,7 +108,7 @@ class Speculation:
                 else:
                     self.lacking.add(peer)
         elif not isinstance(outcome, PushAnswer):
-            self.due.discard(peer)
+            self.unsent.discard(peer)
 
     def may_have_spread(self, dot: Dot) -> bool:
         """Return whether another replica has a write of this commit, or may get it."""
@@ -137,18 +140,20 @@ class SpeculativeWrites:
         if push is None or push.commit <= self._replica.durable_commit:
             return None
         is_recent = self._runtime.now() < push.applied_at + limit_s
-        return (
-            push.last_dot
-            if is_recent and not self._replica_set.of(push.sender).place
-            else None
-        )
+        has_left = not self._replica_set.of(push.sender).place
+        return push.last_dot if is_recent and has_left else None
 
     def note_shown(self, vector: VersionVector) -> None:
-        """Record the writes that a peer has shown to a client in this node's place."""
+        """
+        Record the writes that a peer has shown to a client on behalf of this node.
+        """
         self._shown = join(self._shown, vector)
 
     def shown_by_peers(self) -> VersionVector:
-        """Return those writes for as long as this node commits some of them."""
+        """
+        Return the writes that peers have shown on behalf of this node, for as long as
+        this node still commits some of them.
+        """
         if self._shown:
             replica = self._replica
             if leq(meet(self._shown, replica.applied_vv), replica.durable.vv):
@@ -159,7 +164,8 @@ class SpeculativeWrites:
         """
         Return the writes of this node's store that a read at the primary must see.
 
-        Its own speculative push is left out, or all reads would wait for its disk.
+        The primary's own speculative push is left out, or all reads would wait for the
+        primary's disk.
         """
         has, push = self._replica.durable.closed, self.last_push
         is_last = push and push.sender == primary and has == push.after

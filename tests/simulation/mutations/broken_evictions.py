@@ -61,7 +61,7 @@ MUTATIONS = (
     Mutation(
         "R46",
         "a member stays bypassed until all are back",
-        "return rest if names",
+        "return remaining if names",
         "return bypass if names",
         "tests.protocol.test_absent_versions.EvictedTests."
         "test_record_ends_member_by_member",
@@ -85,7 +85,7 @@ MUTATIONS = (
     Mutation(
         "R46",
         "seals wait for absent members",
-        "self._drop_seals(found, absence.stable)",
+        "self._drop_seals(summaries, absence.stable)",
         "pass",
         "tests.protocol.test_absences.AbsenceTests.test_queue_leaves_nothing",
     ),

@@ -99,7 +99,7 @@ MUTATIONS = (
     Mutation(
         "R38",
         "a side yields before the other has its writes",
-        "if held and not held.isdisjoint(queue):",
+        "if held_back and not held_back.isdisjoint(queue):",
         "if False:",
         "tests.resp.test_heals.HealTests.test_backlog",
     ),

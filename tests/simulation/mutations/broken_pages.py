@@ -86,22 +86,24 @@ MUTATIONS = (
     Mutation(
         "R47",
         "the sweeper seals an empty page that is not stable",
-        "self._end_wait(key, key, join(*[v.upto for v in versions]), gone)",
+        "self._remove_or_defer(\n"
+        "                key, key, join(*[v.upto for v in versions]), unused\n"
+        "            )",
         "rows",
         "tests.protocol.test_pages.SweepTests.test_a_member_is_away",
     ),
     Mutation(
         "R47",
         "the sweeper skips a value with two trees",
-        "own = pages.at(path)",
-        "own = len(pages.trees) == 1 and pages.at(path)",
+        "at_path = pages.at(path)",
+        "at_path = len(pages.trees) == 1 and pages.at(path)",
         "tests.protocol.test_pages.SweepTests.test_two_trees_without_members",
     ),
     Mutation(
         "R47",
         "the sweeper seals a page without that of the other tree",
-        "gone += rows",
-        "self._seal(gone, None)",
+        "unused += rows",
+        "self._seal(unused, None)",
         "tests.protocol.test_pages.SweepTests.test_two_trees_hide_each_other",
     ),
     Mutation(

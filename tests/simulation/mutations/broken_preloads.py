@@ -8,8 +8,8 @@ MUTATIONS = (
     Mutation(
         "R8",
         "a replica applies a push whose preloaded value it has dropped",
-        ".completed(peer, request):",
-        ".completed(peer, request) or request:",
+        ".with_preloaded(peer, request):",
+        ".with_preloaded(peer, request) or request:",
         "tests.resp.test_large_values.PreloadTests.test_value_is_gone",
     ),
     Mutation(

@@ -78,7 +78,7 @@ MUTATIONS = (
     Mutation(
         "R8",
         "a rollback does not wait for the answers of peers",
-        "while made.is_under_way and",
+        "while speculation.is_under_way and",
         "while False and",
         "tests.protocol.test_speculation.FullDiskTests.test_one_holder_of_a_lock",
     ),
@@ -93,7 +93,7 @@ MUTATIONS = (
     Mutation(
         "R8",
         "a write has one copy after its failed commit",
-        "self._offer(made, self._peers())",
+        "self._offer(speculation, self._peers())",
         "pass",
         "tests.protocol.test_speculation.FullDiskTests.test_the_write_counts_once",
     ),

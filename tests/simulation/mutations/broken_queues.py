@@ -57,7 +57,7 @@ MUTATIONS = (
     Mutation(
         "R42",
         "the sweeper does not visit a deleted list",
-        "is_sequence:\n                    self._note(rows_of(version.key), vv)",
+        "is_sequence:\n                    self._schedule(rows_of(version.key), vv)",
         "is_sequence:",
         "tests.resp.test_lists.OneNodeTests.test_an_expired_list_frees_its_rows",
     ),

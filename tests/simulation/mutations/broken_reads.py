@@ -57,7 +57,7 @@ MUTATIONS = (
     Mutation(
         "R25",
         "the VV of a peer counts before this node covers it",
-        "in self._ahead if leq(had, mine)]:",
+        "in self._ahead if leq(had, own_vv)]:",
         "in self._ahead]:",
         History(
             "cut one=n0 other=n1 both=True; put node=n0; "
@@ -248,7 +248,7 @@ MUTATIONS = (
     Mutation(
         "R27",
         "a value is removed when it has expired by one clock",
-        "min([self._runtime.wall_us(), *told])",
+        "min([self._runtime.wall_us(), *clocks_us])",
         "self._runtime.wall_us()",
         History(
             "skew node=n0 seconds=3600; put_with_ttl node=n1 seconds=5; "

@@ -21,17 +21,15 @@ _LEAVES_SUM = """\
 _READ_L = """\
         self._lamport = max(self._lamport, payload.lamport) + 1
         vector = join("""
-_EMPTY_BASE = (
-    "base = asker if replica.holds_all else restrict(asker, sorted(durable.vv))"
-)
-_DIALS = "if name in members.peers and now - self._dialled.get(name, -1e9) >= wait:"
+_EMPTY_BASE = "base = peer_vv if replica.holds_all else restrict(peer_vv, actors)"
+_DIALS = "if name in members.peers and now - self._started_at.get(name, -1e9) >= wait:"
 
 MUTATIONS = (
     Mutation(
         "R13",
         "the delta of a proxy has no base (H5)",
         _EMPTY_BASE,
-        "base = asker if replica.holds_all else {}",
+        "base = peer_vv if replica.holds_all else {}",
         "tests.protocol.test_deltas.DeltaTests."
         "test_h05_a_late_delta_of_a_proxy_has_a_base_too",
         also=(
@@ -139,7 +137,7 @@ MUTATIONS = (
     Mutation(
         "R15",
         "a demoted node drops writes that other replicas lack",
-        "if self._covered() and self._replica.idle:",
+        "if self._replicas_have_all() and self._replica.idle:",
         "if members.replicas() and self._replica.idle:",
         History(
             "kill node=n0; advance milliseconds=5000; partition members=n2; "
@@ -160,7 +158,7 @@ MUTATIONS = (
     Mutation(
         "R16",
         "removed members are not told of their removal",
-        "if now >= self._next_unaware:",
+        "if now >= self._next_removed_at:",
         "if not now:",
         History(
             "partition members=n0,n1; view at=n0 target=n2; view at=n0 target=n3; "

@@ -26,7 +26,7 @@ MUTATIONS = (
     Mutation(
         "R15",
         "a delta that this node has not asked for ends the catching up",
-        "request.vectors, asked_s=None)",
+        "request.vectors, asked_s=None\n                )",
         "request.vectors, asked_s=float('inf'))",
         "tests.resp.test_catching_up.CatchingUpTests.test_late_delta",
     ),
@@ -265,7 +265,7 @@ MUTATIONS = (
     Mutation(
         "R39",
         "the primary leaves the first site in a rolling restart",
-        "        self.move(self._due_band())\n",
+        "        self.move(self._due_priority())\n",
         "",
         "tests.protocol.test_first_site.FirstSiteTests.test_a_rolling_restart",
     ),
@@ -287,7 +287,7 @@ MUTATIONS = (
     Mutation(
         "R38",
         "a side yields at once to a replica that has moved to the front",
-        " - _band(of(name).place) * BAND <=",
+        " - _priority(of(name).place) * PRIORITY_SIZE <=",
         " <=",
         "tests.protocol.test_first_site.FirstSiteTests.test_a_partition",
     ),

@@ -67,7 +67,7 @@ from twisted_kvs.storage.sqlite.store import SqliteStorage
 
 from .lost_writes import LostWrites
 
-SESSION_BITS = 48
+NUMBER_BITS = 48
 EXPIRED = 404
 """The status that refuses the next part because its snapshot was closed."""
 PART_TRIES = 3
@@ -76,7 +76,7 @@ PART_TRIES = 3
 
 
 @dataclass(slots=True)
-class _Session:
+class _Transfer:
     """The sender's state of a multi-part delta that a peer is fetching."""
 
     peer: Name
@@ -85,16 +85,16 @@ class _Session:
     """What the peer has already; the delta omits it."""
     cursor: Cursor | None
     index: int
-    touched: float
-    listed: Cursor | None = None
+    used_at: float
+    dots_cursor: Cursor | None = None
     """The cursor in the live dots of a full join (R10); None if none is left to
     list."""
-    last: PartAnswer | None = None
+    last_part: PartAnswer | None = None
     scale: int = 1
 
     @property
     def ended(self) -> bool:
-        return self.cursor is None and self.listed is None
+        return self.cursor is None and self.dots_cursor is None
 
 
 @define(eq=False, repr=False, slots=False)
@@ -112,14 +112,14 @@ class DeltaSender:
     _lost_writes: LostWrites
 
     def __attrs_post_init__(self) -> None:
-        self._sessions: dict[int, _Session] = {}
-        # Random, so that a peer cannot continue a delta at another process that uses
-        # this node's name, such as this node after a restart.
-        self._numbers = self._runtime.rng.getrandbits(SESSION_BITS)
+        self._transfers: dict[int, _Transfer] = {}
+        # The numbers start at random, so that a peer cannot continue a delta at another
+        # process that uses this node's name, such as this node after a restart.
+        self._last_number = self._runtime.rng.getrandbits(NUMBER_BITS)
 
     @property
     def sending(self) -> int:
-        return sum(not s.ended for s in self._sessions.values())
+        return sum(not s.ended for s in self._transfers.values())
 
     def offer_pulled(self, peer: Name, pull: Pull) -> Delta | None:
         """Make the delta that answers a peer's pull."""
@@ -147,7 +147,7 @@ class DeltaSender:
     def make(
         self,
         peer: Name,
-        asker: VersionVector,
+        peer_vv: VersionVector,
         *,
         one_part: bool,
         staged: VersionVector = EMPTY,
@@ -157,45 +157,46 @@ class DeltaSender:
         Make a delta of the durable versions that a peer lacks; a full join if the peer
         is behind this node's floor (R10).
 
-        :param asker: the version vector of the peer.
+        :param peer_vv: the version vector of the peer.
         :param one_part: return None if the delta does not fit into one part.
         :param staged: leave out the versions that this vector covers; the peer has them
             from an interrupted delta, see ``Pull``.
         :param scale: multiplies the limit for the bytes of a part.
-        :returns: the delta or its first part; None if it needs several parts, and these
-            are not wanted or too many such deltas are under way.
+        :returns: the delta or its first part; None if it needs several parts, and
+            ``one_part`` is set or too many such deltas are under way.
         """
         replica = self._replica
         durable = replica.durable
-        if leq(durable.vv, asker):
-            # Even an empty delta of a proxy needs a base: the asker may have lost data
+        if leq(durable.vv, peer_vv):
+            # Even an empty delta of a proxy needs a base: the peer may have lost data
             # since it asked (hole H5).
-            base = asker if replica.holds_all else restrict(asker, sorted(durable.vv))
+            actors = sorted(durable.vv)
+            base = peer_vv if replica.holds_all else restrict(peer_vv, actors)
             return self._delta(base, durable, [])
         self.forget_idle()
-        held = False
+        keeps_snapshot = False
         snapshot = self._storage.snapshot()
         try:
             state = snapshot.state
             frontier = replica.frontier_of(state)
             # The base of a proxy's delta has only its own actors (R13).
             whole = state.holds_all
-            base = asker if whole else restrict(asker, sorted(frontier.vv))
+            base = peer_vv if whole else restrict(peer_vv, sorted(frontier.vv))
             full = not leq(frontier.floor, base)
             known = join(base, staged)
-            if one_part and (full or self._are_many(snapshot, known)):
+            if one_part and (full or self._lacks_many(snapshot, known)):
                 return None
-            versions, cursor = self._list(snapshot, known, START, scale)
+            versions, cursor = self._missing_versions(snapshot, known, START, scale)
             if cursor is None and not full:
                 return self._delta(base, frontier, versions)
-            if one_part or not self._has_place(peer):
+            if one_part or not self._may_start_transfer(peer):
                 return None
-            held = True
+            keeps_snapshot = True
         finally:
-            if not held:
+            if not keeps_snapshot:
                 snapshot.close()
-        self._numbers += 1
-        self._sessions[self._numbers] = _Session(
+        self._last_number += 1
+        self._transfers[self._last_number] = _Transfer(
             peer,
             snapshot,
             known,
@@ -209,13 +210,14 @@ class DeltaSender:
         self._log.debug("sending {what} to {peer}, in parts", what=what, peer=peer)
         delta = self._delta(base, frontier, versions)
         folded = not snapshot.result.unfolded
-        return replace(delta, session=self._numbers, full=full, folded=folded)
+        return replace(delta, session=self._last_number, full=full, folded=folded)
 
-    def _are_many(self, snapshot: SqliteSnapshot, known: VersionVector) -> bool:
+    def _lacks_many(self, snapshot: SqliteSnapshot, known: VersionVector) -> bool:
         """
         Whether a peer lacks more versions than fit into a part, by their dots alone.
 
-        Else each exchange with a peer that is far behind would read a part in vain.
+        Without this check, each exchange with a peer that is far behind would read a
+        part in vain.
         """
         limit = self._runtime.settings.delta_part_versions_max
         gaps = [
@@ -225,11 +227,11 @@ class DeltaSender:
             return False
         return snapshot.live(START, dots_max=limit, listed=known)[1] is not None
 
-    def _has_place(self, peer: Name) -> bool:
+    def _may_start_transfer(self, peer: Name) -> bool:
         """
         Whether this node may start sending another multi-part delta.
 
-        At the limit, a delta is dropped that its receiver has probably given up: the
+        At the limit, a delta is dropped that its receiver has probably is_done up: the
         receiver has or asks for another one, or has not continued for
         ``gossip_progress_s``.  Of several such deltas the least recently used one goes.
         """
@@ -237,16 +239,16 @@ class DeltaSender:
         if self.sending < settings.delta_sessions_max:
             return True
         limit = self._runtime.now() - settings.gossip_progress_s
-        sending = {n: one for n, one in self._sessions.items() if not one.ended}
+        sending = {n: one for n, one in self._transfers.items() if not one.ended}
         receivers = [peer, *(one.peer for one in sending.values())]
         given_up = [
-            (session.touched, number)
-            for number, session in sending.items()
-            if receivers.count(session.peer) > 1 or session.touched < limit
+            (transfer.used_at, number)
+            for number, transfer in sending.items()
+            if receivers.count(transfer.peer) > 1 or transfer.used_at < limit
         ]
         if not given_up:
             return False
-        self._sessions.pop(min(given_up)[1]).snapshot.close()
+        self._transfers.pop(min(given_up)[1]).snapshot.close()
         return True
 
     def next_part(self, peer: Name, asked: NextPart) -> PartAnswer | Refused:
@@ -254,56 +256,56 @@ class DeltaSender:
         Return the next part of a multi-part delta, or the last one again for a retry.
         """
         self.forget_idle()
-        session = self._sessions.get(asked.session)
-        if session is None or session.peer != peer:
+        transfer = self._transfers.get(asked.session)
+        if transfer is None or transfer.peer != peer:
             return Refused(EXPIRED, "this delta has expired; pull again")
-        session.touched = self._runtime.now()
-        if session.last is not None and asked.index == session.index:
-            return session.last
-        if asked.index != session.index + 1 or session.ended:
+        transfer.used_at = self._runtime.now()
+        if transfer.last_part is not None and asked.index == transfer.index:
+            return transfer.last_part
+        if asked.index != transfer.index + 1 or transfer.ended:
             return Refused(400, f"part {asked.index} is out of turn; pull again")
         try:
-            part = self._part(session, asked.listed)
+            part = self._part(transfer, asked.listed)
         except SnapshotLost as error:
             self._log.warn(
                 "stopped sending data to {peer}, which will ask again: {error}",
                 peer=peer,
                 error=error,
             )
-            del self._sessions[asked.session]
+            del self._transfers[asked.session]
             return Refused(EXPIRED, str(error))
-        session.index += 1
-        session.last = part
+        transfer.index += 1
+        transfer.last_part = part
         if not part.more:
-            session.snapshot.close()
+            transfer.snapshot.close()
         return part
 
-    def _part(self, session: _Session, listed: VersionVector) -> PartAnswer:
+    def _part(self, transfer: _Transfer, listed: VersionVector) -> PartAnswer:
         """Return the next part: first versions, then, in a full join, the live dots."""
-        if session.cursor is not None:
-            versions, session.cursor = self._list(
-                session.snapshot, session.known, session.cursor, session.scale
+        if transfer.cursor is not None:
+            versions, transfer.cursor = self._missing_versions(
+                transfer.snapshot, transfer.known, transfer.cursor, transfer.scale
             )
-            return PartAnswer(versions=versions, more=not session.ended)
-        assert session.listed is not None
+            return PartAnswer(versions=versions, more=not transfer.ended)
+        assert transfer.dots_cursor is not None
         dots_max = self._runtime.settings.delta_part_dots_max
-        live, session.listed = session.snapshot.live(
-            session.listed, dots_max=dots_max, listed=listed
+        live, transfer.dots_cursor = transfer.snapshot.live(
+            transfer.dots_cursor, dots_max=dots_max, listed=listed
         )
-        return PartAnswer(versions=[], more=not session.ended, live=live)
+        return PartAnswer(versions=[], more=not transfer.ended, live=live)
 
     def forget_idle(self) -> None:
         """Close the snapshots that their receivers have stopped fetching."""
         limit = self._runtime.now() - self._runtime.settings.delta_session_idle_s
-        for number in [n for n, s in self._sessions.items() if s.touched < limit]:
-            self._sessions.pop(number).snapshot.close()
+        for number in [n for n, s in self._transfers.items() if s.used_at < limit]:
+            self._transfers.pop(number).snapshot.close()
 
     def stop(self) -> None:
-        for session in self._sessions.values():
-            session.snapshot.close()
-        self._sessions.clear()
+        for transfer in self._transfers.values():
+            transfer.snapshot.close()
+        self._transfers.clear()
 
-    def _list(
+    def _missing_versions(
         self, snapshot: SqliteSnapshot, base: VersionVector, after: Cursor, scale: int
     ) -> tuple[list[Version], Cursor | None]:
         settings = self._runtime.settings
@@ -478,10 +480,10 @@ class DeltaReceiver:
 
     async def _resume(self, peer: Name, stage: Stage) -> Delta:
         """
-        Resume a multi-part delta whose snapshot has expired: ask for the rest, from a
-        new snapshot of the sender.
+        Resume a multi-part delta whose snapshot has expired: ask for the remaining
+        versions, from a new snapshot of the sender.
 
-        :raises PeerError: if the sender does not give it.
+        :raises PeerError: if the sender does not send them.
         """
         base, staged = self.replica.durable.vv, dict(stage.staged)
         answer = await self._ask_for(
@@ -536,13 +538,14 @@ class Pulls:
     standing: OwnStanding
     _: KW_ONLY
     messenger: Messenger
+    polls: Polls
     delta_receiver: DeltaReceiver
 
     def __post_init__(self) -> None:
         self._running: dict[Name, list[Deferred[bool]]] = {}
         self._queued: dict[Name, list[Deferred[bool]]] = {}
         self.pulls = 0
-        self.turn = SiteFetchLock(self.runtime, self.members, self.messenger)
+        self.site_lock = SiteFetchLock(self.runtime, self.members, self.messenger)
 
     @property
     def receiving(self) -> bool:
@@ -558,8 +561,8 @@ class Pulls:
 
         :param large: whether a peer at another site has just withheld a large delta.
         :returns: fires with True if asking the peer again is useless for now: it sent
-            all that it has, or cannot be reached.  Fires with False if it or this node
-            was busy with a delta in parts.  Never fails.
+            all that it has, or cannot be reached.  Fires with False if the peer or this
+            node was busy with a delta in parts.  Never fails.
         """
         waiter: Deferred[bool] = Deferred()
         if peer in self._running:
@@ -602,50 +605,56 @@ class Pulls:
         )
         return False
 
-    def _finished(self, given: bool, peer: Name, connect_s: float) -> None:
+    def _finished(self, is_done: bool, peer: Name, connect_s: float) -> None:
         waiters = self._running.pop(peer)
         queued = self._queued.pop(peer, None)
         if queued:
             self._start(peer, queued, connect_s)
         for waiter in waiters:
             if not waiter.called:
-                waiter.callback(given)
+                waiter.callback(is_done)
 
     async def _pull(self, peer: Name, connect_s: float, *, large: bool) -> bool:
         if not crosses_sites(self.members, peer):
             return bool(await self._ask(peer, connect_s, one_part=self.receiving))
-        given = None if large else await self._ask(peer, connect_s, one_part=True)
-        return await self._pull_in_turn(peer) if given is None else given
+        is_done = None if large else await self._ask(peer, connect_s, one_part=True)
+        return await self._pull_with_lock(peer) if is_done is None else is_done
 
-    async def _pull_in_turn(self, peer: Name) -> bool:
-        """Pull missing writes within this site, then the rest from another (R41)."""
+    async def _pull_with_lock(self, peer: Name) -> bool:
+        """
+        Pull missing writes within this site, then the remaining ones from the peer's
+        site (R41).
+        """
         settings = self.runtime.settings
         connect_s = settings.gossip_connect_s
-        if not await self.turn.take():
+        if not await self.site_lock.take():
             return False
         try:
             for name in neighbours(self.members):
                 await self.pull(name, connect_s=connect_s)
             if self.receiving:
                 return False
-            # On a thin link even the first part may take seconds.
+            # Over a slow network even the first part may take seconds.
             total_s = settings.gossip_total_s
             return bool(
                 await self._ask(peer, connect_s, one_part=False, total_s=total_s)
             )
         finally:
-            self.turn.release()
+            self.site_lock.release()
 
     async def _ask(
         self, peer: Name, connect_s: float, *, one_part: bool, total_s: float = 0.0
     ) -> bool | None:
-        """Pull once; return as ``pull`` fires, or None if the delta was withheld."""
+        """
+        Pull once; return the result that ``pull`` describes, or None if the peer has
+        withheld the delta.
+        """
         replica, messenger = self.replica, self.messenger
         if not replica.holds_all:
             return True
         asked_at = self.runtime.moment()
         try:
-            answer = await self.delta_receiver.polls.ask(
+            answer = await self.polls.ask(
                 peer,
                 Pull(
                     header=messenger.header(),

@@ -5,7 +5,7 @@ more (R28).
 Their node has lost its disk, or was removed while it was partitioned.  A replica gives
 them up, so that reads and compaction do not wait for them forever.  It records a *cut*
 for each actor: the last counter before the lost writes.  If a node returns with writes
-above a cut, it writes *copies* of them under new dots.
+above a cut, it writes copies of them under new dots.
 
 Rule: R28, lost writes.
 """
@@ -63,13 +63,13 @@ class LostWrites:
     standing: OwnStanding
 
     def __post_init__(self) -> None:
-        self._read: VersionVector = EMPTY
+        self._awaited_by_reads: VersionVector = EMPTY
         """The writes that reads have waited for in vain, as the join of their causal
         payloads.  They are declared lost if no member has them."""
-        self._named: tuple[float, VersionVector] | None = None
+        self._awaited: tuple[float, VersionVector] | None = None
         """A time, and the vector of all writes that members and clients had heard of by
         then; None unless this node lacks one of those writes."""
-        self._writing = False
+        self._is_copying = False
         """Whether this node is writing copies."""
         self._copied: _Copied | None = None
         """The finished copies, while this node waits for other replicas to get them."""
@@ -83,7 +83,7 @@ class LostWrites:
         Record the causal payload of a read that waited in vain, so that its missing
         writes can be given up as lost.  The vector must be causally closed.
         """
-        self._read = join(self._read, vector)
+        self._awaited_by_reads = join(self._awaited_by_reads, vector)
 
     def learn(self, peer: Name, cuts: VersionVector) -> bool:
         """
@@ -95,7 +95,7 @@ class LostWrites:
         known = self.replica.cuts
         self.replica_set.of(peer).heard_cuts(cuts)
         known.hear(cuts)
-        self._take_over()
+        self._adopt_cuts()
         return known.known == cuts
 
     def notice_clash(self, peer: Name, vv: VersionVector) -> None:
@@ -118,47 +118,48 @@ class LostWrites:
             self.replica.cuts.hear(clashes)
             self._has_clashed = True
 
-    def _take_over(self) -> None:
+    def _adopt_cuts(self) -> None:
         """Adopt the cuts of peers, after copying the versions above them, if any."""
         replica = self.replica
         cuts, vv = replica.cuts, replica.applied.vv
-        if cuts.settled or self._writing:
+        if cuts.settled or self._is_copying:
             return
-        self._write_below_cuts()
+        self._leave_cut_actor()
         if leq(vv, below(vv, cuts.new)):
             cuts.take_over()
             self.committer.kick()
         elif self._copied is not None and self._copied.cuts is cuts.heard:
             self._finish(self._copied)
-        elif self._leads():
-            self._writing = True
-            ensureDeferred(self._write_again()).addBoth(self._ended)
+        elif self._is_copier():
+            self._is_copying = True
+            ensureDeferred(self._write_copies()).addBoth(self._ended)
 
-    def _write_below_cuts(self) -> None:
+    def _leave_cut_actor(self) -> None:
         """
-        Take a new incarnation if the present one has a cut: peers would ignore it.
+        Take a new incarnation if the present one has a cut, because peers would ignore
+        its further writes.
         """
         replica = self.replica
         if any(actor in replica.cuts.heard for actor in all_actors(replica.actor)):
             replica.take_incarnation(self.runtime.rng)
 
-    def _leads(self) -> bool:
+    def _is_copier(self) -> bool:
         """
         Return whether this node is the one that copies writes which several replicas
-        still have.  If each of them did, there would be as many copies.
+        still have.  Otherwise each of these replicas would write its own copies.
         """
         replica_set, members = self.replica_set, self.members
         known = self.replica.cuts.known
         if self._has_clashed or not members.is_replica or members.removed:
             return True
-        alike = [
+        same_cuts = [
             name
             for name in members.replicas()
             if name == members.me or replica_set.of(name).cuts == known
         ]
-        return min(alike, key=name_order) == members.me
+        return min(same_cuts, key=name_order) == members.me
 
-    async def _write_again(self) -> None:
+    async def _write_copies(self) -> None:
         """Copy all versions above the new cuts; ``_finish`` then adopts the cuts."""
         replica, committer = self.replica, self.committer
         if committer.full or committer.result.unfolded or replica.antichains.validating:
@@ -202,7 +203,7 @@ class LostWrites:
             self.committer.kick()
 
     def _ended(self, result: Failure | None) -> None:
-        self._writing = False
+        self._is_copying = False
         if isinstance(result, Failure) and result.check(DiskFull) is None:
             self._log.failure(
                 "internal error while writing again; trying once more", failure=result
@@ -210,7 +211,7 @@ class LostWrites:
 
     def beat(self) -> None:
         """Give up the writes that no member has; call in every round of gossip."""
-        self._take_over()
+        self._adopt_cuts()
         replica, now = self.replica, self.runtime.now()
         if not (
             self.standing.level is Standing.SERVING
@@ -219,18 +220,20 @@ class LostWrites:
             # A new, empty node may yet be added to the cluster that has the writes.
             and (self.members.view or replica.durable.vv)
         ):
-            self._named = None
+            self._awaited = None
             return
-        if self._named is None or leq(self._named[1], replica.durable.vv):
+        if self._awaited is None or leq(self._awaited[1], replica.durable.vv):
             # Fix the set of writes now: later ones may be on their way, and must wait.
-            named = self._all_named()
-            self._named = None if leq(named, replica.durable.vv) else (now, named)
+            heard_of = self._all_heard_of()
+            self._awaited = (
+                None if leq(heard_of, replica.durable.vv) else (now, heard_of)
+            )
             return
-        if not self._is_lost(self._named[0]):
+        if not self._is_lost(self._awaited[0]):
             return
         vv = replica.applied.vv
-        lost = replica.give_up(self._named[1])
-        self._write_below_cuts()
+        lost = replica.give_up(self._awaited[1])
+        self._leave_cut_actor()
         self.given_up += sum(n - vv.get(actor, 0) for actor, n in lost.items())
         stored = self.committer.durable(replica.last_commit)
         stored.addCallbacks(lambda _: self.standing.announce(), lambda _: None)
@@ -248,14 +251,14 @@ class LostWrites:
             self.given_up,
         )
 
-    def _all_named(self) -> VersionVector:
+    def _all_heard_of(self) -> VersionVector:
         """
         Return the causally closed vector of all writes that a member, or a client of
         this node, has heard of.
         """
         peers = sorted(self.members.peers)
-        named = [self.replica_set.of(peer).named for peer in peers]
-        return join(self.replica.durable.clock, self._read, *named)
+        heard_of = [self.replica_set.of(peer).heard_of for peer in peers]
+        return join(self.replica.durable.clock, self._awaited_by_reads, *heard_of)
 
     def _is_lost(self, since: float) -> bool:
         """
@@ -264,10 +267,10 @@ class LostWrites:
 
         :param since: when this node noted that they are missing.
         """
-        replica_set, members, mine = (
+        replica_set, members, vv = (
             self.replica_set,
             self.members,
-            self.replica.durable,
+            self.replica.durable.vv,
         )
         if any(replica_set.of(peer).hears_double for peer in members.peers):
             return False  # This node cannot ask the other process under its name.
@@ -275,8 +278,6 @@ class LostWrites:
         due = max(since, members.last_loss) + self.runtime.settings.lost_after_s
         return (
             self.runtime.now() >= due
-            and all(
-                replica_set.of(p).stored.until(mine.vv)[0] >= due for p in members.peers
-            )
-            and all(leq(replica_set.of(name).vv, mine.vv) for name in members.leavers())
+            and all(replica_set.of(p).stored.until(vv)[0] >= due for p in members.peers)
+            and all(leq(replica_set.of(name).vv, vv) for name in members.leavers())
         )

@@ -2,12 +2,12 @@
 Joining a cluster: a new node asks its seeds, the members named by ``KVS_JOIN``, to add
 it (R37).
 
-A *founder* is a node that ``VIEW`` names.  Without a stored view it cannot tell a new
-cluster from one that has grown since, so it asks its seeds, too.
+A node that ``VIEW`` names may found the cluster.  Without a stored view it cannot tell
+a new cluster from one that has grown since, so it asks its seeds, too.
 
-Invariant: a joining node gives itself a view only if it is a founder, and every seed
-has answered that it has none.  Otherwise a member adds it, as for ``update_view``, and
-the view arrives with a message of that member.
+Invariant: a joining node gives itself a view only if ``VIEW`` names it, and every seed
+has answered that it has no view.  Otherwise a member adds it, as for ``update_view``,
+and the view arrives with a message of that member.
 
 Rule: R37, nodes that join by themselves.
 """
@@ -59,7 +59,7 @@ class SeedJoin:
     members: Members
     _: KW_ONLY
     first_view: View
-    """The option VIEW; empty unless this node is a founder."""
+    """The option VIEW; empty unless it names this node."""
     view_changes: ViewChanges
     standing: OwnStanding
     messenger: Messenger
@@ -90,7 +90,7 @@ class SeedJoin:
         contains none of them.
         """
         view, seeds = self.members.view, self.members.seeds.names
-        # The seeds of a founder may be nodes that have yet to join.
+        # If VIEW is set, the seeds may be nodes that have yet to join.
         if view and seeds and not (self.first_view or any(map(view.knows, seeds))):
             self._log.warn(
                 "KVS_JOIN is ignored, as this node has stored the view of a cluster "
@@ -132,7 +132,7 @@ class SeedJoin:
                 problem = await self._join_through(seed)
                 if not self.members.joining or self.is_stopping():
                     break
-                self._report(seed, problem)
+                self._log_problem(seed, problem)
             else:
                 if {*self._problems.values()} == {_NO_CLUSTER}:
                     self._found_cluster()
@@ -162,12 +162,13 @@ class SeedJoin:
         return f"its view has not arrived; does another process use the name {me}?"
 
     async def _is_joining(self, seed: Name) -> bool:
-        """Whether a seed has no view, and is no store of its own either."""
+        """Whether a seed has no view, and does not run as a cluster of one either."""
         answer = await self._ask(seed, Hello(self.messenger.header()))
         return (
             isinstance(answer, HelloAnswer)
             and answer.header.standing is Standing.LAGGING
-            # An answer without vectors means the view of this node.
+            # An answer without vectors means that the seed has the same, empty view as
+            # this node.
             and not (answer.vectors and answer.vectors.view)
         )
 
@@ -187,7 +188,7 @@ class SeedJoin:
             seed, request, connect_s=connect_s, total_s=connect_s + settings.request_s
         )
 
-    def _report(self, seed: Name, problem: str) -> None:
+    def _log_problem(self, seed: Name, problem: str) -> None:
         now = self.runtime.now()
         is_new = problem != self._problems.get(seed)
         if is_new or now - self._logged_at[seed] >= LOG_AGAIN_S:

@@ -1,9 +1,10 @@
 """
 The compaction that goes on while members are away, without them (R46).
 
-An absent member may have any version, so all that a join can need stays.  Seals go, and
-the bytes of expired plain values.  The tombstones of evicted plain values stay until
-they exceed their budget; then a filter of their keys takes their place.
+An absent member may have any version, so everything stays that a merge with its
+versions can need.  Seals are dropped, and so are the bytes of expired plain values.
+The tombstones of evicted plain values stay until they exceed their budget; then a Bloom
+filter of their keys replaces them.
 
 Rules: R6, knowledge, applied and durable; R9, delete; R12, stable; R46, absent members.
 """
@@ -59,7 +60,7 @@ class Absence(NamedTuple):
 
 @define(eq=False, repr=False, slots=False)
 class AbsenceCompaction:
-    """Removes what no join with the versions of absent members can need."""
+    """Removes what no merge with the versions of absent members can need."""
 
     _log = Logger()
 
@@ -78,20 +79,20 @@ class AbsenceCompaction:
         self._dead: frozenset[Name] = frozenset()
         self._bypassed_at: dict[Name, float] = {}
         """When this process last forgot evictions without each member."""
-        self._begin()
+        self._reset()
 
-    def _begin(self) -> None:
+    def _reset(self) -> None:
         self._actor = self._replica.actor
-        self._freed = Expiry(EMPTIED, END)
-        self._walked: VersionVector = EMPTY
-        self._forgotten: VersionVector = EMPTY
+        self._freed_until = Expiry(EMPTIED, END)
+        self._scanned: VersionVector = EMPTY
+        self._sealed_until: VersionVector = EMPTY
         self._filter: bytearray | None = None
         self._were_sealed = False
         self._evicted_bytes = self._evicted_us = 0
-        """The size of the tombstones of evictions between ``_forgotten`` and
-        ``_walked``, and their latest timestamp."""
+        """The size of the tombstones of evictions between ``_sealed_until`` and
+        ``_scanned``, and their latest timestamp."""
 
-    def note(self, dead: frozenset[Name]) -> None:
+    def note_dead(self, dead: frozenset[Name]) -> None:
         """Note the members that are believed dead; call it in every round of gossip."""
         self._dead = dead
 
@@ -99,7 +100,7 @@ class AbsenceCompaction:
         """Drop the progress that a new pass cannot build on."""
         # Under a new actor, earlier slices may have been rolled back (R6).
         if not self._dead or self._actor != self._replica.actor:
-            self._begin()
+            self._reset()
 
     def slices(self, absence: Absence, *, seals: bool) -> Iterator[int]:
         """
@@ -111,29 +112,33 @@ class AbsenceCompaction:
             yield from self._free_expired(absence)
         settings, storage = self._runtime.settings, self._storage
         budget = self._cap // EVICTIONS_SHARE or settings.tombstone_bytes_min
-        # Not for a few: each dropped seal makes the members return by a full join.
+        # Keep the seals while they are few: once one is dropped, the absent members
+        # need a full join to return.
         are_many = storage.usage.tombstones > min(budget, settings.tombstone_bytes_min)
         wanted = absence.stable if are_many else EMPTY
-        for upto, found in outlines_between(storage.by_counter, self._walked, wanted):
-            self._drop_seals(found, absence.stable)
+        for upto, summaries in outlines_between(
+            storage.by_counter, self._scanned, wanted
+        ):
+            self._drop_seals(summaries, absence.stable)
             if self._cap:
-                self._remember(evictions := self._evictions(found, absence.stable))
+                self._remember(evictions := self._evictions(summaries, absence.stable))
                 self._evicted_bytes += usage_of(evictions).tombstones
-            self._walked = join(self._walked, upto)
-            yield len(found)
+            self._scanned = join(self._scanned, upto)
+            yield len(summaries)
         is_over = min(self._evicted_bytes, storage.usage.tombstones) > budget
         peers = map(self._replica_set.of, self._members.peers - absence.members)
         if seals and is_over:
             self._record(absence, budget)
-            for _, found in outlines_between(
-                storage.by_counter, self._forgotten, self._walked
+            for _, summaries in outlines_between(
+                storage.by_counter, self._sealed_until, self._scanned
             ):
-                evictions = self._evictions(found, self._walked)
+                evictions = self._evictions(summaries, self._scanned)
                 seal(self._replica, [one.key for one in evictions])
-                yield len(found)
-            self._forgotten, self._evicted_bytes = self._walked, 0
+                yield len(summaries)
+            self._sealed_until, self._evicted_bytes = self._scanned, 0
         elif self._were_sealed and not seals and any(one.bypass for one in peers):
-            # A returning member may meet this replica first.
+            # Store the record here, too: a returning member may meet this replica
+            # first.
             self._record(absence, budget)
 
     def committed(self, commit: Commit) -> None:
@@ -142,7 +147,8 @@ class AbsenceCompaction:
             self._count_freed_early(commit)
         if self._dead:
             self._rewind(commit)
-        # Another replica may have forgotten evictions.
+        # If another replica has sealed the tombstones of evictions, remember their
+        # keys.
         if self._dead and self._cap and (gone := commit.removed):
             sealed = {one.key for one in commit.insert if one.is_seal}
             evictions = [v for v in gone if v.key in sealed and is_evicting(v)]
@@ -160,19 +166,23 @@ class AbsenceCompaction:
     def _rewind(self, commit: Commit) -> None:
         """Let the scan return to the values that arrive after their expiry."""
         if commit.validate is not None:
-            self._freed = Expiry(EMPTIED, END)
+            self._freed_until = Expiry(EMPTIED, END)
         for one in commit.insert:
-            is_late = EMPTIED < one.expires <= self._freed.expires
+            is_late = EMPTIED < one.expires <= self._freed_until.expires
             if is_late and len(one.value or b"") >= FREED_BYTES_MIN:
-                self._freed = Expiry(one.expires - 1, END)
+                self._freed_until = Expiry(one.expires - 1, END)
 
     def _free_expired(self, absence: Absence) -> Iterator[int]:
         replica, storage = self._replica, self._storage
         passed_us = int(min(absence.passed_us, *map(self._clock_us, absence.members)))
         while replica.may_seal and (
-            due := [v for v in storage.by_expiry(self._freed) if v.expires <= passed_us]
+            due := [
+                v
+                for v in storage.by_expiry(self._freed_until)
+                if v.expires <= passed_us
+            ]
         ):
-            self._freed = Expiry(due[-1].expires, due[-1].cursor)
+            self._freed_until = Expiry(due[-1].expires, due[-1].cursor)
             large = {one.key: None for one in due if one.length >= FREED_BYTES_MIN}
             self.free(list(large), passed_us)
             yield len(due)
@@ -184,25 +194,27 @@ class AbsenceCompaction:
 
     def free(self, keys: list[str], passed_us: int) -> list[Version]:
         """Free the space of the expired values among ``keys``; return the writes."""
-        # With a clock that is ahead, this would evict them without a vote.
+        # Skip majority keys: a clock that is ahead would remove them without a vote.
         if majority := self._replica.majority_writes:
             keys = [key for key in keys if key not in majority.keys]
-        made = free_expired(self._replica, keys, passed_us)
-        self._committer.expect(made)
-        return made
+        writes = free_expired(self._replica, keys, passed_us)
+        self._committer.expect(writes)
+        return writes
 
-    def _drop_seals(self, found: list[VersionSummary], stable: VersionVector) -> None:
-        keys = {one.key: None for one in found if one.ts == SEAL_TS}
+    def _drop_seals(
+        self, summaries: list[VersionSummary], stable: VersionVector
+    ) -> None:
+        keys = {one.key: None for one in summaries if one.ts == SEAL_TS}
         self._replica.drop_seals(list(keys), stable)
 
     def _evictions(
-        self, found: list[VersionSummary], upto: VersionVector
+        self, summaries: list[VersionSummary], upto: VersionVector
     ) -> list[Version]:
         """Return the winners of the keys that have only evictions below ``upto``."""
         antichains = self._replica.antichains
         keys = {
             one.key: None
-            for one in found
+            for one in summaries
             if one.ts != SEAL_TS and not is_internal(one.key) and not one.length
         }
         antichains.prepare(keys)
@@ -221,7 +233,7 @@ class AbsenceCompaction:
             )
             self._filter = bytearray(self._replica.forgotten or size)
         for one in evictions:
-            # That of a CRDT hides no write.
+            # The eviction of a CRDT hides no write, and needs no entry.
             if one.evicted and self._filter is not None:
                 add_key(self._filter, one.key)
                 self._evicted_us = max(self._evicted_us, one.ts)
@@ -253,7 +265,8 @@ class AbsenceCompaction:
     def unheard(self, bypass: DroppedEvictions) -> DroppedEvictions | None:
         """
         Return the record without the members that have reported since they were
-        bypassed: this node has all that those wrote meanwhile.  None if none is left.
+        bypassed: this node has all writes that those members writes meanwhile.  Return
+        None if no member is left.
         """
         names = [
             name
@@ -263,5 +276,5 @@ class AbsenceCompaction:
             <= self._bypassed_at.get(name, -inf)
         ]
         had = {a: n for a, n in bypass.had.items() if actor_name(a) in names}
-        rest = DroppedEvictions(members=names, had=had, until_us=bypass.until_us)
-        return rest if names else None
+        remaining = DroppedEvictions(members=names, had=had, until_us=bypass.until_us)
+        return remaining if names else None

@@ -4,9 +4,9 @@ Compaction: garbage collection of tombstones and of the pasts of stable versions
 
 A write is stable when every member has reported that it has it.
 
-A pass starts every few seconds; see ``compaction_pass.py``.  A member that is away
-blocks compaction, on purpose: it must still learn what was deleted.  ``absences.py``
-has what goes on without it.
+A pass starts every few seconds; see ``store_pass.py``.  A member that is away blocks
+compaction, on purpose: it must still learn what was deleted.  ``absence.py`` has the
+compaction that goes on without that member.
 
 Rules: R9, delete; R12, stable; R20, retired actors; R27, expiry; R28, lost writes;
 R34, garbage collection in CRDTs.
@@ -81,7 +81,7 @@ class Compactor:
 
     def __attrs_post_init__(self) -> None:
         """Do nothing before the first ``beat``."""
-        self._next = self._next_retiring = self._backoff_ends = 0.0
+        self._next_pass_at = self._next_retiring_at = self._backoff_ends = 0.0
         self._backoff_seals = 0
         """The backoff ends early when this many seals of other nodes have arrived."""
         self._running = False
@@ -90,7 +90,7 @@ class Compactor:
             self._replica,
             self._committer,
             self._storage,
-            lambda: self._passes.able and self._seals(),
+            lambda: self._passes.may_run and self._writes_seals(),
         )
         self.keep_pace = self._passes.keep_pace
         self._unreported: dict[Name, tuple[VersionVector, float]] = {}
@@ -104,7 +104,7 @@ class Compactor:
         self.doubted = 0
         """How many CRDT versions may have had increments or members ignored in a merge,
         because they were older than the history that their keys still had (R34)."""
-        self._holds = False
+        self._keeps_removals = False
 
     @property
     def compacted(self) -> int:
@@ -129,7 +129,8 @@ class Compactor:
         peers = [of(peer) for peer in sorted(members.peers - absent)]
         # A member may have fetched a removed node's writes after its last report.
         reported_at = min((peer.reported_at for peer in peers), default=None)
-        # Even if that node knows of its removal: with an old disk it would write again.
+        # So nothing is stable until then, even if that node knows of its removal: with
+        # an old disk it would write again.
         if members.leaving(reported_at):
             return EMPTY
         return stable(vv, [peer.report for peer in peers])
@@ -138,7 +139,8 @@ class Compactor:
         """
         Return the members that block compaction, and for how many seconds.
 
-        Such a member has not reported writes that have been durable here for that long.
+        Such a member has not reported writes that have been durable here for that
+        overdue.
         """
         now = self._runtime.now()
         return {
@@ -181,21 +183,22 @@ class Compactor:
         self._note_blocking_members()
         self._note_missing_writes()
         self._messenger.share_generation()
-        self._tell_editor()
-        self.absences.note(dead := self._members.peers - self._members.alive())
+        self._update_editor()
+        self.absences.note_dead(dead := self._members.peers - self._members.alive())
         now = self._runtime.now()
-        if self._running or self._passes.stopped or now < self._next:
+        if self._running or self._passes.stopped or now < self._next_pass_at:
             return
-        self._next = now + self._runtime.settings.compact_interval_s
-        if not self._passes.able:
+        self._next_pass_at = now + self._runtime.settings.compact_interval_s
+        if not self._passes.may_run:
             return
-        seals, passed_us, absence = self._seals(), self._passed_us(), None
+        seals, passed_us, absence = self._writes_seals(), self._passed_us(), None
         self.absences.prepare()
         if not dead.isdisjoint(self.blocked_by()):
             absence = Absence(dead, self._stable_without(dead), self._passed_us(dead))
         if self._passes.received_seals > self._backoff_seals:
             self._backoff_ends = 0.0
-        # An absent member keeps the stable vector still, so no key is read again.
+        # No backoff is needed while a member is absent: the stable vector stands still,
+        # so no key is read again.
         if absence is None and now < self._backoff_ends:
             return
         last = self._storage.expiring(Expiry(passed_us + 1, START), versions_max=1)
@@ -206,12 +209,12 @@ class Compactor:
             # Retire also under constant writes: each restart leaves an actor behind.
             self._retire(goal.stable)
             self.rows.start(goal.stable, absence)
-        if goal == self._passes.done:
+        if goal == self._passes.last_goal:
             return
         self._running = True
         ensureDeferred(self._pass(goal, passed_us)).addBoth(self._ended)
 
-    def _tell_editor(self) -> None:
+    def _update_editor(self) -> None:
         """
         Tell the CRDT editor which metadata it may garbage-collect, and log the CRDT
         versions whose changes a merge may have ignored (R34).
@@ -221,8 +224,8 @@ class Compactor:
         kept_from_us = self._kept_from_us()
         passed_us, kept = self._passed_us(), self._runtime.settings.writers_kept
         editor.learn(Forgettable(stable_vv, passed_us, kept_from_us, ended, kept))
-        if self._holds != (holds := kept_from_us < COUNTER_MAX):
-            self._holds, self._passes.done = holds, None
+        if self._keeps_removals != (keeps_removals := kept_from_us < COUNTER_MAX):
+            self._keeps_removals, self._passes.last_goal = keeps_removals, None
         if dots := editor.take_doubted():
             self.doubted += len(dots)
             self._log.warn(
@@ -247,7 +250,7 @@ class Compactor:
     def _lacks_last_writes(self) -> bool:
         """
         Whether a node removed in the last day has writes that this replica lacks; CRDTs
-        then keep the history needed to merge those.
+        then keep the history needed to merge those writes.
         """
         members, replica = self._members, self._replica
         since = self._runtime.now() - self._runtime.settings.removed_dial_s
@@ -288,20 +291,20 @@ class Compactor:
         replica, now = self._replica, self._runtime.now()
         peers = [self._replica_set.of(peer) for peer in sorted(self._members.peers)]
         actors = [replica.actor, *(peer.actor for peer in peers if peer.actor)]
-        if now < self._next_retiring or len(actors) <= len(peers):
+        if now < self._next_retiring_at or len(actors) <= len(peers):
             return
         applied, durable = replica.applied, replica.durable
         writing = {one for actor in actors for one in all_actors(actor)}
-        over = may_retire(
+        ended_actors = may_retire(
             durable.vv, clock=applied.clock, stable=stable_vv, writing=writing
         )
-        retired = applied.retired.retire(over)
+        retired = applied.retired.retire(ended_actors)
         if retired is not applied.retired:
-            self._next_retiring = now + self._runtime.settings.retire_interval_s
+            self._next_retiring_at = now + self._runtime.settings.retire_interval_s
             replica.retire(retired)
             self._committer.kick()
 
-    def _seals(self) -> bool:
+    def _writes_seals(self) -> bool:
         """
         Whether this node writes the seals: the replica with the lowest name does, once
         it has caught up (R9).
@@ -317,11 +320,11 @@ class Compactor:
         """
         Return a time that the wall clocks of all but ``absent`` have passed (R27).
         """
-        told = [
+        clocks_us = [
             self._replica_set.of(peer).wall_us
             for peer in sorted(self._members.peers - absent)
         ]
-        return min([self._runtime.wall_us(), *told])
+        return min([self._runtime.wall_us(), *clocks_us])
 
     async def _pass(self, goal: CompactionGoal, passed_us: int) -> None:
         runtime, passes = self._runtime, self._passes
@@ -331,7 +334,8 @@ class Compactor:
         view, kept_us = self._members.view, self._kept_from_us()
 
         def valid() -> bool:
-            # The goal and the times do not account for a node that is new or back.
+            # The pass must end if a member is new or back: the goal and the times do
+            # not account for that member.
             return (
                 self._members.view == view
                 and self._kept_from_us() >= kept_us
@@ -379,31 +383,34 @@ class Compactor:
             wanted = self._missing.get(actor)
             if wanted is None or vv.get(actor, 0) >= wanted[0]:
                 self._missing[actor] = clock[actor], now
-        long = self._missing_for(self._runtime.settings.compact_held_told_s)
-        # A large batch may take that long to arrive.
+        overdue = self._missing_for(self._runtime.settings.compact_held_told_s)
+        # Leave out the writes that a live member has: a large batch may take that long
+        # to arrive.
         had = join(*[self._replica_set.of(name).vv for name in self._members.alive()])
-        long = {actor: n for actor, n in long.items() if had.get(actor, 0) < n}
-        for actor in sorted(long.keys() - self._missing_logged):
+        overdue = {actor: n for actor, n in overdue.items() if had.get(actor, 0) < n}
+        for actor in sorted(overdue.keys() - self._missing_logged):
             self._log.warn(
                 "compaction has been blocked for {seconds:.0f} s: writes of {actor} up "
                 "to {counter} are missing on every reachable member; start the members "
                 "that are down, with an empty disk if the old one is lost, or remove "
                 "them",
                 actor=actor,
-                counter=long[actor],
+                counter=overdue[actor],
                 seconds=now - self._missing[actor][1],
             )
-        for actor in sorted(self._missing_logged - long.keys()):
+        for actor in sorted(self._missing_logged - overdue.keys()):
             self._log.info(
                 "writes of {actor} no longer block compaction",
                 actor=actor,
             )
-        self._missing_logged = set(long)
+        self._missing_logged = set(overdue)
 
     def _log_blocking_members(self) -> None:
         now, limit = self._runtime.now(), self._runtime.settings.compact_held_told_s
-        long = {n for n, (_, since) in self._unreported.items() if now - since >= limit}
-        for name in sorted(long - self._blocking_logged):
+        overdue = {
+            n for n, (_, since) in self._unreported.items() if now - since >= limit
+        }
+        for name in sorted(overdue - self._blocking_logged):
             self._log.warn(
                 "{peer} has blocked compaction for {seconds:.0f} s: it has not "
                 "confirmed the writes of that time; deleted keys keep using space "
@@ -411,9 +418,9 @@ class Compactor:
                 peer=name,
                 seconds=now - self._unreported[name][1],
             )
-        for name in sorted(self._blocking_logged - long):
+        for name in sorted(self._blocking_logged - overdue):
             self._log.info("{peer} no longer blocks compaction", peer=name)
-        self._blocking_logged = long
+        self._blocking_logged = overdue
 
     def stop(self) -> None:
         self._passes.stop()

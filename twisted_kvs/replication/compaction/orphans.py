@@ -18,18 +18,19 @@ import msgspec
 from twisted_kvs.core.causality import Actor, VersionVector
 
 MANY = 16
-"""A key with this many orphans, such as an often rebuilt set, gets a shortcut."""
+"""A key with this many orphans, such as an often rebuilt set, remembers where the sweep
+can skip to."""
 _pack = msgspec.msgpack.Encoder().encode
 _unpack = msgspec.msgpack.Decoder(tuple[dict[int, int], int, str]).decode
 
 
 class Orphan(NamedTuple):
-    """The rows of one lane, tree or group that reads do not reach."""
+    """The rows of one lane, tree of pages or consumer group that reads do not reach."""
 
     found_at: VersionVector
     """Covers the write that has orphaned them."""
     size: int = 0
-    counted: str = ""
+    last_counted: str = ""
     """The key of the last row in ``size``."""
 
 
@@ -42,7 +43,7 @@ class Orphans:
         """The number of orphans for each checksum of a prefix."""
         self._actors: list[Actor] = []
         """A packed vector names an actor by its index in this list."""
-        self._shortcuts: dict[str, str] = {}
+        self._skip_to: dict[str, str] = {}
         self.size = 0
         """The sum of the orphans' sizes."""
 
@@ -53,19 +54,19 @@ class Orphans:
         """Return whether a key has orphans; false positives are rare."""
         return crc32(prefix.encode()) in self._counts
 
-    def shortcut(self, prefix: str) -> str:
+    def skip_to(self, prefix: str) -> str:
         """Return a key before which all rows with this prefix are counted orphans."""
-        return self._shortcuts.get(prefix, prefix)
+        return self._skip_to.get(prefix, prefix)
 
     def passed(self, prefix: str, first: str, stop: str) -> None:
         """Note that all rows from ``first`` to before ``stop`` are counted orphans."""
         has_many = self._counts[crc32(prefix.encode())] >= MANY
-        if has_many and first == self.shortcut(prefix):
-            self._shortcuts[prefix] = stop
+        if has_many and first == self.skip_to(prefix):
+            self._skip_to[prefix] = stop
 
     def row_added(self, prefix: str, row: str) -> None:
-        if row < self.shortcut(prefix):
-            del self._shortcuts[prefix]
+        if row < self.skip_to(prefix):
+            del self._skip_to[prefix]
 
     def get(self, prefix: str, name: bytes) -> Orphan | None:
         if (packed := self._packed.get(_digest(prefix, name))) is None:
@@ -84,7 +85,7 @@ class Orphans:
             self._counts[checksum] = self._counts.get(checksum, 0) + 1
         actors += [actor for actor in orphan.found_at if actor not in actors]
         counters = {actors.index(actor): n for actor, n in orphan.found_at.items()}
-        packed = _pack((counters, orphan.size, orphan.counted[len(prefix) :]))
+        packed = _pack((counters, orphan.size, orphan.last_counted[len(prefix) :]))
         # A copy, because the encoder's result keeps its spare capacity.
         self._packed[digest] = bytes(memoryview(packed))
         self.size += orphan.size
@@ -93,7 +94,7 @@ class Orphans:
         if (packed := self._packed.pop(_digest(prefix, name), None)) is None:
             return
         self.size -= _unpack(packed)[1]
-        self._shortcuts.pop(prefix, None)
+        self._skip_to.pop(prefix, None)
         checksum = crc32(prefix.encode())
         if left := self._counts.pop(checksum) - 1:
             self._counts[checksum] = left

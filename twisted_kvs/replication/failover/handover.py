@@ -1,16 +1,17 @@
 """
 The handover by a node that stops, or that should not be the primary (R38).
 
-A primary keeps its role until its *successor*, the next replica in the failover order,
+A primary keeps its role until its successor, the next replica in the failover order,
 has nearly all writes.  So clients do not wait for a large transfer.  Then it resigns,
-and passes on the rest.
+and passes on the remaining writes.
 
 A primary that keeps running moves to the back of the failover order instead.  It does
-so for a healthy replica of the first site (R39), and if a second primary cannot connect
-to it (R23).
+so in favour of a healthy replica at the site of the view's first member (R39), and if a
+second primary cannot connect to it (R23).
 
-A primary whose disk stalls cannot pass on its last writes.  It *gives way* without
-them, as if it had crashed, but only to a successor that shows that its own disk works.
+A primary whose disk stalls cannot pass on its last writes.  It leaves the failover
+order without them, as if it had crashed, but only if the successor shows that its own
+disk works.
 
 Invariant: the handover of a primary that stops ends only when its successor has all
 that clients may have seen, when there is no successor, or after ``STALLED_S`` without
@@ -35,7 +36,15 @@ from twisted_kvs.core.errors import PeerError
 from twisted_kvs.core.messages.peer import Committed, Hello, HelloAnswer, TryCommit
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.gossip.exchange import Exchanges
-from twisted_kvs.replication.primary import BACK, BAND, NEXT, TIER, PrimaryOrder
+from twisted_kvs.replication.messaging.messenger import Messenger
+from twisted_kvs.replication.messaging.probes import Probes
+from twisted_kvs.replication.primary import (
+    BACK,
+    NEXT,
+    PRIORITY_SIZE,
+    TIER,
+    PrimaryOrder,
+)
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.committer import Committer
 
@@ -44,15 +53,15 @@ from .takeover import Takeover
 STALLED_S = 20.0
 """A handover fails if it makes no progress for this long."""
 GIVE_WAY_PROTOCOL = 10
-"""What a successor must speak, to show that its disk works."""
+"""The protocol version that a successor needs, to show that its disk works."""
 QUICK_S = 0.1
 """A successor that catches up within this time and two round trips is close enough."""
 RETURN_S, RETURN_MAX_S = 15.0, 960.0
-"""How long a replica of the first site must be healthy before it gets the role.  Each
-handover doubles this time, so that the role does not flap with a node that keeps
-crashing.  Twice the longest time without a handover resets it."""
-_LOOK_S = 0.005, 0.1
-"""The shortest and the longest pause between two looks at the successor."""
+"""How long a replica of the preferred site must be healthy before it gets the role.
+Each handover doubles this time, so that the role does not flap with a node that keeps
+crashing.  It is reset after twice ``RETURN_MAX_S`` without a handover."""
+_POLL_S = 0.005, 0.1
+"""The shortest and the longest pause between two checks of the successor's progress."""
 
 
 @dataclass(eq=False, repr=False)
@@ -67,79 +76,90 @@ class Handover:
     replica: Replica
     committer: Committer
     _: KW_ONLY
+    primary_order: PrimaryOrder
+    messenger: Messenger
+    probes: Probes
     takeover: Takeover
     exchanges: Exchanges
 
     def __post_init__(self) -> None:
-        self._order = self.takeover.primary_order
         self._during_drain: Deferred[None] = succeed(None)
-        self._led: dict[PrimaryOrder, None] = {}
+        self._led_orders: dict[PrimaryOrder, None] = {}
         """The failover orders whose next primary needs this node's writes."""
         self._successors: dict[PrimaryOrder, Name] = {}
-        self._yielding: Deferred[None] = succeed(None)
+        self._passing_role: Deferred[None] = succeed(None)
         self._giving_way: Deferred[None] = succeed(None)
         self._is_stopping = False
-        self._heir: tuple[object, float] = None, 0.0
-        """The state of the replica that is to get the role, and since when it holds."""
-        self._wait_s, self._yielded_at = RETURN_S, -math.inf
+        self._candidate: tuple[object, float] = None, 0.0
+        """The name, boot id and place of the replica that is to get the role, and since
+        when these are unchanged."""
+        self._wait_s, self._passed_role_at = RETURN_S, -math.inf
         self._started_at = self.runtime.now()
 
     def beat(self) -> None:
         """Hand over if another replica should be the primary; call it in each round."""
         if self.committer.is_stalled and self._giving_way.called:
             self._giving_way = ensureDeferred(self._give_way())
-        order, now, heir = self._order, self.runtime.now(), None
+        order, now, successor = self.primary_order, self.runtime.now(), None
         for name in order.queue()[1:2] if order.is_primary else ():
             peer, place = self.members.peer(name), self.replica_set.of(name).place
-            is_due = place // BAND == NEXT and not order.is_preferred()
+            is_due = place // PRIORITY_SIZE == NEXT and not order.is_preferred()
             if peer.failed_since is None and (is_due or order.undiallable_by()):
-                heir = name, peer.boot_id, place
-        if heir != self._heir[0]:
-            self._heir = heir, now
-        if now - self._yielded_at > 2 * RETURN_MAX_S:
+                successor = name, peer.boot_id, place
+        if successor != self._candidate[0]:
+            self._candidate = successor, now
+        if now - self._passed_role_at > 2 * RETURN_MAX_S:
             self._wait_s = RETURN_S
-        # A cluster that has just started need not wait long; two primaries not at all.
-        wait_s = min(self._wait_s, self._heir[1] - self._started_at)
+        # A cluster that has just started need not wait long.  If there are two
+        # primaries, do not wait at all.
+        wait_s = min(self._wait_s, self._candidate[1] - self._started_at)
         wait_s = 0.0 if order.undiallable_by() else wait_s
         is_busy = self._is_stopping or order.is_handing_over
-        if heir and not is_busy and now - self._heir[1] >= wait_s:
+        if successor and not is_busy and now - self._candidate[1] >= wait_s:
             self._wait_s = min(max(RETURN_S, 2 * wait_s), RETURN_MAX_S)
-            self._yielding = ensureDeferred(self._yield(heir[0]))
-            self._yielding.addErrback(lambda end: end.trap(CancelledError))
+            self._passing_role = ensureDeferred(self._pass_role(successor[0]))
+            self._passing_role.addErrback(lambda end: end.trap(CancelledError))
 
-    async def _yield(self, heir: Name) -> None:
-        order, state = self._order, self._heir
+    async def _pass_role(self, successor: Name) -> None:
+        order, state = self.primary_order, self._candidate
         obstacle = await self._close_gap([order])
-        if not obstacle and order.is_primary and self._heir is state:
-            self._log.info("handing the role of primary over to {heir}", heir=heir)
+        if not obstacle and order.is_primary and self._candidate is state:
+            self._log.info(
+                "handing the role of primary over to {successor}", successor=successor
+            )
             order.move(BACK)
             self._tell_members()
-        self._heir, self._yielded_at = (None, 0.0), self.runtime.now()
+        self._candidate, self._passed_role_at = (None, 0.0), self.runtime.now()
 
     async def _give_way(self) -> None:
-        me, order = self.members.me, self._order
+        me, order = self.members.me, self.primary_order
         durable = self.replica.durable_commit
         led = [
             o for o in order.with_sites() if o.first == me or o.last_decision > durable
         ]
-        heirs = sorted({n for o in led for n in [n for n in o.queue() if n != me][:1]})
-        is_sound = heirs and all([await self._can_commit(name) for name in heirs])
-        if is_sound and self.replica.durable_commit == durable:
+        successors = sorted(
+            {n for o in led for n in [n for n in o.queue() if n != me][:1]}
+        )
+        can_commit = successors and all(
+            [await self._can_commit(name) for name in successors]
+        )
+        if can_commit and self.replica.durable_commit == durable:
             self._log.warn(
-                "node failure: this node's disk stalls, so {heir} takes over without "
-                "its last writes; check the disk",
-                heir=heirs[0],
+                "node failure: this node's disk stalls, so {successor} takes over "
+                "without its last writes; check the disk",
+                successor=successors[0],
             )
             order.give_way()
             self._tell_members()
 
     async def _can_commit(self, name: Name) -> bool:
         settings = self.runtime.settings
-        # Not the cluster's version: that may still wait for the stalled disk.
+        # Use the peer's protocol version: the cluster's may still wait for the stalled
+        # disk.
         if self.members.peer(name).speaks < GIVE_WAY_PROTOCOL:
             return False
         try:
-            answer = await self.takeover.messenger.ask(
+            answer = await self.messenger.ask(
                 name,
                 TryCommit(),
                 connect_s=settings.gossip_connect_s,
@@ -151,16 +171,16 @@ class Handover:
         return has_room and isinstance(answer, Committed)
 
     def _tell_members(self) -> list[Deferred[HelloAnswer | None]]:
-        hello = Hello(self.takeover.messenger.header())
+        hello = Hello(self.messenger.header())
         names = sorted(filter(self.takeover.must_ask, self.members.peers))
-        return [ensureDeferred(self.takeover.probes.ask(n, hello)) for n in names]
+        return [ensureDeferred(self.probes.ask(n, hello)) for n in names]
 
     def begin(self) -> None:
         """Hand over during the drain, if another replica of this site can take over."""
         self._is_stopping = True
-        self._yielding.cancel()
+        self._passing_role.cancel()
         self._successors.clear()
-        others = set(self._order.queue()) - {self.members.me}
+        others = set(self.primary_order.queue()) - {self.members.me}
         if not all(map(self.members.sites.is_remote, others)):
             self._during_drain = ensureDeferred(self._hand_over(may_return=True))
             self._during_drain.addErrback(lambda end: end.trap(CancelledError))
@@ -172,20 +192,20 @@ class Handover:
             try:
                 await self._hand_over(may_return=False)
             except CancelledError:
-                self._order.resign()
+                self.primary_order.resign()
                 raise
 
     async def _hand_over(self, *, may_return: bool) -> None:
-        order, takeover, runtime = self._order, self.takeover, self.runtime
+        order, takeover, runtime = self.primary_order, self.takeover, self.runtime
         orders = order.with_sites()
         runs_commands = self.members.sites.is_solitary and self.members.is_replica
         for one in orders:
             if one.is_first() or one.last_decision or runs_commands:
-                self._led[one] = None
+                self._led_orders[one] = None
         obstacle = await self._close_gap([one for one in orders if one.is_primary])
         order.resign(may_return=may_return)
-        told = self._tell_members()
-        obstacle = obstacle or await self._pass_writes(list(self._led))
+        probes = self._tell_members()
+        obstacle = obstacle or await self._pass_writes(list(self._led_orders))
         if obstacle and not may_return:
             self._log.warn(
                 "the handover has failed, so this stop is a node failure: {obstacle}; "
@@ -194,16 +214,20 @@ class Handover:
             )
         until = runtime.now() + takeover.probe_s()
         await self._pass_writes(orders, until)
-        # A member that missed the resignation would send requests to a closed port.
+        # Wait for the probes: a member that missed the resignation would send requests
+        # to a closed port.
         while order.has_unconfirmed() or (
-            runtime.now() < until and not all(one.called for one in told)
+            runtime.now() < until and not all(one.called for one in probes)
         ):
-            await deferLater(runtime.clock, _LOOK_S[0])
+            await deferLater(runtime.clock, _POLL_S[0])
 
     async def _close_gap(self, orders: list[PrimaryOrder]) -> str | None:
-        """Pass on writes until that is quick, or until it gets no quicker."""
+        """
+        Pass on writes repeatedly, until a round is quick or no quicker than the last;
+        return the obstacle if that fails.
+        """
         quick_s, before_s = QUICK_S + 2 * self.members.longest_delay_s(), math.inf
-        self._order.is_handing_over = True
+        self.primary_order.is_handing_over = True
         try:
             while True:
                 began = self.runtime.now()
@@ -213,7 +237,7 @@ class Handover:
                     return obstacle
                 before_s = took_s
         finally:
-            self._order.is_handing_over = False
+            self.primary_order.is_handing_over = False
 
     async def _pass_writes(
         self, orders: list[PrimaryOrder], until: float = math.inf
@@ -245,14 +269,18 @@ class Handover:
                 progress = state, now
             if now >= min(progress[1] + STALLED_S, until):
                 return f"{cause} has made no progress for {STALLED_S:.0f} s"
-            pause_s = min(_LOOK_S[0] + (now - began) / 10, _LOOK_S[1])
+            pause_s = min(_POLL_S[0] + (now - began) / 10, _POLL_S[1])
             await deferLater(runtime.clock, pause_s)
-        # Nodes that are stopped together resign within moments.
+        # No successor is left.  That is no failure if it happens at once, as when nodes
+        # are stopped together.
         is_deserted = runtime.now() - began > self.takeover.probe_s()
         return "no other replica takes its writes" if is_deserted else None
 
     def _find_successors(self, orders: list[PrimaryOrder]) -> list[Name]:
-        """List the next primaries.  The last one stays even if it is out of reach."""
+        """
+        List the next primaries.  If an order has none, use its last known successor,
+        even if that is out of reach.
+        """
         me, known = self.members.me, self._successors
         for order in orders:
             # An undiallable replica fetches the writes itself.

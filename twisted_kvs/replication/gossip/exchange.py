@@ -68,7 +68,7 @@ from twisted_kvs.replication.messaging.site_routes import (
     crosses_sites,
     detours,
 )
-from twisted_kvs.replication.own_standing import ExchangeWanted, OwnStanding
+from twisted_kvs.replication.own_standing import ExchangeRequest, OwnStanding
 from twisted_kvs.replication.pushes.large_values import LargeValues
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.committer import Committer
@@ -100,11 +100,11 @@ class Exchanges:
 
     def __post_init__(self) -> None:
         self._shuffle = PeerShuffle()
-        self._unaware = PeerShuffle()
+        self._removed_shuffle = PeerShuffle()
         """Picks the next removed member to contact, among those that may not know of
         their removal."""
-        self._next_unaware = 0.0
-        self._dialled: dict[Name, float] = {}
+        self._next_removed_at = 0.0
+        self._started_at: dict[Name, float] = {}
         """When this node last started an exchange with each peer."""
         self.under_way: dict[Name, list[Deferred[bool]]] = {}
         """For each exchange that this node runs: the Deferreds to fire at its end."""
@@ -113,12 +113,12 @@ class Exchanges:
         """How often the self-check found a peer with the same version vector but
         different data (R17)."""
         self.outcomes = dict.fromkeys(Outcome, 0)
-        self.standing.wanted.get().addCallback(self._start_wanted)
+        self.standing.exchange_requests.get().addCallback(self._start_requested)
 
-    def _start_wanted(self, wanted: ExchangeWanted) -> None:
-        self.standing.wanted.get().addCallback(self._start_wanted)
-        started = gatherResults([self.start(peer) for peer in wanted.peers])
-        started.addCallback(lambda _: wanted.ended.callback(None))
+    def _start_requested(self, request: ExchangeRequest) -> None:
+        self.standing.exchange_requests.get().addCallback(self._start_requested)
+        started = gatherResults([self.start(peer) for peer in request.peers])
+        started.addCallback(lambda _: request.ended.callback(None))
 
     def round(self) -> None:
         """
@@ -126,7 +126,7 @@ class Exchanges:
         order, and with members that have been silent.
         """
         members, settings = self.members, self.runtime.settings
-        if members.removed and self._offered():
+        if members.removed and self._has_passed_on_data():
             return
         now = self.runtime.now()
         targets = []
@@ -137,19 +137,20 @@ class Exchanges:
         for name in members.liveness.quiet(now):
             suspect = name in suspects
             wait = settings.suspect_dial_s if suspect else settings.probe_after_s / 2
-            if name in members.peers and now - self._dialled.get(name, -1e9) >= wait:
+            if name in members.peers and now - self._started_at.get(name, -1e9) >= wait:
                 targets.append(name)
-        # Time limits are too short for a far peer until it has answered a few times.
+        # Measure the round trips to new peers soon: until then, the time limits are too
+        # short for a far peer.
         targets += filter(members.sites.may_be_far, sorted(members.peers - suspects))
-        if now >= self._next_unaware:
-            unaware = self._unaware.draw(members.unaware(), self.runtime.rng)
+        if now >= self._next_removed_at:
+            unaware = self._removed_shuffle.draw(members.unaware(), self.runtime.rng)
             if unaware is not None:
-                self._next_unaware = now + settings.suspect_dial_s
+                self._next_removed_at = now + settings.suspect_dial_s
                 targets.append(unaware)
         for name in self.idle_peers.thin_out(targets) + detours(members):
             self.start(name)
 
-    def _offered(self) -> bool:
+    def _has_passed_on_data(self) -> bool:
         """
         Whether this node, after its removal, may stop gossiping: a member has all of
         its data and knows its view (R16).
@@ -171,7 +172,7 @@ class Exchanges:
             self.under_way[peer].append(ended)
             return ended
         self.under_way[peer] = [ended]
-        self._dialled[peer] = self.runtime.now()
+        self._started_at[peer] = self.runtime.now()
         self.exchanges += 1
 
         def done(result: bool | Failure) -> None:
@@ -207,7 +208,7 @@ class Exchanges:
         return outcome in (Outcome.EQUAL, Outcome.EXCHANGED)
 
     def _pass_on_signs_of_life(self, peer: Name) -> None:
-        for name in self.idle_peers.to_tell(peer):
+        for name in self.idle_peers.to_inform(peer):
             self.start(name)
 
     async def _exchange_with(self, peer: Name) -> Outcome:
@@ -221,17 +222,21 @@ class Exchanges:
         if hello.poll_me:
             ensureDeferred(self.polls.poll(peer))
         if hello.vectors is None:
-            self._equal(peer, mine, hello.header, vv, view, asked_s=asked_at.steady_s)
-            whole = join(vv, hello.early or EMPTY) if hello.header.whole else None
-            self.replica_set.told(peer, asked_at, vv, whole)
-            self.idle_peers.exchanged(peer, self._dialled[peer], hello.header.digest)
+            self._learn_equal_digest(
+                peer, mine, hello.header, vv, view, asked_s=asked_at.steady_s
+            )
+            acknowledged = (
+                join(vv, hello.early or EMPTY) if hello.header.whole else None
+            )
+            self.replica_set.told(peer, asked_at, vv, acknowledged)
+            self.idle_peers.exchanged(peer, self._started_at[peer], hello.header.digest)
             return Outcome.EQUAL
         if self._is_stranger(peer, View(hello.vectors.view)):
             return Outcome.REFUSED
         if self._learn(peer, hello.vectors):
             had = hello.vectors.vv
-            whole = join(had, hello.vectors.dropped, hello.early or EMPTY)
-            self.replica_set.told(peer, asked_at, had, whole)
+            acknowledged = join(had, hello.vectors.dropped, hello.early or EMPTY)
+            self.replica_set.told(peer, asked_at, had, acknowledged)
         # The digests of a proxy and a replica differ even if both are idle.  A peer
         # that cannot dial this node learns only from an exchange what it lacks.
         if self.idle_peers.has_no_news(peer, hello.header.digest) and not hello.poll_me:
@@ -239,7 +244,7 @@ class Exchanges:
         else:
             outcome = await self._swap_deltas(peer, hello.header, hello.vectors)
         if outcome is not Outcome.REFUSED:
-            self.idle_peers.exchanged(peer, self._dialled[peer], hello.header.digest)
+            self.idle_peers.exchanged(peer, self._started_at[peer], hello.header.digest)
         return outcome
 
     async def _swap_deltas(
@@ -248,7 +253,7 @@ class Exchanges:
         """Send a peer the writes that it lacks, and take those that this node lacks."""
         messenger, replica = self.messenger, self.replica
         crosses = crosses_sites(self.members, peer)
-        delta, more = self._give(peer, header, vectors)
+        delta, more = self._delta_for(peer, header, vectors)
         asked_s = self.runtime.now()
         answer = await self._ask(
             peer,
@@ -265,7 +270,7 @@ class Exchanges:
             return Outcome.REFUSED
         self._learn(peer, answer.vectors)
         if answer.delta is not None:
-            await self._take(peer, answer.delta, answer.vectors, asked_s)
+            await self._apply_delta(peer, answer.delta, answer.vectors, asked_s)
         elif crosses:
             self._pull_large(peer, answer.vectors)
         return Outcome.EXCHANGED
@@ -310,7 +315,7 @@ class Exchanges:
             total_s=settings.gossip_total_s,
         )
 
-    def _give(
+    def _delta_for(
         self, peer: Name, header: Header, vectors: Vectors
     ) -> tuple[Delta | None, bool]:
         """
@@ -337,15 +342,17 @@ class Exchanges:
         header = self.messenger.header()
         equal = request.header.digest == header.digest
         vectors = None if equal else self.messenger.vectors(peer)
-        # A node with a full disk fetches in vain, and must not hold up its site.
+        # A node with a full disk does not compete for the site's lock: it would fetch
+        # in vain, and hold up its site.
         competes = request.fetches and not self.committer.falls_behind
-        objects = competes and self.pulls.turn.objects(peer)
+        objects = competes and self.pulls.site_lock.objects(peer)
         return HelloAnswer(header, vectors, objects, poll_me=self.polls.expects(peer))
 
     def heard_hello(self, peer: Name, request: Hello) -> None:
         """
         Record that the sender of a ``Hello`` has the same data as this node, if their
-        digests are equal, and whether it announces work that blocks it.
+        digests are equal, and whether the sender announces work that will block its
+        event loop.
         """
         if request.blocks:
             self.members.expect_silence(peer)
@@ -354,7 +361,7 @@ class Exchanges:
         mine = self.messenger.header()
         if request.header.digest == mine.digest:
             vv, view = self.replica.durable.vv, self.members.reported_view
-            self._equal(peer, mine, request.header, vv, view, asked_s=None)
+            self._learn_equal_digest(peer, mine, request.header, vv, view, asked_s=None)
 
     async def answer_exchange(self, peer: Name, request: Exchange) -> ExchangeAnswer:
         """Apply the writes that the peer has sent, and return those that it lacks."""
@@ -362,7 +369,9 @@ class Exchanges:
         self._learn(peer, request.vectors)
         if request.delta is not None:
             try:
-                await self._take(peer, request.delta, request.vectors, asked_s=None)
+                await self._apply_delta(
+                    peer, request.delta, request.vectors, asked_s=None
+                )
             except KVSError as error:
                 self.problems.warn(peer, error)
         if request.pull_me and crosses_sites(self.members, peer):
@@ -378,7 +387,7 @@ class Exchanges:
             header=messenger.header(), vectors=messenger.vectors(peer), delta=delta
         )
 
-    async def _take(
+    async def _apply_delta(
         self, peer: Name, delta: Delta, vectors: Vectors, asked_s: float | None
     ) -> None:
         """Apply a peer's delta, then take its vectors as its report (R12)."""
@@ -408,7 +417,7 @@ class Exchanges:
                 # is known (R34).
                 self.members.peer(peer).view = known_view
             return False
-        replica_set.of(peer).heard_named(vectors)
+        replica_set.of(peer).heard_clock(vectors)
         self.standing.heard_dropped(peer, vectors.dropped)
         self.messenger.learn_vv(peer, vectors.vv)
         replica_set.learn_report(peer, vectors)
@@ -419,7 +428,7 @@ class Exchanges:
             replica.hear_clock(vectors.vv)
         return True
 
-    def _equal(
+    def _learn_equal_digest(
         self,
         peer: Name,
         mine: Header,
@@ -440,7 +449,7 @@ class Exchanges:
         replica_set = self.replica_set
         self.members.peer(peer).view = view
         self.messenger.learn_vv(peer, vv)
-        # This node may have just begun to drop its data.
+        # Check ``keeps``, because this node may have just begun to drop its data.
         if theirs.whole and replica_set.keeps(vv):
             replica_set.of(peer).reported(vv, self.runtime.now())
         checkable = mine.live_hash is not None and theirs.live_hash is not None

@@ -1,9 +1,9 @@
 """
 Lets a node pull from an undiallable member, by long polling.
 
-The undiallable member keeps one *poll* open at the node.  The answer to a poll is a
-*call*: the node's ``Pull`` or ``NextPart``.  The next poll carries the answer to that
-call.  So the delta is made, staged and resumed as any other.
+The undiallable member keeps one ``Poll`` open at the node.  The node answers it with a
+``Call``, which carries its ``Pull`` or ``NextPart``.  The next poll carries the answer
+to that request.  So the delta is made, staged and resumed as any other.
 
 Rules: R7, a pull is one atomic delta; R23, the primary.
 """
@@ -70,7 +70,8 @@ class Polls:
             return await messenger.ask(
                 peer, asked, connect_s=connect_s, total_s=total_s
             )
-        # Random, so that a late answer fits no call of this node after a restart.
+        # The number is random, so that a late answer fits no call of this node after a
+        # restart.
         calls[peer] = call = Call(self._runtime.rng.getrandbits(48), asked)
         began, settings = now(), self._runtime.settings
         short_s, long_s = settings.gossip_progress_s, settings.gossip_total_s
@@ -86,7 +87,10 @@ class Polls:
         raise PeerTimedOut(f"no poll of {peer} has brought an answer")
 
     async def answer(self, peer: Name, poll: Poll) -> Call | Refused:
-        """Take the answer that a poll carries; return the next call, or a lost one."""
+        """
+        Take the answer that a poll carries; return the next call, or repeat a call
+        whose answer was lost.
+        """
         if (call := self._calls.get(peer)) and call.number == poll.number:
             self._calls[peer] = poll
             self._wake(peer)

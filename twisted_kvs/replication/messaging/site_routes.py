@@ -1,10 +1,10 @@
 """
-Saves bandwidth on the links between sites (R41).
+Saves bandwidth on the network between sites (R41).
 
-One node of a site at a time has the *turn* to fetch large deltas from other sites.  A
-peer at another site is *idle* while it knows this node's present state.  Idle sites
-gossip only as often as the failure detector needs, through one node each, their
-*gateways*.  Neither rule is needed for safety: if one fails, bytes cross a link twice.
+Only the node that holds its site's ``SiteFetchLock`` fetches large deltas from other
+sites.  Sites that know each other's present state are idle, and gossip only as often as
+the failure detector needs, through one node each, their *gateways*.  Neither rule is
+needed for safety: if one fails, the same bytes are sent between sites twice.
 
 Rules: R12, stable; R41, links between sites.
 """
@@ -30,21 +30,21 @@ from .messenger import Messenger
 from .probes import Probes
 
 SMALL_BYTES = 16 * 1024
-"""A larger delta crosses a link between sites only in its receiver's turn (R41)."""
+"""A larger delta is sent between sites only while its receiver holds the lock (R41)."""
 ENTRY_BYTES = 64
 """The rough size of a version without key and value, or of a request's record."""
 PART_SCALE = 4
-"""The parts of a delta have this many times the bytes between sites, where the link is
-unused for a round trip after each part."""
-TURN_RETRY_S = 0.1
-"""How often a node asks its site again for the turn to fetch."""
+"""The parts of a delta have this many times the bytes between sites, where the
+connection is unused for a round trip after each part."""
+LOCK_RETRY_S = 0.1
+"""How often a node asks its site again for the lock."""
 HEARTBEAT = 0.25
-"""The gateways of idle sites gossip in the first round after this share of
+"""The gateways of idle sites gossip in the first round after this fraction of
 ``dead_after_s``."""
 SITE_SILENT, MEMBER_SILENT = 0.55, 0.7
 """A node gossips with all members of an idle site at once if all of them, or any one,
-have been silent for this share of ``dead_after_s``.  The shares allow for the delay of
-signs of life, which two gateways relay."""
+have been silent for this fraction of ``dead_after_s``.  The fractions allow for the
+delay of signs of life, which two gateways relay."""
 REFRESH_S = 25.0
 """An idle replica gossips with each member at another site this often: before
 their connection is closed as unused, since a TLS handshake costs more than gossip."""
@@ -57,7 +57,7 @@ def crosses_sites(members: Members, peer: Name) -> bool:
 
 
 def is_small(delta: Delta) -> bool:
-    """Whether a delta may cross a link between sites without the turn."""
+    """Whether a delta may be sent between sites without the lock."""
     size = sum([len(v.key) + len(v.value or b"") for v in delta.versions])
     entries = len(delta.versions) + len(delta.executed)
     return size + entries * ENTRY_BYTES <= SMALL_BYTES
@@ -74,8 +74,8 @@ def neighbours(members: Members) -> list[Name]:
 
 def detours(members: Members) -> list[Name]:
     """
-    List the members to gossip with in every round, because the link to a live member
-    at another site fails: signs of life must pass up to two other nodes in time.
+    List the members to gossip with in every round, because the connection to a live
+    member at another site fails: signs of life must pass up to two other nodes in time.
     """
     live = [name for name in sorted(members.alive()) if crosses_sites(members, name)]
     working = [name for name in live if members.peer(name).failed_since is None]
@@ -93,16 +93,18 @@ class SiteFetchLock:
     ) -> None:
         self._runtime, self._members, self._messenger = runtime, members, messenger
         self._probes = Probes(runtime, messenger)
-        self._asking = self._yielded = self._held = False
+        self._asking = self._yielded = self._is_held = False
 
     async def take(self) -> bool:
-        """Wait up to ``gossip_progress_s`` for the turn; return whether it came."""
+        """
+        Wait up to ``gossip_progress_s`` for the lock; return whether this node has it.
+        """
         runtime = self._runtime
         until = runtime.now() + runtime.settings.gossip_progress_s
-        while self._asking or self._held or not await self._ask():
+        while self._asking or self._is_held or not await self._ask():
             if runtime.now() >= until:
                 return False
-            await deferLater(runtime.clock, TURN_RETRY_S)
+            await deferLater(runtime.clock, LOCK_RETRY_S)
         return True
 
     async def _ask(self) -> bool:
@@ -115,22 +117,22 @@ class SiteFetchLock:
             )
         finally:
             self._asking = False
-        self._held = not (self._yielded or any(a and a.objects for a in answers))
-        return self._held
+        self._is_held = not (self._yielded or any(a and a.objects for a in answers))
+        return self._is_held
 
     def release(self) -> None:
-        self._held = False
+        self._is_held = False
 
     def objects(self, asker: Name) -> bool:
         """
-        Whether to refuse ``asker`` the turn: this node has it, or is asking for it too
+        Whether to refuse ``asker`` the lock: this node has it, or is asking for it too
         and has not yielded to a node whose name sorts first.
         """
         self._yielded |= asker < self._members.me
-        return self._held or (self._asking and not self._yielded)
+        return self._is_held or (self._asking and not self._yielded)
 
 
-class _Exchanged(NamedTuple):
+class _LastExchange(NamedTuple):
     """When a successful gossip exchange began, and the peer's digest in it."""
 
     at: float = -math.inf
@@ -150,12 +152,12 @@ class IdleRemotePeers:
     def __attrs_post_init__(self) -> None:
         self._state: object = None
         self._changed_at = math.inf
-        self._exchanged: dict[Name, _Exchanged] = {}
+        self._exchanged: dict[Name, _LastExchange] = {}
 
     def exchanged(self, peer: Name, began_at: float, digest: bytes) -> None:
         """Record a successful exchange that this node has started."""
         if crosses_sites(self._members, peer):
-            self._exchanged[peer] = _Exchanged(began_at, digest)
+            self._exchanged[peer] = _LastExchange(began_at, digest)
 
     def has_no_news(self, peer: Name, digest: bytes) -> bool:
         """
@@ -163,11 +165,11 @@ class IdleRemotePeers:
         """
         return peer in self._idle_peers() and self._exchanged[peer].digest == digest
 
-    def to_tell(self, peer: Name) -> list[Name]:
+    def to_inform(self, peer: Name) -> list[Name]:
         """
         List the members of this site that get an idle peer's signs of life at once.
 
-        By the next round these may be so old that the members would probe the other
+        By the next round the signs may be so old that the members would probe the other
         site themselves.
         """
         is_idle = peer in self._exchanged and peer in self._idle_peers()
@@ -181,10 +183,10 @@ class IdleRemotePeers:
         idle, sites = self._idle_peers(), self._members.sites
         chosen = [name for name in targets if name not in idle]
         for site in sorted({sites.of(name) or "" for name in idle}):
-            chosen += self._due([n for n in idle if sites.of(n) == site])
+            chosen += self._due_peers([n for n in idle if sites.of(n) == site])
         return chosen
 
-    def _due(self, peers: list[Name]) -> list[Name]:
+    def _due_peers(self, peers: list[Name]) -> list[Name]:
         """
         List the members to gossip with so that two idle sites hear of each other.
 
@@ -218,7 +220,7 @@ class IdleRemotePeers:
         return [
             name
             for name in members.view.order
-            if self._exchanged.get(name, _Exchanged()).at >= since
+            if self._exchanged.get(name, _LastExchange()).at >= since
         ]
 
     def _note_changes(self) -> None:
@@ -230,9 +232,12 @@ class IdleRemotePeers:
         is_behind = members.is_replica and not (
             header.standing is Standing.SERVING and leq(known, replica.durable.vv)
         )
-        # A member behind a broken link is heard of only through the gossip of others.
-        is_cut = any(members.peer(name).failed_since is not None for name in live)
-        is_cut |= any(members.me in self._replica_set.of(n).undiallable for n in live)
-        if state != self._state or is_behind or is_cut or members.leaving():
+        # A member behind a broken connection is heard of only through the gossip of
+        # others.
+        has_failures = any(members.peer(name).failed_since is not None for name in live)
+        has_failures |= any(
+            members.me in self._replica_set.of(n).undiallable for n in live
+        )
+        if state != self._state or is_behind or has_failures or members.leaving():
             self._state, self._changed_at = state, self._runtime.now()
             self._exchanged.clear()

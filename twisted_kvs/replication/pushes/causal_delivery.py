@@ -20,7 +20,7 @@ from twisted_kvs.core.gc.bulk_seals import first_counter
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Version
 
-LOOK_S = 0.01
+POLL_S = 0.01
 """How often a push that is held back checks whether the writes before it have come."""
 
 
@@ -28,10 +28,12 @@ async def in_causal_order(
     runtime: Runtime, replica: Replica, versions: list[Version], *, limit_s: float
 ) -> AsyncIterator[list[Version]]:
     """
-    Yield pushed versions in runs, each once the replica has all that it comes after.
+    Yield pushed versions in batches, each once the replica has the past of its
+    versions.
 
-    The first ones do not wait for the last: a missing write may in turn come after
-    them.  Versions that still wait after ``limit_s`` are left out.
+    The first versions do not wait for the last, because a write that is still missing
+    may itself come after the first versions.  Versions that still wait after
+    ``limit_s`` are left out.
     """
     until = runtime.now() + limit_s
     while versions and runtime.now() < until:
@@ -39,14 +41,14 @@ async def in_causal_order(
             yield versions[:ready]
             versions = versions[ready:]
         else:
-            await deferLater(runtime.clock, LOOK_S)
+            await deferLater(runtime.clock, POLL_S)
 
 
 def _count_ready(versions: Sequence[Version], vv: VersionVector) -> int:
     """Count the leading versions of a push whose past is in ``vv`` or in the push."""
     known = vv
     for version in versions:
-        # Not after a gap, which a stage leaves (R52).
+        # A version after a gap does not count; a staged long step leaves one (R52).
         if known.get(version.actor, 0) == first_counter(version) - 1:
             known = including(known, version.dot)
     # The writes of a batch have one past, so they are never divided (R21).

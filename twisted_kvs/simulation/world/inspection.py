@@ -26,7 +26,7 @@ def is_idle(node: Node) -> bool:
         and not node.committer.result.unfolded
         and not node.committer.full
         and not node.pulls._running
-        and not any(q.flying or q.versions for q in node.pushes._queues.values())
+        and not any(q.is_in_flight or q.versions for q in node.pushes._queues.values())
         and not node.exchanges.under_way
         and not any(node.members.skipped(peer) for peer in node.members.peers)
     )
