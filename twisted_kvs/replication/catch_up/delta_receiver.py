@@ -1,0 +1,236 @@
+"""
+Applies the deltas of peers, each completely or not at all (R7).
+
+The parts of a large delta become a stage: they are stored, but invisible until one
+small commit makes all of them valid.
+
+Rules: R7, a pull is one atomic delta; R15, roles; R28, lost writes.
+"""
+
+from __future__ import annotations
+
+from dataclasses import KW_ONLY, dataclass
+
+from twisted.internet.defer import ensureDeferred
+from twisted.logger import Logger
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import (
+    Name,
+)
+from twisted_kvs.core.errors import BadPeerMessage, KVSError, PeerError
+from twisted_kvs.core.gc.fence import LiveDots
+from twisted_kvs.core.messages.peer import (
+    Delta,
+    NextPart,
+    PartAnswer,
+    PeerAnswer,
+    Pull,
+    PullAnswer,
+    Refused,
+)
+from twisted_kvs.core.replica.outcomes import Stage
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.versions import Version
+from twisted_kvs.replication.messaging.messenger import Messenger
+from twisted_kvs.replication.messaging.polls import Polls
+from twisted_kvs.replication.own_standing import OwnStanding
+from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.storage.committer import Committer
+
+from .delta_sender import EXPIRED
+from .lost_writes import LostWrites
+
+PART_TRIES = 3
+"""How often one part of a delta is requested.  A lost message costs only
+``gossip_progress_s``, so the sender still has the snapshot for a retry."""
+
+
+@dataclass(eq=False, repr=False)
+class DeltaReceiver:
+    """Applies the deltas of peers; only one multi-part delta at a time (R7)."""
+
+    _log = Logger()
+
+    runtime: Runtime
+    replica_set: ReplicaSet
+    replica: Replica
+    committer: Committer
+    standing: OwnStanding
+    _: KW_ONLY
+    messenger: Messenger
+    polls: Polls
+    lost_writes: LostWrites
+
+    def __post_init__(self) -> None:
+        self.receiving: Name | None = None
+        """The sender of the multi-part delta that is being received, if any."""
+        self.received = 0
+        """How many versions of the latest multi-part delta are stored so far."""
+        self.applied = 0
+        """How many versions were applied from deltas."""
+
+    @property
+    def takes_parts(self) -> bool:
+        """Whether to ask for a multi-part delta; it costs its sender a snapshot."""
+        return self.receiving is None and not self.committer.pauses_deltas
+
+    def may_take(self, peer: Name, delta: Delta) -> bool:
+        """
+        Record the cuts of a delta's sender; return whether they allow the delta (R28).
+        """
+        return self.lost_writes.learn(peer, delta.cuts)
+
+    async def take(self, peer: Name, delta: Delta, asked_s: float | None) -> bool:
+        """
+        Apply a delta, after fetching its other parts if it has any.
+
+        :param asked_s: when this node asked for the delta; None if it did not (R15).
+        :returns: whether it was applied and is durable; False if this node does not
+            cover its base, has other cuts, must evict outdated values first, or is
+            receiving another multi-part delta.
+        :raises KVSError: if the peer stopped sending or the disk is full; nothing is
+            applied then.
+        """
+        if not (self.may_take(peer, delta) and self.replica.holds_all):
+            return False
+        # Check before applying: this node's next write must reuse no dot of the delta.
+        self.lost_writes.notice_clash(peer, delta.claim)
+        if self.replica_set.bypassed_by():
+            return False
+        if not (delta.session or delta.versions):
+            return await self._take_whole(peer, delta, asked_s)
+        if delta.session and self.receiving is not None:
+            return False
+        with self.committer.storing_delta(delta.claim):
+            take = self._take_parts if delta.session else self._take_whole
+            return await take(peer, delta, asked_s)
+
+    async def _take_whole(
+        self, peer: Name, delta: Delta, asked_s: float | None
+    ) -> bool:
+        commit = self.replica.apply_delta(delta)
+        if commit is None:
+            return False
+        self.applied += len(delta.versions)
+        await self.committer.durable(commit)
+        self.standing.completed(peer, delta.standing, asked_s)
+        return True
+
+    async def _take_parts(
+        self, peer: Name, delta: Delta, asked_s: float | None
+    ) -> bool:
+        replica, committer = self.replica, self.committer
+        # Begin first: it raises for a bad delta, which must not count as under way.
+        stage = replica.staging.begin(delta)
+        self.receiving, self.received = peer, 0
+        if not committer.falls_behind:
+            # Not logged with a full disk, where it restarts many times a second.
+            what = "missing writes and deletions" if delta.full else "missing writes"
+            self._log.info(
+                "receiving {what} from {peer}, in parts", what=what, peer=peer
+            )
+        ended = False
+        try:
+            while not await self._fetch(peer, delta, stage):
+                delta = await self._resume(peer, stage)
+            commit, ended = replica.finish_stage(stage), True
+            if commit is None:
+                return False
+            self.applied += stage.versions
+            await committer.durable(commit)
+        finally:
+            self.receiving = None
+            if not ended:
+                replica.staging.drop(stage)
+            committer.kick()
+        self._log.info(
+            "received {versions} missing writes from {peer}",
+            versions=stage.versions,
+            peer=peer,
+        )
+        self.standing.completed(peer, delta.standing, asked_s)
+        return True
+
+    async def _fetch(self, peer: Name, delta: Delta, stage: Stage) -> bool:
+        """
+        Fetch and store all parts of a delta; each is fetched while the one before is
+        being committed.
+
+        :returns: False if the sender has closed its snapshot before the last part.
+        """
+        versions, live, more, index = delta.versions, None, bool(delta.session), 0
+        listed = stage.fence.listed if stage.fence else {}
+        while True:
+            stored = ensureDeferred(self._store(stage, versions, live))
+            index += 1
+            fetched = None
+            if more:
+                asked = NextPart(session=delta.session, index=index, listed=listed)
+                fetched = await self._ask_for(peer, asked)
+            await stored
+            self.received = stage.versions
+            # A node that has become a proxy meanwhile would discard all parts.
+            if fetched is None or not self.replica.holds_all:
+                return True
+            if isinstance(fetched, Refused) and fetched.status == EXPIRED:
+                return False
+            if isinstance(fetched, KVSError):
+                raise fetched
+            if not isinstance(fetched, PartAnswer):
+                raise BadPeerMessage(
+                    f"{peer} did not send the next part of a delta: {fetched!r:.200}"
+                )
+            versions, live, more = fetched.versions, fetched.live, fetched.more
+
+    async def _store(
+        self, stage: Stage, versions: list[Version], live: LiveDots | None
+    ) -> None:
+        """Store one part, in commits that do not hold up other writes for long."""
+        size = 2 * self.runtime.settings.fold_versions
+        for at in range(0, len(versions) or 1, size):
+            dots = live if at + size >= len(versions) else None
+            commit = self.replica.staging.add(stage, versions[at : at + size], dots)
+            await self.committer.durable(commit)
+
+    async def _resume(self, peer: Name, stage: Stage) -> Delta:
+        """
+        Resume a multi-part delta whose snapshot has expired: ask for the remaining
+        versions, from a new snapshot of the sender.
+
+        :raises PeerError: if the sender does not send them.
+        """
+        base, staged = self.replica.durable.vv, dict(stage.staged)
+        answer = await self._ask_for(
+            peer, Pull(header=self.messenger.header(), base=base, staged=staged)
+        )
+        if isinstance(answer, KVSError):
+            raise answer
+        if not isinstance(answer, PullAnswer) or answer.delta is None:
+            raise PeerError(f"{peer} does not send the rest of a delta now")
+        self.lost_writes.notice_clash(peer, answer.delta.claim)
+        self.replica.staging.resume(stage, answer.delta)
+        return answer.delta
+
+    async def _ask_for(
+        self, peer: Name, part: NextPart | Pull
+    ) -> PeerAnswer | KVSError:
+        """
+        Request a part of a delta from a peer, and retry if no answer comes.
+
+        :returns: the answer, or a failure, so that the caller can await a commit first.
+        """
+        settings = self.runtime.settings
+        tries = 0
+        while True:
+            tries += 1
+            try:
+                return await self.polls.ask(
+                    peer,
+                    part,
+                    connect_s=settings.gossip_connect_s,
+                    total_s=settings.gossip_total_s,
+                )
+            except PeerError as error:
+                if tries == PART_TRIES:
+                    return error

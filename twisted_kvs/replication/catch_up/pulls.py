@@ -1,0 +1,208 @@
+"""
+Asks a peer for a delta outside the rounds of gossip, because its writes are needed now.
+
+Rules: R14, read; R41, links between sites.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import KW_ONLY, dataclass
+
+from twisted.internet.defer import Deferred, ensureDeferred
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import (
+    Name,
+    join,
+)
+from twisted_kvs.core.errors import DiskFull, PeerError
+from twisted_kvs.core.messages.peer import (
+    Pull,
+    PullAnswer,
+)
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.metrics import Metric, counter
+from twisted_kvs.replication.messaging.messenger import Messenger
+from twisted_kvs.replication.messaging.polls import Polls
+from twisted_kvs.replication.messaging.site_routes import (
+    SiteFetchLock,
+    crosses_sites,
+    neighbours,
+)
+from twisted_kvs.replication.own_standing import OwnStanding
+from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.storage.committer import Committer
+
+from .delta_receiver import DeltaReceiver
+
+
+@dataclass(eq=False, repr=False)
+class Pulls:
+    """
+    Pulls missing writes from peers on demand, as for a causal read.  At most one pull
+    is under way per peer, and callers share it (R14).
+    """
+
+    _log = Logger()
+
+    runtime: Runtime
+    members: Members
+    replica_set: ReplicaSet
+    replica: Replica
+    committer: Committer
+    standing: OwnStanding
+    _: KW_ONLY
+    messenger: Messenger
+    polls: Polls
+    delta_receiver: DeltaReceiver
+
+    def __post_init__(self) -> None:
+        self._running: dict[Name, list[Deferred[bool]]] = {}
+        self._queued: dict[Name, list[Deferred[bool]]] = {}
+        self.pulls = 0
+        self.site_lock = SiteFetchLock(self.runtime, self.members, self.messenger)
+
+    @property
+    def receiving(self) -> bool:
+        return self.delta_receiver.receiving is not None
+
+    def pull(
+        self, peer: Name, *, connect_s: float, large: bool = False
+    ) -> Deferred[bool]:
+        """
+        Pull missing writes from a peer, with a request that is sent *after* this call.
+
+        Calls made while a pull is under way share the next one.
+
+        :param large: whether a peer at another site has just withheld a large delta.
+        :returns: fires with True if asking the peer again is useless for now: it sent
+            all that it has, or cannot be reached.  Fires with False if the peer or this
+            node was busy with a delta in parts.  Never fails.
+        """
+        waiter: Deferred[bool] = Deferred()
+        if peer in self._running:
+            self._queued.setdefault(peer, []).append(waiter)
+        else:
+            self._start(peer, [waiter], connect_s, large=large)
+        return waiter
+
+    def pull_soon(self, peer: Name) -> None:
+        """Pull from a peer soon, unless this node is receiving a large delta."""
+        if self.standing.pulling and not self.receiving:
+            self.pull(peer, connect_s=self.runtime.settings.gossip_connect_s)
+
+    def metrics(self) -> Iterator[Metric]:
+        yield counter(
+            "kvs_pulls",
+            "Deltas that this node has requested outside regular gossip, to fetch "
+            "missing versions at once.",
+            self.pulls,
+        )
+
+    def _start(
+        self,
+        peer: Name,
+        waiters: list[Deferred[bool]],
+        connect_s: float,
+        *,
+        large: bool = False,
+    ) -> None:
+        self._running[peer] = waiters
+        self.pulls += 1
+        ensureDeferred(self._pull(peer, connect_s, large=large)).addErrback(
+            self._crashed
+        ).addCallback(self._finished, peer, connect_s)
+
+    def _crashed(self, failure: Failure) -> bool:
+        self._log.failure(
+            "internal error while fetching data from a peer; gossip will fetch it",
+            failure=failure,
+        )
+        return False
+
+    def _finished(self, is_done: bool, peer: Name, connect_s: float) -> None:
+        waiters = self._running.pop(peer)
+        queued = self._queued.pop(peer, None)
+        if queued:
+            self._start(peer, queued, connect_s)
+        for waiter in waiters:
+            if not waiter.called:
+                waiter.callback(is_done)
+
+    async def _pull(self, peer: Name, connect_s: float, *, large: bool) -> bool:
+        if not crosses_sites(self.members, peer):
+            return bool(await self._ask(peer, connect_s, one_part=self.receiving))
+        is_done = None if large else await self._ask(peer, connect_s, one_part=True)
+        return await self._pull_with_lock(peer) if is_done is None else is_done
+
+    async def _pull_with_lock(self, peer: Name) -> bool:
+        """
+        Pull missing writes within this site, then the remaining ones from the peer's
+        site (R41).
+        """
+        settings = self.runtime.settings
+        connect_s = settings.gossip_connect_s
+        if not await self.site_lock.take():
+            return False
+        try:
+            for name in neighbours(self.members):
+                await self.pull(name, connect_s=connect_s)
+            if self.receiving:
+                return False
+            # Over a slow network even the first part may take seconds.
+            total_s = settings.gossip_total_s
+            return bool(
+                await self._ask(peer, connect_s, one_part=False, total_s=total_s)
+            )
+        finally:
+            self.site_lock.release()
+
+    async def _ask(
+        self, peer: Name, connect_s: float, *, one_part: bool, total_s: float = 0.0
+    ) -> bool | None:
+        """
+        Pull once; return the result that ``pull`` describes, or None if the peer has
+        withheld the delta.
+        """
+        replica, messenger = self.replica, self.messenger
+        if not replica.holds_all:
+            return True
+        asked_at = self.runtime.moment()
+        try:
+            answer = await self.polls.ask(
+                peer,
+                Pull(
+                    header=messenger.header(),
+                    base=replica.durable.vv,
+                    one_part=one_part or self.committer.pauses_deltas,
+                ),
+                connect_s=connect_s,
+                total_s=total_s or self.runtime.settings.gossip_progress_s,
+            )
+            if isinstance(answer, PullAnswer):
+                if answer.delta is None:
+                    return None
+                if not self.delta_receiver.may_take(peer, answer.delta):
+                    return False
+                # Record what the peer has even if the delta cannot be applied, for
+                # example with a full disk.
+                known = self.replica_set.of(peer).vv
+                messenger.learn_vv(peer, join(known, answer.delta.claim))
+                whole = None
+                if answer.header.whole or answer.dropped:
+                    whole = join(answer.delta.claim, answer.dropped, answer.early or {})
+                self.replica_set.told(peer, asked_at, answer.delta.claim, whole)
+                return await self.delta_receiver.take(
+                    peer, answer.delta, asked_at.steady_s
+                )
+        except PeerError as error:
+            self._log.debug("pull from {peer} failed: {error}", peer=peer, error=error)
+            self.members.skip(peer)
+            return True
+        except DiskFull:
+            self._log.debug("no disk space for the data that {peer} sent", peer=peer)
+        return False
