@@ -160,7 +160,7 @@ class StalenessTests(ClusterCase):
         self.start(2, k=2)
         for node in self.nodes():
             self.patch(node, "beat", lambda: None)
-        self.patch(self.node(1).pushes, "_kick", lambda *_: None)
+        self.patch(self.node(1).pushes, "_send_next", lambda *_: None)
         self.client().put(self.names[1], "key", "v")
         node, vv = self.node(0), self.node(1).replica.durable.vv
         node.replica_set.told(self.names[1], node.runtime.moment(), vv, vv)

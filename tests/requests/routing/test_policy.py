@@ -24,7 +24,7 @@ class RaceTests(ChangeCase):
 
     def hold_pushes(self, at: int) -> None:
         """Let a node keep its writes to itself, until others ask for them."""
-        self.patch(self.node(at).pushes, "_kick", lambda *_: None)
+        self.patch(self.node(at).pushes, "_send_next", lambda *_: None)
 
     def stop(self, at: int) -> Deferred[None]:
         """Tell a node to stop, without a drain."""

@@ -7,7 +7,7 @@ them up, so that reads and compaction do not wait for them forever.  It records 
 for each actor: the last counter before the lost writes.  If a node returns with writes
 above a cut, it writes copies of them under new dots.
 
-Rule: R28, lost writes.
+Rules: R1, identity; R28, lost writes.
 """
 
 from __future__ import annotations
