@@ -98,9 +98,8 @@ class Args:
             )
         return number
 
-    def count(self) -> int:
+    def count(self, error: str = "ERR value is out of range, must be positive") -> int:
         """Consume the next argument as an integer that must not be negative."""
-        error = "ERR value is out of range, must be positive"
         if (count := integer(self.take(), error)) < 0:
             raise RedisError(error)
         return count
@@ -205,6 +204,12 @@ def scan_count(raw: bytes) -> int:
 def quoted(raw: bytes) -> str:
     """Return a client's argument, shortened for quoting in an error message."""
     return raw[:128].decode(errors="replace")
+
+
+def bad_subcommand(command: str, word: bytes) -> RedisError:
+    """Return the error for an unknown subcommand, or for its wrong arguments."""
+    why = "unknown subcommand or wrong number of arguments"
+    return RedisError(f"ERR {why} for '{quoted(word)}'. Try {command} HELP.")
 
 
 def wrong_count(name: str) -> RedisError:

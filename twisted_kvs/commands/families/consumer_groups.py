@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import chain, islice
 
-from twisted_kvs.commands.args import Args, quoted, wrong_count
+from twisted_kvs.commands.args import Args, bad_subcommand, quoted, wrong_count
 from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.keyspace.receipts import Receipt
 from twisted_kvs.commands.node_state.waiting import WouldBlock
@@ -88,10 +88,9 @@ def note_consumer(
         else abs(now_ms - found.seen_ms) >= SEEN_MS
     ):
         keyspace.pops.check_may_pop()
-        found.seen_ms, found.active_ms = (
-            now_ms,
-            now_ms if is_active else found.active_ms,
-        )
+        found.seen_ms = now_ms
+        if is_active:
+            found.active_ms = now_ms
         group.put_consumer(found)
 
 
@@ -150,10 +149,7 @@ def _options(word: bytes, left: Args) -> tuple[bool, int | None]:
             if (read := left.integer()) < -1:
                 raise RedisError("ERR value for ENTRIESREAD must be positive or -1")
         else:
-            raise RedisError(
-                "ERR unknown subcommand or wrong number of arguments for "
-                f"'{quoted(word)}'. Try XGROUP HELP."
-            )
+            raise bad_subcommand("XGROUP", word)
     return creates, None if read < 0 else read
 
 
@@ -205,10 +201,8 @@ def xreadgroup(keyspace: Keyspace, args: Args) -> Reply:
             group = ConsumerGroup.find(keyspace.changing(stored, STREAM), name)
         assert group is not None
         if start is not None:
-            found += (
-                key,
-                _deliver_again(keyspace, args, group, consumer, (start, count)),
-            )
+            entries = _deliver_again(keyspace, args, group, consumer, (start, count))
+            found += key, entries
         elif entries := _deliver(
             keyspace, args, group, consumer, (options.acks, count)
         ):

@@ -172,10 +172,10 @@ class _Search:
                     self._centre = place
                 elif self.exists:
                     raise RedisError("ERR could not decode requested zset member")
-            case b"BYRADIUS" | b"BYBOX":
-                self._read_size(
-                    ["width", "height"] if option == b"BYBOX" else ["radius"]
-                )
+            case b"BYRADIUS":
+                self._read_size(["radius"])
+            case b"BYBOX":
+                self._read_size(["width", "height"])
 
     def _read_size(self, names: list[str]) -> None:
         sizes = [score(self._args.take(), f"ERR need numeric {one}") for one in names]

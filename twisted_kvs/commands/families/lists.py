@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from itertools import islice
 
-from twisted_kvs.commands.args import SYNTAX, Args, integer
+from twisted_kvs.commands.args import SYNTAX, Args
 from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.late_elements import element_as_read, late_for_trim, note_read
 from twisted_kvs.commands.replies import OK, RedisError, Reply
@@ -188,7 +188,5 @@ def lpos_options(args: Args) -> tuple[int, int | None, int]:
                 )
         else:
             error = f"ERR {name.decode()} can't be negative"
-            given[name] = integer(args.take(), error)
-            if given[name] < 0:
-                raise RedisError(error)
+            given[name] = args.count(error)
     return given.get(b"RANK", 1), given.get(b"COUNT"), given.get(b"MAXLEN", 0)

@@ -112,11 +112,10 @@ def move(keyspace: Keyspace, args: Args) -> Reply:
     keyspace.pops.check_may_pop()
     args.meter.charge_bytes(len(element.content))
     # The push comes first, so that a list of one element keeps its TTL when it rotates.
-    place = keyspace.changing(target, LIST).push(
-        [element.content], left=ends[1] == b"LEFT"
-    )
+    target_list = keyspace.changing(target, LIST)
+    position = target_list.push([element.content], left=ends[1] == b"LEFT")
     if keyspace.wait is not None:
-        receipt = Receipt([element.content], left, moved=(target, place))
+        receipt = Receipt([element.content], left, moved=(target, position))
         keyspace.pops.keep_receipt(source, keyspace.draft(source, LIST), receipt)
     keyspace.changing(source, LIST).remove([element])
     return element.content
@@ -202,9 +201,8 @@ def restore(keyspace: Keyspace, args: Args) -> Reply:
         name_of_group, consumer = receipt.group
         stream = keyspace.changing(key, ValueKind.STREAM)
         group = ConsumerGroup.find(stream, name_of_group)
-        return (
-            group.give_back(map(parse_id, receipt.contents), consumer) if group else 0
-        )
+        ids = map(parse_id, receipt.contents)
+        return group.give_back(ids, consumer) if group else 0
     if receipt.moved and not _take_back(keyspace, *receipt.moved):
         return 0
     is_new = not keyspace.has(key)
@@ -229,8 +227,7 @@ def _take_back(keyspace: Keyspace, key: str, position: bytes) -> bool:
     if keyspace.kind(key) is not LIST:
         return False
     sequence = keyspace.changing(key, LIST)
-    found = [
-        one for one in islice(sequence.walk(position), 1) if one.position == position
-    ]
-    sequence.remove(found)
-    return bool(found)
+    nearest = islice(sequence.walk(position), 1)
+    moved = [element for element in nearest if element.position == position]
+    sequence.remove(moved)
+    return bool(moved)

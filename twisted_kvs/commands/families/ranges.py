@@ -202,9 +202,8 @@ def zpop(keyspace: Keyspace, args: Args, *, reverse: bool) -> Reply:
     key, counted = args.key(), bool(args)
     if len(args) > 1:
         raise RedisError(SYNTAX)
-    reply = pop_members(
-        keyspace, args, key, args.count() if args else 1, -1 if reverse else 1
-    )
+    count = args.count() if args else 1
+    reply = pop_members(keyspace, args, key, count, -1 if reverse else 1)
     return reply if counted else reply.items
 
 
@@ -215,8 +214,6 @@ def zmpop(keyspace: Keyspace, args: Args) -> Reply:
         if keyspace.has(key):
             flat = pop_members(keyspace, args, key, count, 1 if lowest else -1).items
             args.meter.charge(2 * ITEM_US * len(flat))  # Each member gets a list.
-            return [
-                database_and_name(key)[1],
-                [flat[at : at + 2] for at in range(0, len(flat), 2)],
-            ]
+            _, name = database_and_name(key)
+            return [name, [flat[at : at + 2] for at in range(0, len(flat), 2)]]
     return Shaped(Shape.MISSING, [])

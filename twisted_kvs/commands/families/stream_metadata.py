@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import islice
 
-from twisted_kvs.commands.args import Args, integer, quoted, wrong_count
+from twisted_kvs.commands.args import Args, bad_subcommand, integer, quoted, wrong_count
 from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.replies import OK, RedisError, Reply, Status
 from twisted_kvs.commands.sequences.consumer_group import ConsumerGroup
@@ -93,10 +93,7 @@ def _describe_stream(
 ) -> Reply:
     names = [one.upper() for one in options[:2]]
     if (len(options), names) not in [(0, []), (1, [b"FULL"]), (3, [b"FULL", b"COUNT"])]:
-        raise RedisError(
-            "ERR unknown subcommand or wrong number of arguments for "
-            f"'{quoted(word)}'. Try XINFO HELP."
-        )
+        raise bad_subcommand("XINFO", word)
     ends = [next(stream.walk(reverse=reverse), None) for reverse in (False, True)]
     found: dict[bytes, Reply] = {
         b"length": len(stream),
@@ -110,11 +107,8 @@ def _describe_stream(
     groups = ConsumerGroup.all_of(stream)
     if not options:
         first, last = [entries_of(args, [one])[0] if one else None for one in ends]
-        return found | {
-            b"groups": len(groups),
-            b"first-entry": first,
-            b"last-entry": last,
-        }
+        found[b"groups"] = len(groups)
+        return found | {b"first-entry": first, b"last-entry": last}
     given = integer(options[2]) if len(options) == 3 else -1
     count = 10 if given < 0 else given or None
     found[b"entries"] = entries_of(args, islice(stream.walk(), count))

@@ -24,8 +24,9 @@ _FLAGS = frozenset({b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"})
 def zadd(keyspace: Keyspace, args: Args) -> Reply:
     """ZADD: add members to a sorted set or change their scores, with all options."""
     key, words = args.key(), args.rest()
-    at = _count_flags(args.meter.each(words))
-    flags, words = {word.upper() for word in words[:at]}, words[at:]
+    in_upper_case = map(bytes.upper, args.meter.each(words))
+    options = list(takewhile(_FLAGS.__contains__, in_upper_case))
+    flags, words = set(options), words[len(options) :]
     _check(flags, words)
     if b"INCR" in flags:
         amount = score(words[0])
@@ -38,11 +39,6 @@ def zadd(keyspace: Keyspace, args: Args) -> Reply:
     limit = args.value_bytes_max
     added = keyspace.fill(key, ZSET, spelled(written), limit) if written else 0
     return changed if b"CH" in flags else added
-
-
-def _count_flags(words: Iterable[bytes]) -> int:
-    """Return how many of the arguments of ZADD after its key are options."""
-    return len([*takewhile(_FLAGS.__contains__, map(bytes.upper, words))])
 
 
 def _allowed(

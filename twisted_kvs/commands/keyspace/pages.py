@@ -368,20 +368,16 @@ class PagedDraft(PagedItems):
         prefix, paging = self._prefixes[-1], self.paging
         editor = self._store_view.writes.editor
         listed = chain(self.unstored, self.stored_paths(prefix, ""))
-        left = list(
-            islice((p for p in listed if self._values(prefix + p)), _PROBED_MAX)
-        )
+        existing = (path for path in listed if self._values(prefix + path))
+        left = list(islice(existing, _PROBED_MAX))
         for path in [p for p in left if p not in self._changed][:_MOVED_MAX]:
             self._set(path, [self.join(self.at(path))])
         if left:
             paging.moved = []
         elif not (paging.moved or self.key in self._earlier) and self.is_complete():
             paging.moved = [one.dot for one in self._siblings(self.key)]
-        if (
-            paging.moved
-            and editor
-            and all(covers(editor.stable, d) for d in paging.moved)
-        ):
+        dots = paging.moved
+        if dots and editor and all(covers(editor.stable, dot) for dot in dots):
             paging.moved = []
             self.draft.remove(self.trees[-1:])
         self._tag(adds=False)

@@ -99,9 +99,8 @@ class WaitingRoom:
             waiter = Waiter(wait.ticket, step, keys, since, until, blocked.group)
             self._waiters[wait.ticket] = waiter
             for key in keys:
-                insort(
-                    self._queues.setdefault(key, []), waiter, key=attrgetter("since")
-                )
+                queue = self._queues.setdefault(key, [])
+                insort(queue, waiter, key=attrgetter("since"))
 
     def leave(self, ticket: Ticket) -> None:
         """Take a command out of the queues, if it is there."""
@@ -170,10 +169,8 @@ class WaitingRoom:
         End the wait of a command that has run, and keep its outcome for its client.
         """
         self.leave(waiter.ticket)
-        self._outcomes[waiter.ticket] = (
-            max(waiter.until, self._now() + SERVED_S),
-            outcome,
-        )
+        until = max(waiter.until, self._now() + SERVED_S)
+        self._outcomes[waiter.ticket] = until, outcome
         self.served.append((waiter.ticket, outcome))
 
     def outcome(self, ticket: Ticket) -> bytes | None:

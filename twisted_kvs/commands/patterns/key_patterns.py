@@ -62,11 +62,9 @@ def _fault(pattern: str) -> str | None:
         return f"printable text of at most {PATTERN_BYTES_MAX} bytes"
     database, glob = _split(pattern)
     bare = _CLASS.sub("_", _ESCAPED.sub("_", glob))
+    if database is not None and database >= DATABASES:
+        return f"a database from 0 to {DATABASES - 1}, or a \\ before the number"
     faults = {
-        f"a database from 0 to {DATABASES - 1}, or a \\ before the number": (
-            database or 0
-        )
-        >= DATABASES,
         "a pattern after the database, as in 3/*": not glob,
         "a pattern; a whole database is written as 3/*": pattern.isdigit(),
         "a ] for each [, and a \\ before a comma in it": "[" in bare,
@@ -111,15 +109,10 @@ class KeyPatterns:
 
     def __init__(self, patterns: tuple[str, ...]) -> None:
         parts = [(at, expression(glob.encode())) for at, glob in map(_split, patterns)]
-        self._matchers = [
-            re.compile(
-                b"|".join(
-                    [one for at, one in parts if at in (None, number)] or [b"(?!)"]
-                ),
-                re.DOTALL,
-            ).fullmatch
-            for number in range(DATABASES)
-        ]
+        self._matchers = []
+        for number in range(DATABASES):
+            choices = [one for at, one in parts if at in (None, number)] or [b"(?!)"]
+            self._matchers.append(re.compile(b"|".join(choices), re.DOTALL).fullmatch)
 
     def __contains__(self, key: object) -> bool:
         assert isinstance(key, str)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from twisted_kvs.commands.args import Args, quoted
+from twisted_kvs.commands.args import Args, bad_subcommand, quoted
 from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.patterns.globs import matcher
 from twisted_kvs.commands.replies import OK, RedisError, Reply, Shape, Shaped, Status
@@ -75,10 +75,7 @@ def function(keyspace: Keyspace, args: Args) -> Reply:
             return _list(catalog, args.of(args.name, options))
         case b"STATS", []:
             return _stats(keyspace, catalog)
-    raise RedisError(
-        f"ERR unknown subcommand or wrong number of arguments for '{quoted(word)}'. "
-        "Try FUNCTION HELP."
-    )
+    raise bad_subcommand("FUNCTION", word)
 
 
 def _loaded(keyspace: Keyspace, name: bytes, source: bytes) -> Library:

@@ -14,7 +14,7 @@ import heapq
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from functools import cached_property
-from itertools import chain, groupby, islice, takewhile
+from itertools import groupby, islice, takewhile
 from operator import attrgetter
 from typing import Generic, TypeVar
 
@@ -149,9 +149,8 @@ class ConsumerGroup:
 
     def destroy(self) -> None:
         """Remove the group; its rows are left to the sweeper."""
-        self._changing.draft.remove(
-            [*chain(*map(self._items, (CURSOR, PENDING, RETURNED)))]
-        )
+        names = self._items(CURSOR) + self._items(PENDING) + self._items(RETURNED)
+        self._changing.draft.remove(names)
 
     # The cursor.
 
@@ -182,9 +181,8 @@ class ConsumerGroup:
     def lag(self) -> int:
         """Return how many entries the group has not been given."""
         rest, floor = self.stream.beyond(self.cursor.horizons), self.cursor.floor
-        return rest.estimated_length() - (
-            rest.rank(after(id_at(floor))) if floor else 0
-        )
+        length = rest.estimated_length()
+        return length - rest.rank(after(id_at(floor))) if floor else length
 
     def undelivered(self) -> Iterator[Element]:
         """Yield the entries that the group has not been given, by their ids."""
@@ -251,9 +249,8 @@ class ConsumerGroup:
         if consumer is not None and not self._has_few_rows:
             found = self.find_consumer(consumer)
             in_rows = self._rows_of(found, in_rows) if found else ()
-        for name, _ in groupby(
-            heapq.merge([n for n in in_head if n >= start], in_rows)
-        ):
+        in_head = [name for name in in_head if name >= start]
+        for name, _ in groupby(heapq.merge(in_head, in_rows)):
             one = self.find_pending(id_at(name))
             if one is not None and consumer in (None, one.consumer):
                 yield id_at(name), one
@@ -274,9 +271,8 @@ class ConsumerGroup:
         """Return the number of pending entries of each consumer that has any."""
         if self._has_few_rows:
             return Counter([one.consumer for _, one in self.pending()])
-        in_head = [
-            self.find_pending(id_at(n[-ID_BYTES:])) for n in self._items(PENDING)
-        ]
+        ids = [id_at(name[-ID_BYTES:]) for name in self._items(PENDING)]
+        in_head = list(map(self.find_pending, ids))
         in_rows = Counter({one.name: one.in_rows for one in self.consumers()})
         return in_rows + Counter([one.consumer for one in in_head if one])
 

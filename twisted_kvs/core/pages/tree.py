@@ -135,9 +135,8 @@ class PageTree:
 
     def stored_paths(self, prefix: str, first: str) -> Iterator[str]:
         """Yield the paths of one tree that the store has, in order from ``first``."""
-        return (
-            key[len(prefix) :] for key in self._index.listed(prefix, prefix + first)
-        )
+        keys = self._index.listed(prefix, prefix + first)
+        return (key[len(prefix) :] for key in keys)
 
     def paths(self, first: str = "", under: str = "") -> Iterator[str]:
         """Yield the paths of pages in order, from ``first`` to the end of ``under``."""

@@ -82,11 +82,9 @@ def _join(copies: Sequence[Cursor]) -> Cursor:
     if len(copies) == 1:
         return copies[0]
     epoch = max([one.epoch for one in copies])
-    latest, horizons = [one for one in copies if one.epoch == epoch], dict[bytes, int]()
-    for name, first in sorted(
-        [pair for one in latest for pair in one.horizons.items()]
-    ):
-        horizons[name] = first
+    latest = [one for one in copies if one.epoch == epoch]
+    # The pairs are sorted, so the greatest number of each name stays.
+    horizons = dict(sorted([pair for one in latest for pair in one.horizons.items()]))
     return Cursor(
         copies[0].name,
         sorted({found for one in copies for found in one.incarnations}),
