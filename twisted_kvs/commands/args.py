@@ -153,19 +153,19 @@ class Args:
         :param checks: validate the arguments of some options, at each occurrence.
         :returns: the arguments of each option, by its name in upper case.
         """
-        found: dict[bytes, list[bytes]] = {}
+        given: dict[bytes, list[bytes]] = {}
         while self:
             word = self.take()
             name = word.upper()
             group = next((group for group in groups if name in group), None)
             if group is None or group[name] > len(self):
                 raise RedisError(unknown.format(quoted(word)))
-            if any(other in found for other in group if other != name):
+            if any(other in given for other in group if other != name):
                 raise RedisError(SYNTAX)
-            found[name] = [self.take() for _ in range(group[name])]
+            given[name] = [self.take() for _ in range(group[name])]
             if checks and name in checks:
-                checks[name](*found[name])
-        return found
+                checks[name](*given[name])
+        return given
 
 
 def database_of(raw: bytes) -> int:

@@ -46,8 +46,8 @@ def scores(words: list[bytes], meter: Meter) -> list[float]:
     joined = b",".join(words)
     if _USUAL(joined) and max(map(len, words)) <= _USUAL_BYTES_MAX:
         with suppress(msgspec.DecodeError):
-            if len(found := floats_from_json(b"[%b]" % joined)) == len(words):
-                return found
+            if len(parsed := floats_from_json(b"[%b]" % joined)) == len(words):
+                return parsed
     return list(map(score, meter.charging(words, WORD_US)))
 
 
@@ -60,10 +60,10 @@ def double(raw: bytes, error: str) -> float:
 
 def score(raw: bytes, error: str = NO_FLOAT) -> float:
     """Parse a sorted-set score; refuse one that overflows or underflows a double."""
-    found = double(raw, error)
-    if (math.isinf(found) or not found) and parse(raw):
+    number = double(raw, error)
+    if (math.isinf(number) or not number) and parse(raw):
         raise RedisError(error)
-    return found
+    return number
 
 
 def fraction(raw: bytes, error: str = NO_FLOAT) -> Number | None:

@@ -56,16 +56,16 @@ def late_for_trim(
     reads: RequestReads | None, sequence: SequenceDraft, count: int
 ) -> Ranges:
     """Return what a trim of ``count`` elements must spare, and record the trim."""
-    if reads is None or not (found := reads.find(sequence.key)):
+    if reads is None or not (records := reads.find(sequence.key)):
         return {}
-    record, history = found[-1], sequence.draft.state.history
+    record, history = records[-1], sequence.draft.state.history
     # A script or transaction may have just read all that it trims.
-    if reads.read_in_step(sequence.key) >= count:
+    if reads.elements_read_in_step(sequence.key) >= count:
         reads.put(sequence.key, replace(record, count=0, is_trimmed=True))
         return {}
     late = united(
         ranges
-        for known in found
+        for known in records
         if known is record or not known.is_trimmed
         for ranges in (carried(known), _late(reads, sequence, history, known))
     )
@@ -85,8 +85,8 @@ def element_as_read(
     reads: RequestReads | None, sequence: SequenceDraft, index: int
 ) -> Element | None:
     """Return the element at an index; those late for the last read do not count."""
-    if reads is not None and (found := reads.find(sequence.key)):
-        last, history = found[-1], sequence.draft.state.history
+    if reads is not None and (records := reads.find(sequence.key)):
+        last, history = records[-1], sequence.draft.state.history
         if not last.is_trimmed and (late := _late(reads, sequence, history, last)):
             return sequence.without(late).at(index) or sequence.at(index)
     return sequence.at(index)

@@ -5,7 +5,7 @@ import gc
 from sortedcontainers import SortedList
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.core.crdt.ranking import Ranking, entry_of
+from twisted_kvs.core.crdt.ranking import Ranking, sort_key_of
 
 
 class RankingTests(SynchronousTestCase):
@@ -13,7 +13,7 @@ class RankingTests(SynchronousTestCase):
 
     def test_collections_of_garbage_skip_the_entries(self) -> None:
         """No object that the collector visits holds the entries; they stay in order."""
-        entries = [entry_of(b"%d" % number, number) for number in range(10_000)]
+        entries = [sort_key_of(b"%d" % number, number) for number in range(10_000)]
         order = SortedList(entries[:1])
         ranking = Ranking(order)
         for entry in entries[:0:-1]:

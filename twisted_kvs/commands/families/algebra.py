@@ -30,7 +30,7 @@ _AGGREGATES: dict[bytes, Callable[[float, float], float]] = {
     b"MAX": lambda old, new: new if new > old else old,
 }
 _NEGATIVE_LIMIT = "ERR LIMIT can't be negative"
-_LOOKUP_SHARE = 10
+_LOOKUP_FACTOR = 10
 """To look up one name in pages costs as much as to read this many."""
 _SOURCE_US = 2
 _Source: TypeAlias = Mapping[bytes, bytes]
@@ -44,7 +44,7 @@ class Combination(enum.Enum):
     DIFF = enum.auto()
 
 
-def _whole(source: _Source) -> Items:
+def _all_items(source: _Source) -> Items:
     return source.read_all() if isinstance(source, PagedItems) else cast(Items, source)
 
 
@@ -55,8 +55,8 @@ def _size(args: Args, source: _Source) -> int:
 
 def _among(args: Args, source: _Source, names: Collection[bytes]) -> Items:
     """Return at least those items of a source that have one of some names."""
-    if not isinstance(source, PagedItems) or _LOOKUP_SHARE * len(names) > len(source):
-        return _whole(source)
+    if not isinstance(source, PagedItems) or _LOOKUP_FACTOR * len(names) > len(source):
+        return _all_items(source)
     args.meter.charge(ITEM_US * len(names))
     return {name: source[name] for name in names if name in source}
 
@@ -64,13 +64,13 @@ def _among(args: Args, source: _Source, names: Collection[bytes]) -> Items:
 def _combine(args: Args, how: Combination, sources: Sequence[_Source]) -> list[bytes]:
     if how is Combination.UNION:
         united: Items = {}
-        for items in map(_whole, args.meter.each(sources)):
+        for items in map(_all_items, args.meter.each(sources)):
             args.meter.charge(len(items) // 8)
             united.update(items)
         return list(united)
     wanted = how is Combination.INTER
     first, *others = sorted(sources, key=partial(_size, args)) if wanted else sources
-    names = list(_whole(first))
+    names = list(_all_items(first))
     for source in args.meter.each(others):
         items = _among(args, source, names)
         args.meter.charge(len(names) // 8)
@@ -162,10 +162,10 @@ def _scored(
     weighted = sorted(pairs, key=lambda one: _size(args, one[0]))
     first, weight = weighted[0]
     args.meter.charge(len(first) * 2 // 3)
-    scores = dict(_weighed(_whole(first), weight, nan=0.0))
+    scores = dict(_weighed(_all_items(first), weight, nan=0.0))
     for other, weight in weighted[1:]:
         unites = how is Combination.UNION
-        source = _whole(other) if unites else _among(args, other, scores)
+        source = _all_items(other) if unites else _among(args, other, scores)
         args.meter.charge(_SOURCE_US + len(source) * 2 // 3 + len(scores) // 64)
         if unites:
             for name, new in _weighed(source, weight, nan=0.0):

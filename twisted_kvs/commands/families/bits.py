@@ -180,14 +180,14 @@ def _fields(args: Args) -> Iterator[_Field]:
             if (overflow := args.take().upper()) not in (b"WRAP", b"SAT", b"FAIL"):
                 raise RedisError("ERR Invalid OVERFLOW type specified")
             continue
-        found = _TYPE.fullmatch(args.take())
-        if found is None or int(found[2]) > 64 or found[0] == b"u64":
+        match = _TYPE.fullmatch(args.take())
+        if match is None or int(match[2]) > 64 or match[0] == b"u64":
             raise RedisError(
                 "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 "
                 "is not supported but i64 is."
             )
-        width = int(found[2])
-        least = -(1 << width - 1) if found[1] == b"i" else 0
+        width = int(match[2])
+        least = -(1 << width - 1) if match[1] == b"i" else 0
         offset = _offset(args.take(), width)
         argument = 0 if action == b"GET" else args.integer()
         yield _Field(action, offset, width, least, argument, overflow)
@@ -210,19 +210,19 @@ def _run_fields(string: StringParts, fields: list[_Field], args: Args) -> list[R
         return [f.wrapped(_read(old, f.offset, f.width)) for f in fields]
     check_size(max(ends), max(args.value_bytes_max, len(old)))
     # Only the bytes from the first field to the last are copied; one spans up to nine.
-    places = [field.offset // 8 for field in fields]
-    start = min(places)
-    before = bytes(old[start : max(places) + 9])
+    offsets = [field.offset // 8 for field in fields]
+    start = min(offsets)
+    before = bytes(old[start : max(offsets) + 9])
     args.meter.charge_bytes(len(before))
     part = bytearray(before.ljust(max(ends) - start, b"\0"))
     replies: list[Reply] = []
     for field in fields:
         offset, width = field.offset - 8 * start, field.width
-        found = field.wrapped(_read(part, offset, width))
-        new = found if field.action == b"GET" else field.after(found)
-        if new is not None and new != found:
-            _flip(part, offset, width, (new ^ found) % (1 << width))
-        replies.append(found if field.action == b"SET" and new is not None else new)
+        current = field.wrapped(_read(part, offset, width))
+        new = current if field.action == b"GET" else field.after(current)
+        if new is not None and new != current:
+            _flip(part, offset, width, (new ^ current) % (1 << width))
+        replies.append(current if field.action == b"SET" and new is not None else new)
     if part != before:
         string.write(start, part, args.value_bytes_max)
     return replies

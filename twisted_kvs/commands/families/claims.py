@@ -37,7 +37,7 @@ def _group(
     keyspace: Keyspace, args: Args, names: list[bytes], *, changes: bool
 ) -> ConsumerGroup:
     key, name = names
-    opens = keyspace.changing if changes else keyspace.sequence
+    opens = keyspace.edit_sequence if changes else keyspace.sequence
     group = ConsumerGroup.find(opens(stored_key(args.database, key), STREAM), name)
     if group is None:
         raise no_group(key, name)
@@ -60,13 +60,15 @@ def xpending(keyspace: Keyspace, args: Args) -> Reply:
     low, high = parse_bound(words[0], is_end=False), parse_bound(words[1], is_end=True)
     group = _group(keyspace, args, names, changes=False)
     listed = group.pending(low, words[3] if len(words) > 3 else None)
-    found: list[Reply] = []
-    for entry_id, one in takewhile(lambda pair: pair[0] <= high, listed):
-        if len(found) == count:
+    replies: list[Reply] = []
+    for entry_id, pending in takewhile(lambda pair: pair[0] <= high, listed):
+        if len(replies) == count:
             break
-        if (since_ms := max(now_ms - one.delivered_ms, 0)) >= idle_ms:
-            found.append([id_text(entry_id), one.consumer, since_ms, one.deliveries])
-    return found
+        if (since_ms := max(now_ms - pending.delivered_ms, 0)) >= idle_ms:
+            replies.append(
+                [id_text(entry_id), pending.consumer, since_ms, pending.deliveries]
+            )
+    return replies
 
 
 def _summary(group: ConsumerGroup) -> Reply:
@@ -90,7 +92,7 @@ class _Claim:
     deliveries: int = -1
     """The new count of deliveries; negative: one more, unless ``only_ids``."""
 
-    def is_due(self, pending: Pending) -> bool:
+    def is_idle(self, pending: Pending) -> bool:
         since_ms = self.keyspace.wall_us // 1000 - pending.delivered_ms
         return self.idle_ms <= 0 or since_ms >= self.idle_ms
 
@@ -132,24 +134,24 @@ def xclaim(keyspace: Keyspace, args: Args) -> Reply:
         if (entry := entry_with_id(args, group.stream, entry_id)) is None:
             if pending and not group.may_come(entry_id):
                 claim.drop(group, entry_id)
-        elif claim.is_due(pending) if pending else forces:
+        elif claim.is_idle(pending) if pending else forces:
             claimed.append(claim.take(group, entry, pending or Pending(b"", 0, 1)))
     return claimed
 
 
-def _claim_options(claim: _Claim, left: Args) -> tuple[bool, int]:
+def _claim_options(claim: _Claim, args: Args) -> tuple[bool, int]:
     """Apply the options of XCLAIM to a claim; return FORCE and LASTID."""
     forces, last, now_ms = False, 0, claim.delivered_ms
-    for word in left:
+    for word in args:
         name = word.upper()
         if name in {b"FORCE", b"JUSTID"}:
             forces |= name == b"FORCE"
             claim.only_ids |= name == b"JUSTID"
-        elif name == b"LASTID" and left:
-            last = parse_id(left.take())
-        elif name in {b"IDLE", b"TIME", b"RETRYCOUNT"} and left:
+        elif name == b"LASTID" and args:
+            last = parse_id(args.take())
+        elif name in {b"IDLE", b"TIME", b"RETRYCOUNT"} and args:
             error = f"ERR Invalid {name.decode()} option argument for XCLAIM"
-            number = integer(left.take(), error)
+            number = integer(args.take(), error)
             if name == b"RETRYCOUNT":
                 claim.deliveries = number
             else:
@@ -179,18 +181,18 @@ def xautoclaim(keyspace: Keyspace, args: Args) -> Reply:
     note_consumer(keyspace, group, consumer, is_active=False)
     oldest = next(group.stream.walk(), None)
     # The stream has every pending entry from this id on.
-    kept = oldest and max(
+    complete_from = oldest and max(
         id_at(oldest.position), Removals.of(group.stream).greatest_id + 1
     )
     claimed, deleted, listed = list[Reply](), list[Reply](), group.pending(first)
     for entry_id, pending in islice(listed, count * _ATTEMPTS):
-        is_due = claim.is_due(pending)
-        if is_due or not kept or entry_id < kept:
+        is_idle = claim.is_idle(pending)
+        if is_idle or not complete_from or entry_id < complete_from:
             entry = entry_with_id(args, group.stream, entry_id)
             if entry is None and not group.may_come(entry_id):
                 claim.drop(group, entry_id)
                 deleted.append(id_text(entry_id))
-            elif entry is not None and is_due:
+            elif entry is not None and is_idle:
                 claimed.append(claim.take(group, entry, pending))
         is_long = args.meter.copied_bytes >= REPLY_BYTES_MAX
         if is_long or len(claimed) + len(deleted) == count:

@@ -78,20 +78,20 @@ def note_consumer(
     keyspace: Keyspace, group: ConsumerGroup, name: bytes, *, is_active: bool
 ) -> None:
     """Create a consumer if it is new, and record that it has asked for entries."""
-    found, now_ms = group.find_consumer(name), keyspace.wall_us // 1000
-    if found is None:
+    consumer, now_ms = group.find_consumer(name), keyspace.wall_us // 1000
+    if consumer is None:
         keyspace.pops.check_may_pop()
         group.add_consumer(Consumer(name, now_ms, now_ms if is_active else -1))
     elif (
-        abs(now_ms - found.active_ms) >= ACTIVE_MS
+        abs(now_ms - consumer.active_ms) >= ACTIVE_MS
         if is_active
-        else abs(now_ms - found.seen_ms) >= SEEN_MS
+        else abs(now_ms - consumer.seen_ms) >= SEEN_MS
     ):
         keyspace.pops.check_may_pop()
-        found.seen_ms = now_ms
+        consumer.seen_ms = now_ms
         if is_active:
-            found.active_ms = now_ms
-        group.put_consumer(found)
+            consumer.active_ms = now_ms
+        group.put_consumer(consumer)
 
 
 def check_xgroup(word: bytes, words: Sequence[bytes]) -> None:
@@ -111,10 +111,12 @@ def xgroup(keyspace: Keyspace, args: Args) -> Reply:
     check_xgroup(word, words)
     if action == b"HELP":
         return [Status(line) for line in _HELP]
-    key, name, *rest = words
+    key, name, *operands = words
     has_options = len(_ARITIES[action]) > 1
-    creates, read = _options(word, args.of(args.name, rest[1:] if has_options else []))
-    stream = keyspace.changing(stored_key(args.database, key), STREAM)
+    creates, read = _options(
+        word, args.of(args.name, operands[1:] if has_options else [])
+    )
+    stream = keyspace.edit_sequence(stored_key(args.database, key), STREAM)
     if not (stream.items or creates):
         raise RedisError(
             "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE "
@@ -123,7 +125,7 @@ def xgroup(keyspace: Keyspace, args: Args) -> Reply:
         )
     group = ConsumerGroup.find(stream, name)
     if action == b"CREATE":
-        last = last_id(stream) if rest[0] == b"$" else parse_id(rest[0])
+        last = last_id(stream) if operands[0] == b"$" else parse_id(operands[0])
         if group is not None:
             raise RedisError("BUSYGROUP Consumer Group name already exists")
         keyspace.pops.check_may_pop()
@@ -136,17 +138,17 @@ def xgroup(keyspace: Keyspace, args: Args) -> Reply:
             return 0
         raise no_group_in(key, name)
     keyspace.pops.check_may_pop()
-    return _change(keyspace, group, action, rest, read)
+    return _change(keyspace, group, action, operands, read)
 
 
-def _options(word: bytes, left: Args) -> tuple[bool, int | None]:
+def _options(word: bytes, args: Args) -> tuple[bool, int | None]:
     """Parse MKSTREAM and ENTRIESREAD."""
     creates, read = False, -1
-    for name in map(bytes.upper, left):
+    for name in map(bytes.upper, args):
         if name == b"MKSTREAM" and word.upper() == b"CREATE":
             creates = True
-        elif name == b"ENTRIESREAD" and left:
-            if (read := left.integer()) < -1:
+        elif name == b"ENTRIESREAD" and args:
+            if (read := args.integer()) < -1:
                 raise RedisError("ERR value for ENTRIESREAD must be positive or -1")
         else:
             raise bad_subcommand("XGROUP", word)
@@ -157,21 +159,23 @@ def _change(
     keyspace: Keyspace,
     group: ConsumerGroup,
     action: bytes,
-    rest: list[bytes],
+    operands: list[bytes],
     read: int | None,
 ) -> Reply:
     if action == b"SETID":
         named = {b"$": last_id(group.stream), b"-": 0, b"+": ID_MAX}
-        group.move(named[rest[0]] if rest[0] in named else parse_id(rest[0]), read)
+        group.move(
+            named[operands[0]] if operands[0] in named else parse_id(operands[0]), read
+        )
         return OK
     if action == b"DESTROY":
         group.destroy()
         return 1
     if action == b"DELCONSUMER":
-        return group.drop_consumer(rest[0])
-    if group.find_consumer(rest[0]) is not None:
+        return group.drop_consumer(operands[0])
+    if group.find_consumer(operands[0]) is not None:
         return 0
-    note_consumer(keyspace, group, rest[0], is_active=False)
+    note_consumer(keyspace, group, operands[0], is_active=False)
     return 1
 
 
@@ -186,30 +190,30 @@ def xreadgroup(keyspace: Keyspace, args: Args) -> Reply:
     options = read_options(words, grouped=True)
     assert options.group is not None
     (name, consumer), keys = options.group, options.keys(words)
-    groups, starts = [], []
+    stored_keys, starts = [], []
     for key, raw in zip(keys, words[-len(keys) :], strict=True):
-        stream = keyspace.changing(stored_key(args.database, key), STREAM)
+        stream = keyspace.edit_sequence(stored_key(args.database, key), STREAM)
         if (group := ConsumerGroup.find(stream, name)) is None:
             raise no_group(key, name, " in XREADGROUP with GROUP option")
-        groups.append(stream.key)
+        stored_keys.append(stream.key)
         starts.append(_start(raw))
-    found: list[Reply] = []
+    replies: list[Reply] = []
     count = min(options.count or UNCOUNTED_MAX, COUNT_MAX)
-    for key, stored, start in zip(keys, groups, starts, strict=True):
+    for key, stored, start in zip(keys, stored_keys, starts, strict=True):
         if len(keys) > 1:
             # A stream may be named twice.
-            group = ConsumerGroup.find(keyspace.changing(stored, STREAM), name)
+            group = ConsumerGroup.find(keyspace.edit_sequence(stored, STREAM), name)
         assert group is not None
         if start is not None:
             entries = _deliver_again(keyspace, args, group, consumer, (start, count))
-            found += key, entries
+            replies += key, entries
         elif entries := _deliver(
             keyspace, args, group, consumer, (options.acks, count)
         ):
-            found += key, entries
-    if not found and keyspace.wait is not None:
-        raise WouldBlock(groups, group=name)
-    return Shaped(Shape.STREAMS, found) if found else NO_ARRAY
+            replies += key, entries
+    if not replies and keyspace.wait is not None:
+        raise WouldBlock(stored_keys, group=name)
+    return Shaped(Shape.STREAMS, replies) if replies else NO_ARRAY
 
 
 def _start(raw: bytes) -> int | None:
@@ -266,8 +270,8 @@ def _deliver_again(
     """:param wanted: the id after which to begin, and how many at most."""
     (start, count), replies = wanted, list[Reply]()
     note_consumer(keyspace, group, consumer, is_active=False)
-    own = group.pending(start + 1, consumer) if start < ID_MAX else ()
-    for entry_id, pending in list(islice(own, count)):
+    consumer_pending = group.pending(start + 1, consumer) if start < ID_MAX else ()
+    for entry_id, pending in list(islice(consumer_pending, count)):
         if args.meter.copied_bytes >= REPLY_BYTES_MAX and replies:
             break
         if (entry := entry_with_id(args, group.stream, entry_id)) is None:
@@ -284,7 +288,7 @@ def _deliver_again(
 
 def xack(keyspace: Keyspace, args: Args) -> Reply:
     """XACK: end the pending state of entries, and return how many had one."""
-    group = ConsumerGroup.find(keyspace.changing(args.key(), STREAM), args.take())
+    group = ConsumerGroup.find(keyspace.edit_sequence(args.key(), STREAM), args.take())
     if group is None:
         return 0
     ids = list(map(parse_id, args))

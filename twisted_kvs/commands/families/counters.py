@@ -48,7 +48,7 @@ def hincrby(keyspace: Keyspace, args: Args) -> Reply:
     """HINCRBY: add an integer to a hash field, and return the sum."""
     key, name, amount = args.key(), args.take(), args.integer()
     offset = keyspace.access.id_offset(key) if amount > 0 else None
-    draft = keyspace.editing(key, ValueKind.HASH)
+    draft = keyspace.edit_collection(key, ValueKind.HASH)
     return _add(draft, name, amount, "ERR hash value is not an integer", offset)
 
 
@@ -65,7 +65,7 @@ def hincrbyfloat(keyspace: Keyspace, args: Args) -> Reply:
     key, name, amount = args.key(), args.take(), fraction(args.take())
     if amount is None:
         raise RedisError("ERR value is NaN or Infinity")
-    draft = keyspace.editing(key, ValueKind.HASH)
+    draft = keyspace.edit_collection(key, ValueKind.HASH)
     before = fraction(_text(draft, name), "ERR hash value is not a float")
     draft.count(name, rounded_sum(before, amount))
     return _sum_shown(args, draft, name)

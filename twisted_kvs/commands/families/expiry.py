@@ -35,7 +35,7 @@ TIME_OPTIONS = dict.fromkeys(_UNITS, 1)
 _CONDITIONS = {b"NX": 0}, {b"XX": 0}, {b"GT": 0}, {b"LT": 0}
 
 
-def due(
+def expiry_of(
     keyspace: Keyspace, args: Args, raw: bytes, unit: TimeUnit, *, least: int = 1
 ) -> int:
     """
@@ -50,11 +50,13 @@ def due(
     return min(zero_us + ms * 1000, EXPIRES_MAX_US)
 
 
-def due_of(keyspace: Keyspace, args: Args, options: Mapping[bytes, list[bytes]]) -> int:
+def expiry_of_options(
+    keyspace: Keyspace, args: Args, options: Mapping[bytes, list[bytes]]
+) -> int:
     """Return the expiry time that EX, PX, EXAT or PXAT sets; 0 without any."""
     for name, unit in _UNITS.items():
         if name in options:
-            return due(keyspace, args, options[name][0], unit)
+            return expiry_of(keyspace, args, options[name][0], unit)
     return 0
 
 
@@ -89,7 +91,7 @@ def expire(keyspace: Keyspace, args: Args, *, unit: TimeUnit) -> Reply:
         )
     if b"GT" in options and b"LT" in options:
         raise RedisError("ERR GT and LT options at the same time are not compatible")
-    expires = due(keyspace, args, time, unit, least=INTEGERS.start)
+    expires = expiry_of(keyspace, args, time, unit, least=INTEGERS.start)
     before = keyspace.expiry(key)
     if before is None:
         # The value may have been evicted.  Only LT holds whatever its TTL was.

@@ -14,7 +14,7 @@ from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.meter import ITEM_BYTES, ITEM_US
 from twisted_kvs.commands.replies import RedisError, Reply, Shape, Shaped
 from twisted_kvs.core.crdt.contents import Content
-from twisted_kvs.core.crdt.ranking import entry_of, names_in, scores_in
+from twisted_kvs.core.crdt.ranking import names_in, scores_in, sort_key_of
 
 from .pops import NO_ARRAY
 from .zsets import ZSET, spelled, zadd
@@ -189,14 +189,16 @@ class _Search:
         if takes_any and not count:
             raise RedisError("ERR the ANY argument requires COUNT argument")
         matches = self._matches() if self.exists else ()
-        found = list(islice(matches, count if takes_any else None))
+        results = list(islice(matches, count if takes_any else None))
         if self._order or (count and not takes_any):
-            meter.charge(ITEM_US * len(found))
-            found.sort(key=itemgetter(0), reverse=self._order == b"DESC")
-        kept = meter.charging(found[:count], _PLACE_US)
+            meter.charge(ITEM_US * len(results))
+            results.sort(key=itemgetter(0), reverse=self._order == b"DESC")
+        chosen = meter.charging(results[:count], _PLACE_US)
         if self._target is None:
-            return [self._described(*one) for one in kept]
-        members = {name: far if self._stores_distance else at for far, name, at in kept}
+            return [self._described(*one) for one in chosen]
+        members = {
+            name: far if self._stores_distance else at for far, name, at in chosen
+        }
         self._keyspace.replace(self._target, Content(ZSET, spelled(members)))
         return len(members)
 
@@ -206,7 +208,9 @@ class _Search:
         area = Area(self._centre, lengths[0], lengths[-1], b"BYBOX" in self.options)
         ranking = self._keyspace.ranking(self._key)
         for cell in area.cells():
-            low, high = [ranking.rank(entry_of(b"", x)) for x in (cell[0], cell.stop)]
+            low, high = [
+                ranking.rank(sort_key_of(b"", x)) for x in (cell[0], cell.stop)
+            ]
             for first in range(low, high, _AT_ONCE):
                 entries = ranking.at(range(first, min(first + _AT_ONCE, high)))
                 meter.charge(_PLACE_US * len(entries))

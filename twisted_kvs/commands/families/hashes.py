@@ -19,7 +19,7 @@ def hset(keyspace: Keyspace, args: Args) -> Reply:
     if len(words) % 2:
         raise wrong_count(args.name)
     fields = dict(zip(words[::2], words[1::2], strict=True))
-    return keyspace.fill(key, HASH, fields, args.value_bytes_max)
+    return keyspace.put_items(key, HASH, fields, args.value_bytes_max)
 
 
 def hmset(keyspace: Keyspace, args: Args) -> Reply:
@@ -33,7 +33,7 @@ def hsetnx(keyspace: Keyspace, args: Args) -> Reply:
     key, name = args.key(), args.take()
     if name in keyspace.items(key, HASH):
         return 0
-    return keyspace.fill(key, HASH, {name: args.take()}, args.value_bytes_max)
+    return keyspace.put_items(key, HASH, {name: args.take()}, args.value_bytes_max)
 
 
 def hget(keyspace: Keyspace, args: Args) -> Reply:

@@ -43,7 +43,7 @@ def push(keyspace: Keyspace, args: Args, *, left: bool, creates: bool) -> Reply:
     checked(args, max(contents, key=len))
     if not (creates or keyspace.has(key)):
         return 0
-    sequence = keyspace.changing(key, LIST)
+    sequence = keyspace.edit_sequence(key, LIST)
     length = grown(sequence, len(contents))
     sequence.push(contents, left=left)
     return length
@@ -69,7 +69,7 @@ def lrange(keyspace: Keyspace, args: Args) -> Reply:
     wanted = span(first, last, len(sequence))
     elements = sequence.collect(islice(sequence.walk(wanted.start), len(wanted)))
     if elements:
-        keyspace.pops.peeked.add(key)
+        keyspace.pops.read_lists.add(key)
     note_read(keyspace, sequence, len(elements))
     return [one.content for one in elements]
 
@@ -81,14 +81,14 @@ def lindex(keyspace: Keyspace, args: Args) -> Reply:
     if element is None:
         return None
     args.meter.charge_bytes(len(element.content))
-    keyspace.pops.peeked.add(sequence.key)
+    keyspace.pops.read_lists.add(sequence.key)
     note_read(keyspace, sequence, 1)
     return element.content
 
 
 def lset(keyspace: Keyspace, args: Args) -> Reply:
     """LSET: replace the element at an index."""
-    sequence = keyspace.changing(args.key(), LIST)
+    sequence = keyspace.edit_sequence(args.key(), LIST)
     if not sequence.items:
         raise RedisError("ERR no such key")
     element = element_as_read(keyspace.list_reads, sequence, args.integer())
@@ -114,12 +114,12 @@ def linsert(keyspace: Keyspace, args: Args) -> Reply:
     key, where, pivot = args.key(), args.take().upper(), args.take()
     if where not in {b"BEFORE", b"AFTER"}:
         raise RedisError(SYNTAX)
-    sequence, content = keyspace.changing(key, LIST), checked(args, args.take())
-    found = next((one for one in sequence.walk() if one.content == pivot), None)
-    if found is None:
+    sequence, content = keyspace.edit_sequence(key, LIST), checked(args, args.take())
+    neighbour = next((one for one in sequence.walk() if one.content == pivot), None)
+    if neighbour is None:
         return -1 if sequence.items else 0
     length = grown(sequence, 1)
-    position = found.position + b"\0" * (where == b"AFTER")
+    position = neighbour.position + b"\0" * (where == b"AFTER")
     if sequence.has_room(content):
         sequence.insert(position, content)
     else:
@@ -132,13 +132,13 @@ def linsert(keyspace: Keyspace, args: Args) -> Reply:
 def lrem(keyspace: Keyspace, args: Args) -> Reply:
     """LREM: remove the first, the last or all elements that equal a given one."""
     key, count, wanted = args.key(), args.integer(), args.take()
-    sequence = keyspace.changing(key, LIST)
+    sequence = keyspace.edit_sequence(key, LIST)
     equal = (one for one in sequence.walk(reverse=count < 0) if one.content == wanted)
-    found = sequence.collect(islice(equal, min(abs(count), LENGTH_MAX) or None))
-    if found:
+    removed = sequence.collect(islice(equal, min(abs(count), LENGTH_MAX) or None))
+    if removed:
         keyspace.pops.check_removal(key)
-    sequence.remove(found)
-    return len(found)
+    sequence.remove(removed)
+    return len(removed)
 
 
 def ltrim(keyspace: Keyspace, args: Args) -> Reply:
@@ -146,7 +146,7 @@ def ltrim(keyspace: Keyspace, args: Args) -> Reply:
     key, first, last = args.key(), args.integer(), args.integer()
     if not (first == 0 <= last or first <= last == -1):
         keyspace.access.check_first_run()  # A second run would remove more.
-    sequence = keyspace.changing(key, LIST)
+    sequence = keyspace.edit_sequence(key, LIST)
     kept = span(first, last, size := len(sequence))
     if len(kept) < size:
         keyspace.pops.check_removal(key)
@@ -158,15 +158,15 @@ def ltrim(keyspace: Keyspace, args: Args) -> Reply:
 def lpos(keyspace: Keyspace, args: Args) -> Reply:
     """LPOS: return the indexes of elements that equal a given one."""
     key, wanted = args.key(), args.take()
-    rank, count, most = lpos_options(args)
+    rank, count, maxlen = lpos_options(args)
     sequence = keyspace.sequence(key, LIST)
     size = len(sequence)
-    walked = enumerate(islice(sequence.walk(reverse=rank < 0), most or None))
+    walked = enumerate(islice(sequence.walk(reverse=rank < 0), maxlen or None))
     equal = (
         size - 1 - at if rank < 0 else at for at, one in walked if one.content == wanted
     )
-    found = islice(equal, abs(rank) - 1, None)
-    indexes: list[Reply] = [*islice(found, 1 if count is None else count or None)]
+    from_rank = islice(equal, abs(rank) - 1, None)
+    indexes: list[Reply] = [*islice(from_rank, 1 if count is None else count or None)]
     note_read(keyspace, sequence, len(indexes))
     return next(iter(indexes), None) if count is None else indexes
 

@@ -53,10 +53,10 @@ def offers(keyspace: Keyspace, key: str, kind: ValueKind) -> bool:
     As in Redis, another type is an error only before the command has blocked, and
     afterwards only the key that has woken it counts.
     """
-    found, wait = keyspace.kind(key), keyspace.wait
-    if found not in (None, kind) and not (wait and wait.again):
+    stored_kind, wait = keyspace.kind(key), keyspace.wait
+    if stored_kind not in (None, kind) and not (wait and wait.again):
         raise RedisError(WRONG_TYPE)
-    return found is kind and not keyspace.pops.is_woken_by_other(key)
+    return stored_kind is kind and not keyspace.pops.is_woken_by_other(key)
 
 
 def pop(keyspace: Keyspace, args: Args, *, left: bool) -> Reply:
@@ -65,9 +65,9 @@ def pop(keyspace: Keyspace, args: Args, *, left: bool) -> Reply:
     if len(args) > 1:
         raise wrong_count(args.name)
     if not args:
-        return next(iter(_take(keyspace, key, 1, left=left)), None)
+        return next(iter(_pop_list(keyspace, key, 1, left=left)), None)
     count, exists = args.count(), keyspace.has(key)
-    return [*_take(keyspace, key, count, left=left)] if exists else NO_ARRAY
+    return [*_pop_list(keyspace, key, count, left=left)] if exists else NO_ARRAY
 
 
 def blocking_pop(
@@ -77,8 +77,8 @@ def blocking_pop(
     *names, timeout = args.rest()
     keys = [stored_key(args.database, name) for name in names]
     timeout_at([timeout], 0)
-    if found := _take_first(keyspace, args, keys, (kind, left), 1):
-        return [found[0], *found[1]]
+    if popped := _pop_first(keyspace, args, keys, (kind, left), 1):
+        return [popped[0], *popped[1]]
     return _wait(keyspace, keys, NO_ARRAY)
 
 
@@ -87,10 +87,10 @@ def pop_many(keyspace: Keyspace, args: Args, *, kind: ValueKind, blocks: bool) -
     timeout = args.take() if blocks else b"0"
     keys, left, count = args.multi_pop(_ENDS if kind is LIST else (b"MIN", b"MAX"))
     timeout_at([timeout], 0)
-    found = _take_first(keyspace, args, keys, (kind, left), count)
-    if found is None:
+    popped = _pop_first(keyspace, args, keys, (kind, left), count)
+    if popped is None:
         return _wait(keyspace, keys, NO_ARRAY)
-    name, flat = found
+    name, flat = popped
     if kind is LIST:
         return [name, flat]
     return [name, [flat[at : at + 2] for at in range(0, len(flat), 2)]]
@@ -106,18 +106,20 @@ def move(keyspace: Keyspace, args: Args) -> Reply:
         timeout_at(rest, -1)
     left, element = ends[0] == b"LEFT", None
     if offers(keyspace, source, LIST) and not keyspace.pops.must_queue(source):
-        element = next(keyspace.changing(source, LIST).walk(reverse=not left), None)
+        element = next(
+            keyspace.edit_sequence(source, LIST).walk(reverse=not left), None
+        )
     if element is None:
         return _wait(keyspace, [source], None)
     keyspace.pops.check_may_pop()
     args.meter.charge_bytes(len(element.content))
     # The push comes first, so that a list of one element keeps its TTL when it rotates.
-    target_list = keyspace.changing(target, LIST)
+    target_list = keyspace.edit_sequence(target, LIST)
     position = target_list.push([element.content], left=ends[1] == b"LEFT")
     if keyspace.wait is not None:
         receipt = Receipt([element.content], left, moved=(target, position))
         keyspace.pops.keep_receipt(source, keyspace.draft(source, LIST), receipt)
-    keyspace.changing(source, LIST).remove([element])
+    keyspace.edit_sequence(source, LIST).remove([element])
     return element.content
 
 
@@ -127,7 +129,7 @@ def _wait(keyspace: Keyspace, keys: list[str], nothing: Reply) -> Reply:
     raise WouldBlock(keys)
 
 
-def _take_first(
+def _pop_first(
     keyspace: Keyspace,
     args: Args,
     keys: list[str],
@@ -144,23 +146,23 @@ def _take_first(
             continue
         if keyspace.pops.must_queue(key):
             break
-        taken: list[Reply]
+        popped: list[Reply]
         if kind is LIST:
-            taken = [*_take(keyspace, key, count, left=left)]
+            popped = [*_pop_list(keyspace, key, count, left=left)]
         else:
             keyspace.pops.check_may_pop()
-            taken = pop_members(keyspace, args, key, count, 1 if left else -1).items
-            members = [one for one in taken if isinstance(one, bytes)]
-            scores = [spell_score(one) for one in taken if isinstance(one, float)]
+            popped = pop_members(keyspace, args, key, count, 1 if left else -1).items
+            members = [one for one in popped if isinstance(one, bytes)]
+            scores = [spell_score(one) for one in popped if isinstance(one, float)]
             receipt = Receipt(members, scores=scores)
             keyspace.pops.keep_receipt(key, keyspace.draft(key, ZSET), receipt)
-        if taken:
-            return database_and_name(key)[1], taken
+        if popped:
+            return database_and_name(key)[1], popped
     return None
 
 
-def _take(keyspace: Keyspace, key: str, count: int, *, left: bool) -> list[bytes]:
-    sequence = keyspace.changing(key, LIST)
+def _pop_list(keyspace: Keyspace, key: str, count: int, *, left: bool) -> list[bytes]:
+    sequence = keyspace.edit_sequence(key, LIST)
     elements = sequence.collect(islice(sequence.walk(reverse=not left), count))
     contents = [one.content for one in elements]
     if elements:
@@ -199,22 +201,22 @@ def restore(keyspace: Keyspace, args: Args) -> Reply:
         return 0
     if receipt.group is not None:
         name_of_group, consumer = receipt.group
-        stream = keyspace.changing(key, ValueKind.STREAM)
+        stream = keyspace.edit_sequence(key, ValueKind.STREAM)
         group = ConsumerGroup.find(stream, name_of_group)
         ids = map(parse_id, receipt.contents)
-        return group.give_back(ids, consumer) if group else 0
-    if receipt.moved and not _take_back(keyspace, *receipt.moved):
+        return group.undo_delivery(ids, consumer) if group else 0
+    if receipt.moved and not _undo_move(keyspace, *receipt.moved):
         return 0
     is_new = not keyspace.has(key)
     if receipt.kind is LIST:
         contents = receipt.contents[::-1]
         for at in range(0, len(contents), _RESTORED_MAX):
             part = contents[at : at + _RESTORED_MAX]
-            keyspace.changing(key, LIST).push(part, left=receipt.left)
+            keyspace.edit_sequence(key, LIST).push(part, left=receipt.left)
             # Pushes cost more than pops, and no limit may keep elements from returning.
             keyspace.meter.renew_limit()
     else:
-        draft = keyspace.editing(key, ZSET)
+        draft = keyspace.edit_collection(key, ZSET)
         members = zip(receipt.contents, receipt.scores, strict=True)
         draft.put({n: score for n, score in members if n not in draft.shown})
     if is_new and receipt.expires:
@@ -222,11 +224,11 @@ def restore(keyspace: Keyspace, args: Args) -> Reply:
     return len(receipt.contents)
 
 
-def _take_back(keyspace: Keyspace, key: str, position: bytes) -> bool:
+def _undo_move(keyspace: Keyspace, key: str, position: bytes) -> bool:
     """Remove a moved element from its new list; return False if it is gone."""
     if keyspace.kind(key) is not LIST:
         return False
-    sequence = keyspace.changing(key, LIST)
+    sequence = keyspace.edit_sequence(key, LIST)
     nearest = islice(sequence.walk(position), 1)
     moved = [element for element in nearest if element.position == position]
     sequence.remove(moved)

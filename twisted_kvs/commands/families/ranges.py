@@ -16,9 +16,9 @@ from twisted_kvs.core.crdt.ranking import (
     SCORE_BYTES,
     Ranking,
     above,
-    entry_of,
     names_in,
     scores_in,
+    sort_key_of,
 )
 from twisted_kvs.core.keys.databases import database_and_name
 
@@ -33,7 +33,7 @@ Chooser: TypeAlias = Callable[[Args, Ranking], Sequence[int]]
 class By(enum.Enum):
     """How the bounds of a sorted-set range are given: by rank, score or name."""
 
-    PLACE = b""
+    RANK = b""
     SCORE = b"BYSCORE"
     NAME = b"BYLEX"
 
@@ -45,15 +45,15 @@ def _chooser(by: By, low: bytes, high: bytes, *, reverse: bool = False) -> Choos
     A reversed range by score or name has its upper bound first.
     """
     order = -1 if reverse else 1
-    if by is By.PLACE:
+    if by is By.RANK:
         ends = integer(low), integer(high)
 
-        def by_place(args: Args, ranking: Ranking) -> Sequence[int]:
+        def by_rank(args: Args, ranking: Ranking) -> Sequence[int]:
             size = len(ranking)
             first, last = [at + size if at < 0 else at for at in ends]
             return range(size)[::order][max(first, 0) : max(last + 1, 0)]
 
-        return by_place
+        return by_rank
     low, high = (high, low) if reverse else (low, high)
     if by is By.SCORE:
         start, stop = _score_bound(low, upper=False), _score_bound(high, upper=True)
@@ -80,7 +80,7 @@ def _chooser(by: By, low: bytes, high: bytes, *, reverse: bool = False) -> Choos
 def _score_bound(end: bytes, *, upper: bool) -> bytes:
     """Return the lowest entry in a range, or with ``upper`` the lowest after it."""
     score = double((end.removeprefix(b"(") or b"0").lstrip(), _NO_BOUND)
-    return entry_of(b"", score) if end.startswith(b"(") == upper else above(score)
+    return sort_key_of(b"", score) if end.startswith(b"(") == upper else above(score)
 
 
 def _name_bound(end: bytes, *, upper: bool) -> bytes | None:
@@ -130,8 +130,8 @@ def _select(
             by = By(word)
         else:
             raise RedisError(SYNTAX)
-    by = by or By.PLACE
-    if by is By.PLACE and count != -1:
+    by = by or By.RANK
+    if by is By.RANK and count != -1:
         raise RedisError(
             f"{SYNTAX}, LIMIT is only supported in combination with either BYSCORE or "
             "BYLEX"
@@ -143,7 +143,7 @@ def _select(
     choose = _chooser(by, low, high, reverse=bool(reverse))
     ranking = keyspace.ranking(key)
     ranks = choose(args, ranking)
-    if by is not By.PLACE:
+    if by is not By.RANK:
         ranks = [] if skip < 0 else ranks[skip:][: None if count < 0 else count]
     return _entries(args, ranking, ranks), scored
 
@@ -174,7 +174,7 @@ def zcount(keyspace: Keyspace, args: Args, *, by: By) -> Reply:
 def zremrange(keyspace: Keyspace, args: Args, *, by: By) -> Reply:
     """ZREMRANGEBYRANK, -BYSCORE, -BYLEX: remove a range of a sorted set."""
     key, choose = args.key(), _chooser(by, args.take(), args.take())
-    keyspace.editing(key, ZSET)
+    keyspace.edit_collection(key, ZSET)
     ranks = choose(args, ranking := keyspace.ranking(key))
     if len(ranks) == len(ranking) > PART_ITEMS:
         keyspace.clear(key, deletes=False)
@@ -189,7 +189,7 @@ def pop_members(
     """
     Remove the lowest (``order`` 1) or highest (-1) members; return them with scores.
     """
-    keyspace.editing(key, ZSET)
+    keyspace.edit_collection(key, ZSET)
     ranking = keyspace.ranking(key)
     entries = _entries(args, ranking, range(len(ranking))[::order][:count])
     reply = _with_scores(args, entries)

@@ -23,7 +23,7 @@ def members(args: Args, names: Collection[bytes]) -> Shaped:
 def sadd(keyspace: Keyspace, args: Args) -> Reply:
     """SADD: add members to a set, and return how many are new."""
     key, names = args.key(), dict.fromkeys(args.rest(), b"")
-    return keyspace.fill(key, SET, names, args.value_bytes_max)
+    return keyspace.put_items(key, SET, names, args.value_bytes_max)
 
 
 def smembers(keyspace: Keyspace, args: Args) -> Reply:
@@ -44,7 +44,7 @@ def spop(keyspace: Keyspace, args: Args) -> Reply:
     if len(args) > 1:
         raise RedisError(SYNTAX)
     count = args.count() if args else None
-    items = keyspace.editing(key, SET).shown
+    items = keyspace.edit_collection(key, SET).shown
     names = sample(keyspace, args, items, 1 if count is None else count)
     keyspace.remove(key, SET, names)
     reply = members(args, names)
@@ -57,10 +57,10 @@ def smove(keyspace: Keyspace, args: Args) -> Reply:
     items = keyspace.items(old, SET)
     if not items:
         return 0
-    keyspace.editing(new, SET)
+    keyspace.edit_collection(new, SET)
     if name not in items:
         return 0
     if old != new:
         keyspace.remove(old, SET, [name])
-        keyspace.editing(new, SET).put({name: b""})
+        keyspace.edit_collection(new, SET).put({name: b""})
     return 1

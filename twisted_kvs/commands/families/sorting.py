@@ -76,15 +76,15 @@ def sort(keyspace: Keyspace, args: Args, *, may_store: bool = True) -> Reply:
     chosen = elements[options.offset :][: options.count if options.count >= 0 else None]
     patterns = options.gets or [b"#"]
     args.meter.charge(len(chosen) * len(patterns) // 4)
-    found = [look_up(pattern, one) for one in chosen for pattern in patterns]
+    results = [look_up(pattern, one) for one in chosen for pattern in patterns]
     if options.target is None:
-        if found and keyspace.kind(key) is LIST:
-            keyspace.pops.peeked.add(key)
+        if results and keyspace.kind(key) is LIST:
+            keyspace.pops.read_lists.add(key)
             note_read(keyspace, keyspace.sequence(key, LIST), len(chosen))
-        return [*found]
+        return [*results]
     keyspace.delete(options.target)
-    if contents := [checked(args, one or b"") for one in found]:
-        keyspace.changing(options.target, LIST).push(contents, left=False)
+    if contents := [checked(args, one or b"") for one in results]:
+        keyspace.edit_sequence(options.target, LIST).push(contents, left=False)
     return len(contents)
 
 
@@ -131,7 +131,7 @@ def _look_up(
 
     ``#`` is the element, ``a*b`` a string, and ``a*b->field`` a field of a hash.
     """
-    found = element if pattern == b"#" else None
+    value = element if pattern == b"#" else None
     before, star, after = pattern.partition(b"*")
     if star:
         args.meter.charge(_LOOKUP_US)
@@ -141,8 +141,8 @@ def _look_up(
         key = stored_key(args.database, raw)
         kind = keyspace.kind(key)
         if name and kind is ValueKind.HASH:
-            found = keyspace.items(key, kind).get(name)
+            value = keyspace.items(key, kind).get(name)
         elif not name and kind and kind.is_string and (held := keyspace.get(key)):
-            found = from_stored(held.value)
-    args.meter.charge_bytes(len(pattern) + len(found or b""))
-    return found
+            value = from_stored(held.value)
+    args.meter.charge_bytes(len(pattern) + len(value or b""))
+    return value

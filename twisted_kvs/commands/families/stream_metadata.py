@@ -95,7 +95,7 @@ def _describe_stream(
     if (len(options), names) not in [(0, []), (1, [b"FULL"]), (3, [b"FULL", b"COUNT"])]:
         raise bad_subcommand("XINFO", word)
     ends = [next(stream.walk(reverse=reverse), None) for reverse in (False, True)]
-    found: dict[bytes, Reply] = {
+    reply: dict[bytes, Reply] = {
         b"length": len(stream),
         b"radix-tree-keys": min(len(stream), 1),
         b"radix-tree-nodes": min(len(stream), 1) + 1,
@@ -107,12 +107,12 @@ def _describe_stream(
     groups = ConsumerGroup.all_of(stream)
     if not options:
         first, last = [entries_of(args, [one])[0] if one else None for one in ends]
-        found[b"groups"] = len(groups)
-        return found | {b"first-entry": first, b"last-entry": last}
+        reply[b"groups"] = len(groups)
+        return reply | {b"first-entry": first, b"last-entry": last}
     given = integer(options[2]) if len(options) == 3 else -1
     count = 10 if given < 0 else given or None
-    found[b"entries"] = entries_of(args, islice(stream.walk(), count))
-    return found | {b"groups": [_describe_fully(group, count) for group in groups]}
+    reply[b"entries"] = entries_of(args, islice(stream.walk(), count))
+    return reply | {b"groups": [_describe_fully(group, count) for group in groups]}
 
 
 def _describe_fully(group: ConsumerGroup, count: int | None) -> Reply:
@@ -159,7 +159,7 @@ def xsetid(keyspace: Keyspace, args: Args) -> Reply:
     smaller = "ERR The ID specified in XSETID is smaller than"
     if last < (deleted := parse_id(given.get(b"MAXDELETEDID", [b"0"])[0])):
         raise RedisError(f"{smaller} the provided max_deleted_entry_id")
-    stream = keyspace.changing(key, STREAM)
+    stream = keyspace.edit_sequence(key, STREAM)
     if not stream.items:
         raise RedisError(_NO_KEY)
     removals, top = Removals.of(stream), next(stream.walk(reverse=True), None)

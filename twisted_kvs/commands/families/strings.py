@@ -12,7 +12,7 @@ from twisted_kvs.commands.replies import OK, RedisError, Reply
 from twisted_kvs.core.messages.requests import StepKind
 from twisted_kvs.core.values import from_stored
 
-from .expiry import TIME_OPTIONS, TimeUnit, due, due_of, renew
+from .expiry import TIME_OPTIONS, TimeUnit, expiry_of, expiry_of_options, renew
 
 _OF_SET = {b"NX": 0, b"XX": 0, b"IFEQ": 1}, {b"GET": 0}, {**TIME_OPTIONS, b"KEEPTTL": 0}
 _DEPENDENT = frozenset({b"NX", b"XX", b"IFEQ", b"GET", b"KEEPTTL"})
@@ -33,7 +33,7 @@ def get(keyspace: Keyspace, args: Args) -> Reply:
 
 def mget(keyspace: Keyspace, args: Args) -> Reply:
     """MGET: return the string values of several keys; nil for other types."""
-    keys = keyspace.ahead(args.keys())
+    keys = keyspace.prefetching(args.keys())
     return [_shown(args, _string(keyspace, key)) for key in keys]
 
 
@@ -46,7 +46,7 @@ def set_(keyspace: Keyspace, args: Args) -> Reply:
     """SET: write a string, with the options NX, XX, IFEQ, GET, KEEPTTL and a TTL."""
     key, value = args.key(), args.value(keyspace.converted)
     options = args.options(*_OF_SET)
-    expires = due_of(keyspace, args, options)
+    expires = expiry_of_options(keyspace, args, options)
     gets, keeps = b"GET" in options, b"KEEPTTL" in options
     before = keyspace.get(key) if gets else None
     if b"NX" in options or b"XX" in options:
@@ -70,7 +70,7 @@ def needs_of_set(words: Sequence[bytes]) -> StepKind:
 
 def setex(keyspace: Keyspace, args: Args, *, unit: TimeUnit) -> Reply:
     """SETEX, PSETEX: write a string with a TTL."""
-    key, expires = args.key(), due(keyspace, args, args.take(), unit)
+    key, expires = args.key(), expiry_of(keyspace, args, args.take(), unit)
     keyspace.put(key, args.value(keyspace.converted), expires)
     return OK
 
@@ -102,13 +102,13 @@ def getex(keyspace: Keyspace, args: Args) -> Reply:
     key, options = args.key(), args.options(_OF_GETEX)
     held = keyspace.get(key)
     if held is not None and options:
-        expires = due_of(keyspace, args, options)
+        expires = expiry_of_options(keyspace, args, options)
         if expires or held.expires:
             renew(keyspace, key, expires or None)
     elif options:
         # As in Redis, a bad time is no error without a value.
         with suppress(RedisError):
-            if 0 < due_of(keyspace, args, options) <= keyspace.wall_us:
+            if 0 < expiry_of_options(keyspace, args, options) <= keyspace.wall_us:
                 keyspace.delete(key, is_blind=False)
     return _shown(args, held)
 
@@ -122,7 +122,7 @@ def _pairs(keyspace: Keyspace, args: Args) -> dict[str, bytes]:
 def mset(keyspace: Keyspace, args: Args) -> Reply:
     """MSET: write the string values of several keys."""
     pairs = _pairs(keyspace, args)
-    for key in keyspace.ahead(list(pairs)):
+    for key in keyspace.prefetching(list(pairs)):
         keyspace.put(key, pairs[key])
     return OK
 
@@ -130,7 +130,7 @@ def mset(keyspace: Keyspace, args: Args) -> Reply:
 def msetnx(keyspace: Keyspace, args: Args) -> Reply:
     """MSETNX, SETNX: write string values only if none of the keys exists."""
     pairs = _pairs(keyspace, args)
-    if any(keyspace.has(key) for key in keyspace.ahead(list(pairs))):
+    if any(keyspace.has(key) for key in keyspace.prefetching(list(pairs))):
         return 0
     for key in args.meter.each(pairs):
         keyspace.put(key, pairs[key])

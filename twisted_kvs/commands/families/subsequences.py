@@ -64,14 +64,14 @@ def _table(one: bytes, other: bytes, width: int, meter: Meter) -> bytearray:
     Return a row of ``width`` bytes for each prefix of ``one``, by the bit-parallel
     method of Hyyro (2004).  A bit is 0 if its byte of ``other`` lengthens the result.
     """
-    table, places = bytearray(), dict[int, int]()
+    table, masks = bytearray(), dict[int, int]()
     row = full = (1 << len(other)) - 1
     for byte in meter.charging(one if other else b"", 1 + 2 * BYTE_US * width):
-        if byte not in places:
+        if byte not in masks:
             meter.charge(2 * BYTE_US * len(other))
             digits = b"0" * byte + b"1" + b"0" * (255 - byte)
-            places[byte] = int(other.translate(digits)[::-1], 2)
-        matched = row & places[byte]
+            masks[byte] = int(other.translate(digits)[::-1], 2)
+        matched = row & masks[byte]
         row = (row + matched | row - matched) & full
         table += row.to_bytes(width, "little")
     return table

@@ -15,7 +15,7 @@ from twisted_kvs.commands.meter import ITEM_US
 from twisted_kvs.commands.replies import RedisError, Reply, Shape, Shaped
 from twisted_kvs.core.crdt.contents import Items, ValueKind
 from twisted_kvs.core.crdt.numbers import spell_score
-from twisted_kvs.core.crdt.ranking import entry_of, scores_in
+from twisted_kvs.core.crdt.ranking import scores_in, sort_key_of
 
 ZSET = ValueKind.ZSET
 _FLAGS = frozenset({b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"})
@@ -31,13 +31,13 @@ def zadd(keyspace: Keyspace, args: Args) -> Reply:
     if b"INCR" in flags:
         amount = score(words[0])
         keyspace.access.check_first_run()
-        return _increment(keyspace.editing(key, ZSET), words[1], amount, flags)
+        return _increment(keyspace.edit_collection(key, ZSET), words[1], amount, flags)
     given = zip(words[1::2], scores(words[::2], args.meter), strict=True)
-    items = keyspace.editing(key, ZSET).shown
+    items = keyspace.edit_collection(key, ZSET).shown
     args.meter.charge(ITEM_US * (len(words) // 2) * (2 if flags else 1))
     written, changed = _allowed(items, given, flags) if flags else (dict(given), 0)
     limit = args.value_bytes_max
-    added = keyspace.fill(key, ZSET, spelled(written), limit) if written else 0
+    added = keyspace.put_items(key, ZSET, spelled(written), limit) if written else 0
     return changed if b"CH" in flags else added
 
 
@@ -90,8 +90,8 @@ def _allows(flags: set[bytes], old: float | None, new: float) -> bool:
 def _increment(
     draft: ItemsDraft, name: bytes, amount: float, flags: set[bytes]
 ) -> Reply:
-    found = draft.shown.get(name)
-    old = None if found is None else float(found)
+    text = draft.shown.get(name)
+    old = None if text is None else float(text)
     new = amount if old is None else old + amount
     if not _allows(flags, old, new):
         return None
@@ -108,7 +108,7 @@ def _increment(
 def zincrby(keyspace: Keyspace, args: Args) -> Reply:
     """ZINCRBY: add to the score of a sorted-set member, and return the new score."""
     key, amount, name = args.key(), score(args.take()), args.take()
-    return _increment(keyspace.editing(key, ZSET), name, amount, set())
+    return _increment(keyspace.edit_collection(key, ZSET), name, amount, set())
 
 
 def zmscore(keyspace: Keyspace, args: Args) -> list[Reply]:
@@ -133,12 +133,12 @@ def zrank(keyspace: Keyspace, args: Args, *, reverse: bool) -> Reply:
     items = keyspace.items(key, ZSET)
     if isinstance(items, PagedItems):
         # The order is in memory, and the member's page most likely is not.
-        entry = items.summary(ranked=True).entry(name)
+        sort_key = items.summary(ranked=True).sort_key(name)
     else:
-        entry = entry_of(name, float(items[name])) if name in items else None
-    if entry is None:
+        sort_key = sort_key_of(name, float(items[name])) if name in items else None
+    if sort_key is None:
         return Shaped(Shape.MISSING, []) if scored else None
     ranking = keyspace.ranking(key)
-    place = ranking.rank(entry)
-    rank = len(ranking) - 1 - place if reverse else place
-    return [rank, *scores_in([entry])] if scored else rank
+    ascending = ranking.rank(sort_key)
+    rank = len(ranking) - 1 - ascending if reverse else ascending
+    return [rank, *scores_in([sort_key])] if scored else rank

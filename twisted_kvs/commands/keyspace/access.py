@@ -33,7 +33,7 @@ class NeedsMajority(Exception):
 class Access(Struct, gc=False):
     """What one step may do.  Each check raises a ``KVSError`` that ends the step."""
 
-    _store_view: StepContext
+    _context: StepContext
     token: AccessToken | None
     """That of the client; None allows all keys."""
     _is_owner: bool
@@ -48,7 +48,7 @@ class Access(Struct, gc=False):
         Note a command that may add data at the cap (R45).  As in Redis, a script goes
         on once it has begun to write, so that workers can drain a full queue.
         """
-        if self._store_view.writes.refusal and command.writes:
+        if self._context.writes.refusal and command.writes:
             self.needs_room |= not (Trait.AT_CAP in command.traits or self.has_written)
             if self.has_written is not None:
                 self.has_written = True
@@ -57,8 +57,8 @@ class Access(Struct, gc=False):
         self, edits: Mapping[str, Edit], earlier: Mapping[str, Edit]
     ) -> None:
         """Raise ``CapReached`` if such a command has left more data than it found."""
-        view, growth = self._store_view, 0
-        if not (self.needs_room and view.writes.refusal):
+        context, growth = self._context, 0
+        if not (self.needs_room and context.writes.refusal):
             return
         for key, edit in edits.items():
             if self._is_owner and is_record(head_of(key)):
@@ -67,9 +67,9 @@ class Access(Struct, gc=False):
             if key in earlier:
                 growth -= _size(key, earlier[key])
             else:
-                growth -= readable_bytes(view.state.siblings(key), view.wall_us)
+                growth -= readable_bytes(context.state.siblings(key), context.wall_us)
         if growth > 0:
-            raise view.writes.refusal.with_traceback(None)
+            raise context.writes.refusal.with_traceback(None)
 
     def check_key(self, key: str, right: str) -> None:
         """
@@ -81,17 +81,17 @@ class Access(Struct, gc=False):
         if self.token is not None:
             self.token.check_right(right)
             self.token.check_key(key)
-        linked = self._store_view.node.linked
+        linked = self._context.node.linked
         is_guarded = linked.any and right == "write" and not self._is_owner
         if is_guarded and (refusal := linked.refusal(key)):
             raise refusal
-        majority = self._store_view.majority_keys
+        majority = self._context.majority_keys
         if majority is not None and key in majority:
             raise NeedsMajority
-        ordered = self._store_view.writes.ordered_keys
+        ordered = self._context.writes.ordered_keys
         if ordered is not None and key in ordered:
             raise MustLeaveSite
-        holds = self._store_view.node.holds
+        holds = self._context.node.holds
         if holds is not None and not holds(key):
             # Only scripts and SORT get here.  Clients know the first words from Redis.
             raise BadRequest(
@@ -111,16 +111,16 @@ class Access(Struct, gc=False):
 
         Call this before a change that is not idempotent, such as an increment (R33).
         """
-        if self._store_view.writes.is_repeat:
+        if self._context.writes.is_repeat:
             raise Unanswered(MAYBE_EXECUTED)
 
     def id_offset(self, key: str) -> int | None:
         """Return ``View.id_offset`` of this node; None unless the key counts ids."""
-        view = self._store_view
-        if view.node.id_keys is None or key not in view.node.id_keys:
+        context = self._context
+        if context.node.id_keys is None or key not in context.node.id_keys:
             return None
-        view.makes_ids = True
-        if (offset := view.node.id_offset()) is None:
+        context.makes_ids = True
+        if (offset := context.node.id_offset()) is None:
             raise NotServing(
                 "this node reaches no replica that serves, so it might return an id "
                 "twice; ask another node"
@@ -129,7 +129,7 @@ class Access(Struct, gc=False):
 
     def check_renewal(self, version: Version) -> None:
         """Raise ``NotServing`` if a new TTL might revive a deleted value (R31)."""
-        if not self._store_view.writes.may_renew(version):
+        if not self._context.writes.may_renew(version):
             raise NotServing(
                 "this node reaches no replica that serves, so the value may have "
                 "been deleted; ask another node"

@@ -30,9 +30,9 @@ READ_US, WRITE_US, _NAME_US = 30, 40, 3
 """The cost of reading a page, of encoding one, and of finding that of a name."""
 _CHANGE_US = 400
 """The overhead of a command that changes pages, and of following it in a summary."""
-_PAGE_BYTES, _DECODED_SHARE = 1500, 4
+_PAGE_BYTES, _DECODED_FACTOR = 1500, 4
 """The memory of a decoded page: a fixed part, and a multiple of its stored size."""
-GATHERED_MAX = 4096
+CLEARED_PAGES_MAX = 4096
 """A delete keeps the totals of the increments in up to this many pages."""
 _PROBED_MAX, _MOVED_MAX = 32, 4
 """The pages that are searched for an item or for one to move, and those that each
@@ -53,15 +53,15 @@ class PagedItems(PageTree, Mapping[bytes, bytes]):
         self,
         key: str,
         head: State,
-        store_view: StepContext,
+        context: StepContext,
         earlier: Mapping[str, Edit],
         meter: Meter,
     ) -> None:
         """:param earlier: the buffered writes of earlier steps of the request."""
-        super().__init__(key, head, store_view.state.siblings, store_view.state.rows)
-        self._store_view, self._earlier, self._meter = store_view, earlier, meter
-        self._summaries = store_view.node.summaries
-        self._all: Items | None = None
+        super().__init__(key, head, context.state.siblings, context.state.rows)
+        self._context, self._earlier, self._meter = context, earlier, meter
+        self._summaries = context.node.summaries
+        self._all_items: Items | None = None
         self._followed: Summary | None = None
 
     def _values(self, row: str) -> list[bytes]:
@@ -72,15 +72,15 @@ class PagedItems(PageTree, Mapping[bytes, bytes]):
         if values:
             size = sum(map(len, values))
             self._meter.charge(READ_US + BYTE_US * size)
-            self._meter.hold(_PAGE_BYTES + _DECODED_SHARE * size)
+            self._meter.hold(_PAGE_BYTES + _DECODED_FACTOR * size)
         return values
 
     def _unstored_keys(self) -> Iterable[str]:
         return chain(super()._unstored_keys(), self._earlier)
 
     def __getitem__(self, name: bytes) -> bytes:
-        if self._all is not None:
-            return self._all[name]
+        if self._all_items is not None:
+            return self._all_items[name]
         self._meter.charge(_NAME_US)
         return self.page_of(name).items[name]
 
@@ -91,13 +91,13 @@ class PagedItems(PageTree, Mapping[bytes, bytes]):
         return True
 
     def __len__(self) -> int:
-        return self.summary().count if self._all is None else len(self._all)
+        return self.summary().count if self._all_items is None else len(self._all_items)
 
     def read_all(self) -> Items:
         """Return all items; do not modify them."""
-        if self._all is None:
-            self._all, _ = self.scan("", math.inf)
-        return self._all
+        if self._all_items is None:
+            self._all_items, _ = self.scan("", math.inf)
+        return self._all_items
 
     def scan(
         self, first: str, count: float, size: float = math.inf, leaves: float = math.inf
@@ -108,21 +108,21 @@ class PagedItems(PageTree, Mapping[bytes, bytes]):
 
         :returns: also the path at which to go on; empty at the end.
         """
-        found: Items = {}
+        items: Items = {}
         for path, page in self.leaves(first):
             self._meter.charge(ITEM_US / 2 * len(page.items))
-            found.update(page.items)
+            items.update(page.items)
             size, leaves = size - page.history.size, leaves - 1
-            if len(found) >= count or size <= 0 or leaves <= 0:
-                return found, following(path)
-        return found, ""
+            if len(items) >= count or size <= 0 or leaves <= 0:
+                return items, following(path)
+        return items, ""
 
     def has_items(self) -> bool:
         if self._summaries.find(self.key):
             with suppress(NotReady):
                 return len(self) > 0
-        found, rest = self.scan("", 1, leaves=_PROBED_MAX)
-        return bool(found or (rest and len(self)))
+        items, next_path = self.scan("", 1, leaves=_PROBED_MAX)
+        return bool(items or (next_path and len(self)))
 
     def estimated_count(self) -> int:
         """Return the number of items; the head's estimate if counting takes long."""
@@ -139,25 +139,25 @@ class PagedItems(PageTree, Mapping[bytes, bytes]):
 
     def draw(self) -> bytes:
         """Return a random name."""
-        path, index = self.summary().draw(self._store_view.node.rng)
+        path, index = self.summary().draw(self._context.node.rng)
         self._meter.charge(10 * _NAME_US)
         pages = [page for _, page in self.leaves(path, path)]
         return next(islice(chain(*[page.items for page in pages]), index, None))
 
     def summary(self, *, ranked: bool = False) -> Summary:
-        view, summaries = self._store_view, self._summaries
+        context, summaries = self._context, self._summaries
         summary, budget = summaries.of(self, ranked=ranked), math.inf
         if summary is not self._followed:
-            commit = view.state.rows.commit
-            viewer = commit() if commit else view.identity
-            summary.follow(self, viewer)
+            commit = context.state.rows.commit
+            reader = commit() if commit else context.identity
+            summary.follow(self, reader)
             # The background sees only the durable state.
             doublings = min(summary.misses, _DOUBLINGS_MAX)
-            budget = view.node.page_size.summarized << doublings
+            budget = context.node.page_size.summarized << doublings
             budget += 2 * len(self.unstored)
             budget = 0 if self.key in summaries.wanted else budget
-            summaries.use(self.key, view.wall_us)
-        if summary.dirty and view.long:
+            summaries.use(self.key, context.wall_us)
+        if summary.dirty and context.long:
             summaries.refresh(self, summary, math.inf)
         elif summary.dirty:
             self._meter.charge_overhead(_CHANGE_US * min(len(summary.dirty), budget))
@@ -176,30 +176,30 @@ class PagedDraft(PagedItems):
         self,
         key: str,
         draft: Draft,
-        store_view: StepContext,
+        context: StepContext,
         earlier: Mapping[str, Edit],
         meter: Meter,
         *,
         root: State | None = None,
     ) -> None:
         """:param root: the value, if it has just become a head."""
-        super().__init__(key, draft.state, store_view, earlier, meter)
+        super().__init__(key, draft.state, context, earlier, meter)
         self.draft, self.kind = draft, draft.kind
         self._changed: set[str] = set()
-        self._owned: set[str] = set()
+        self._writable: set[str] = set()
         """The changed paths that have one page, which no other overlaps."""
         if root is not None:
             # If the step runs again, it may need the summary of the former value.
             self._root, self._summaries = [root], Summaries()
-            self._lower_root()
-            self._fit("")
+            self._store_root()
+            self._split_if_full("")
 
     @property
     def shown(self) -> Mapping[bytes, bytes]:
         return self
 
     def leaves(self, first: str = "", under: str = "") -> Iterator[tuple[str, State]]:
-        if first == under and first in self._owned:
+        if first == under and first in self._writable:
             # A script may need the summary after each change.
             return iter([(first, self.at(first)[0])])
         return super().leaves(first, under)
@@ -232,65 +232,65 @@ class PagedDraft(PagedItems):
     ) -> bool:
         """Change the pages of some names; return whether any of them has items."""
         self._meter.charge_overhead(_CHANGE_US)
-        self._lower_root()
+        self._store_root()
         paging, has_items, by_path = self.paging, False, dict[str, list[bytes]]()
         for name in names:
             self._meter.charge(_NAME_US)
-            by_path.setdefault(self._own(name), []).append(name)
+            by_path.setdefault(self._writable_path(name), []).append(name)
         summary, is_complete = self._summaries.find(self.key), self.is_complete()
-        for path, some in self._meter.each(by_path.items(), WRITE_US):
+        for path, page_names in self._meter.each(by_path.items(), WRITE_US):
             [page] = self.at(path)
             count, size = len(page.items), page.history.size
-            change(self.draft.beside(page, is_complete=is_complete), some)
+            change(self.draft.for_page(page, is_complete=is_complete), page_names)
             paging.count += len(page.items) - count
             paging.size += page.history.size - size
             has_items = has_items or bool(page.items)
             if summary:
-                summary.note(path)
-            self._fit(path)
-        self._all = None
-        self._tag(adds=adds)
+                summary.mark_dirty(path)
+            self._split_if_full(path)
+        self._all_items = None
+        self._record_in_head(adds=adds)
         paging.may_be_empty &= not has_items
         return has_items
 
-    def _tag(self, *, adds: bool) -> None:
+    def _record_in_head(self, *, adds: bool) -> None:
         """Record a change in the head; the stamp tells it from a renewal (R36)."""
         tree = {self.trees[0]: self.draft.new_tag()[:8]}
         self.draft.put(tree | {ADDED: b""} if adds else tree)
 
-    def _set(self, path: str, pages: list[State]) -> None:
+    def _set_pages(self, path: str, pages: list[State]) -> None:
         if path not in self._changed:
             self._meter.charge(WRITE_US)
             self._meter.charge_overhead(KEY_US)
             self._changed.add(path)
             insort(self.unstored, path)
         self._pages[path] = pages
-        self._owned.discard(path)
+        self._writable.discard(path)
         self._joined.clear()
 
-    def _lower_root(self) -> None:
+    def _store_root(self) -> None:
         if root := self._root:
             self._root, self.paging.root = [], b""
-            self._set("", [self.join(self.at("") + root)])
-            self._tag(adds=bool(root[0].items))
+            self._set_pages("", [self.join(self.at("") + root)])
+            self._record_in_head(adds=bool(root[0].items))
 
     def _split(self, path: str) -> None:
         page = self.join(self.at(path))
         self._meter.charge(ITEM_US * len(page.items))
         for digit, part in quarters(page, len(path), self._path).items():
-            self._set(path + digit, [self.join([*self.at(path + digit), part])])
-        self._set(path, [])
+            self._set_pages(path + digit, [self.join([*self.at(path + digit), part])])
+        self._set_pages(path, [])
         self.paging.depth = max(self.paging.depth, len(path) + 1)
 
-    def _fit(self, path: str) -> None:
+    def _split_if_full(self, path: str) -> None:
         """Split a changed page until no part is too large."""
-        size, pages = self._store_view.node.page_size, self.at(path)
+        size, pages = self._context.node.page_size, self.at(path)
         if pages and len(path) < DEPTH_MAX and is_full(pages[0], size):
             self._split(path)
             for digit in DIGITS:
-                self._fit(path + digit)
+                self._split_if_full(path + digit)
 
-    def _own(self, name: bytes) -> str:
+    def _writable_path(self, name: bytes) -> str:
         """
         Return the path of the page to change for a name.  Pages over it are pushed down
         first: a change claims to have seen all earlier writes of this writer.
@@ -298,41 +298,41 @@ class PagedDraft(PagedItems):
         full = self._path(name)
         on_path = (full[:depth] for depth in range(self.paging.depth + 1))
         path = next(filter(self.at, on_path), "")
-        if path in self._owned:
+        if path in self._writable:
             return path
         while not self.is_leaf(path):
             if self.at(path):
                 self._split(path)
             path = full[: len(path) + 1]
-        pages, editor = self.at(path), self._store_view.writes.editor
+        pages, editor = self.at(path), self._context.writes.editor
         page, row = self.join(pages), self._prefixes[0] + path
         is_stored = len(self.trees) == 1 and path not in self._changed
         if editor and is_stored and row not in self._earlier:
             editor.tidy(page, self._siblings(row), self._siblings(self.key))
-        self._set(path, [page])
-        self._owned.add(path)
+        self._set_pages(path, [page])
+        self._writable.add(path)
         return path
 
     def is_complete(self) -> bool:
         """Return whether this node has all pages that the head has seen."""
-        view = self._store_view
-        is_named = not self.paging.is_partial or view.node.is_stable(self.key)
-        return is_named and view.state.has_all()
+        context = self._context
+        is_named = not self.paging.is_partial or context.node.is_stable(self.key)
+        return is_named and context.state.has_all()
 
-    def gather(self, stamp: int) -> dict[bytes, bytes]:
+    def clear_pages(self, stamp: int) -> dict[bytes, bytes]:
         """Return the tombstones that a delete would leave in a whole value."""
-        found: dict[bytes, bytes] = {}
-        has_time = self._store_view.long or self._meter.us < STEP_US_MAX / 2
+        tombstones: dict[bytes, bytes] = {}
+        has_time = self._context.long or self._meter.us < STEP_US_MAX / 2
         is_small = self.paging.count <= ITEMS_MAX and self.paging.size <= 2 * BYTES_MAX
         if self.paging.counted and is_small and has_time:
-            for _, page in islice(self.leaves(), GATHERED_MAX):
+            for _, page in islice(self.leaves(), CLEARED_PAGES_MAX):
                 page.clear(stamp)
-                found |= page.history.leaving | page.history.removed
-        return found
+                tombstones |= page.history.leaving | page.history.removed
+        return tombstones
 
     def finish(self) -> dict[str, Edit]:
         """Complete the head, and return the writes of all changed pages."""
-        self._lower_root()
+        self._store_root()
         self._merge_trees()
         paging, edits = self.paging, {}
         paging.is_partial = not self.is_complete()
@@ -344,14 +344,14 @@ class PagedDraft(PagedItems):
                 paging.count, paging.is_rough = count, False
         paging.is_rough |= paging.is_partial
         for path in self._meter.each(sorted(self._changed)):
-            self._fit(path)
+            self._split_if_full(path)
         for path in self._meter.each(sorted(self._changed), WRITE_US):
             pages = self.at(path)
             for prefix in self._prefixes:
                 if pages and prefix == self._prefixes[0]:
                     # Another page may have a share that this one has removed in part.
-                    is_alone = path in self._owned and not paging.is_partial
-                    page = self.draft.beside(pages[0])
+                    is_alone = path in self._writable and not paging.is_partial
+                    page = self.draft.for_page(pages[0])
                     value = INTERNAL_VALUE + page.close(forgets=is_alone)
                     edits[prefix + path] = Edit(Held(value))
                 elif self._values(prefix + path):
@@ -366,13 +366,13 @@ class PagedDraft(PagedItems):
         if len(self.trees) == 1 or self.draft.only_renewed:
             return
         prefix, paging = self._prefixes[-1], self.paging
-        editor = self._store_view.writes.editor
+        editor = self._context.writes.editor
         listed = chain(self.unstored, self.stored_paths(prefix, ""))
         existing = (path for path in listed if self._values(prefix + path))
-        left = list(islice(existing, _PROBED_MAX))
-        for path in [p for p in left if p not in self._changed][:_MOVED_MAX]:
-            self._set(path, [self.join(self.at(path))])
-        if left:
+        remaining = list(islice(existing, _PROBED_MAX))
+        for path in [p for p in remaining if p not in self._changed][:_MOVED_MAX]:
+            self._set_pages(path, [self.join(self.at(path))])
+        if remaining:
             paging.moved = []
         elif not (paging.moved or self.key in self._earlier) and self.is_complete():
             paging.moved = [one.dot for one in self._siblings(self.key)]
@@ -380,4 +380,4 @@ class PagedDraft(PagedItems):
         if dots and editor and all(covers(editor.stable, dot) for dot in dots):
             paging.moved = []
             self.draft.remove(self.trees[-1:])
-        self._tag(adds=False)
+        self._record_in_head(adds=False)

@@ -66,24 +66,24 @@ class MustLeaveSite(Exception):
 class Pops(msgspec.Struct, gc=False):
     """The pops of one step: whether they may run here and now, and their receipts."""
 
-    _store_view: StepContext
+    _context: StepContext
     wait: Wait | None
     receipts: dict[str, Receipt] = {}
     """By their internal keys."""
-    peeked: set[str] = set()
+    read_lists: set[str] = set()
     """The lists whose elements the step has read.  To remove elements from them
     afterwards counts as a pop."""
-    _room: int = 0
+    _free_bytes: int = 0
     """The bytes that the last receipt can still take."""
 
     def check_may_pop(self) -> None:
         """Raise ``MustLeaveSite`` unless this node is the cluster's primary."""
-        if not self._store_view.pops.may_pop:
+        if not self._context.pops.may_pop:
             raise MustLeaveSite
 
     def check_removal(self, key: str) -> None:
         """Check the removal of a key or its elements, which may count as a pop."""
-        if key in self.peeked:
+        if key in self.read_lists:
             self.check_may_pop()
 
     def must_queue(self, key: str) -> bool:
@@ -91,44 +91,44 @@ class Pops(msgspec.Struct, gc=False):
         Return whether a blocking pop must wait although the key has elements, because
         other blocked clients are ahead of it (R44).
         """
-        room = self._store_view.pops.room
+        room = self._context.pops.room
         return bool(self.wait and room and room.defers(key, self.wait))
 
     def is_woken_by_other(self, key: str) -> bool:
         """Return whether a blocked command runs for a write of another key."""
-        room = self._store_view.pops.room
+        room = self._context.pops.room
         return bool(self.wait and room and room.woken_by(self.wait) not in (None, key))
 
     def keep_receipt(self, key: str, draft: Draft, receipt: Receipt) -> None:
         """Record a pop; consecutive ones from one end of a key share receipts."""
-        view, wait = self._store_view, self.wait
-        assert view.writes.editor is not None
+        context, wait = self._context, self.wait
+        assert context.writes.editor is not None
         receipt.expires = draft.state.history.lifetime.expires
-        receipt.origin = wait.ticket.node if wait else view.pops.origin
-        receipt.repeatable = view.pops.repeatable and not wait
+        receipt.origin = wait.ticket.node if wait else context.pops.origin
+        receipt.repeatable = context.pops.repeatable and not wait
         name, last = next(reversed(self.receipts.items()), ("", receipt))
         source = key, receipt.left, receipt.kind, receipt.group
         if (head_of(name), last.left, last.kind, last.group) != source:
-            self._room = 0
+            self._free_bytes = 0
         for at, content in enumerate(receipt.contents):
-            if self._room <= 0:
+            if self._free_bytes <= 0:
                 last = replace(receipt, contents=[], scores=[])
-                self.receipts[receipt_key(key, view.writes.editor.new_tag())] = last
-                self._room = RECEIPT_BYTES
+                self.receipts[receipt_key(key, context.writes.editor.new_tag())] = last
+                self._free_bytes = RECEIPT_BYTES
             last.contents.append(content)
             last.scores += receipt.scores[at : at + 1]
-            self._room -= _ELEMENT_BYTES + len(content)
+            self._free_bytes -= _ELEMENT_BYTES + len(content)
 
-    def handed_out(self, replies: Reply) -> dict[str, Receipt]:
+    def receipts_in(self, replies: Reply) -> dict[str, Receipt]:
         """
         Return the receipts, reduced to the elements that appear in the replies: a
         script may pop elements that it does not return.
         """
         texts = set(_texts_in(replies))
         for receipt in self.receipts.values():
-            kept = [one in texts for one in receipt.contents]
-            receipt.contents = list(compress(receipt.contents, kept))
-            receipt.scores = list(compress(receipt.scores, kept))
+            is_returned = [one in texts for one in receipt.contents]
+            receipt.contents = list(compress(receipt.contents, is_returned))
+            receipt.scores = list(compress(receipt.scores, is_returned))
         return {key: one for key, one in self.receipts.items() if one.contents}
 
 

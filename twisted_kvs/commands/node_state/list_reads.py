@@ -51,7 +51,7 @@ class _Change(Struct, weakref=True):
     next: _Change | None = None
     """That of the next write.  Reads, which cannot fail, may lie in between."""
 
-    def undo(self, now: ListRead, trim: ListRead | None) -> ListRead:
+    def undo(self, current: ListRead, trim: ListRead | None) -> ListRead:
         """
         Return the current record without this change.  Take it out of the later changes
         too, so that requests can fail in any order.
@@ -78,7 +78,7 @@ class _Change(Struct, weakref=True):
             later.before = later.before and restore(later.before)
             later.after = restore(later.after)
             later = later.next
-        return restore(now)
+        return restore(current)
 
 
 class ListReads:
@@ -111,16 +111,16 @@ class ListReads:
 
     def redo(self, request_id: str) -> None:
         """Take back the undo of a request, except where a record has changed since."""
-        for key, (made, restored) in (self.undone.get(request_id) or {}).items():
+        for key, (applied, restored) in (self.undone.get(request_id) or {}).items():
             if self.get(key) is restored:
-                self.keep({key: made})
+                self.keep({key: applied})
         self.undone.pop(request_id)
 
 
 class RequestReads(Struct, gc=False):
     """The records as the steps of one request see them."""
 
-    _kept: ListReads
+    _node_reads: ListReads
     has_received: Callable[[list[Dot] | None], bool]
     """Whether this node has received some writes; for None, those of the request's
     causal payload."""
@@ -134,7 +134,7 @@ class RequestReads(Struct, gc=False):
 
     @property
     def me(self) -> Name:
-        return self._kept.me
+        return self._node_reads.me
 
     def begin_step(self, sent: Mapping[str, ListRead] | None) -> None:
         """Take the records of the client's node; drop those of an unfinished step."""
@@ -148,18 +148,18 @@ class RequestReads(Struct, gc=False):
                 if change := self._changes.get(key):
                     change.after = record
                 else:
-                    before = self._kept.get(key) or self._sent.get(key)
+                    before = self._node_reads.get(key) or self._sent.get(key)
                     count = before.count if before and not before.is_trimmed else 0
                     self._changes[key] = _Change(before, record, count)
-            self._kept.keep(self._running)
+            self._node_reads.keep(self._running)
             self.made |= self._running
 
     def await_commit(self) -> None:
         """Join the requests that may still fail, so that each can undo its part."""
         for key, change in self._changes.items():
-            if earlier := self._kept.uncommitted.get(key):
+            if earlier := self._node_reads.uncommitted.get(key):
                 earlier.next = change
-            self._kept.uncommitted[key] = change
+            self._node_reads.uncommitted[key] = change
 
     def undo(self, request_id: str = "") -> None:
         """
@@ -169,30 +169,30 @@ class RequestReads(Struct, gc=False):
         """
         changes, self._changes, undone = self._changes, {}, _Undone()
         for key, change in changes.items():
-            if now := self._kept.get(key):
-                restored = change.undo(now, self._trims.get(key))
-                self._kept.keep({key: restored})
-                undone[key] = now, restored
+            if current := self._node_reads.get(key):
+                restored = change.undo(current, self._trims.get(key))
+                self._node_reads.keep({key: restored})
+                undone[key] = current, restored
         if request_id and undone:
-            self._kept.undone.put(request_id, undone)
+            self._node_reads.undone.put(request_id, undone)
 
     def find(self, key: str) -> list[ListRead]:
         """Return the records of a list that have not ended, the client's one last."""
-        own = self._running.get(key) or self.made.get(key)
-        sent = None if own else self._sent.get(key)
-        own = own or self._kept.get(key)
-        if own and sent and own.replica == sent.replica == self.me:
+        local = self._running.get(key) or self.made.get(key)
+        sent = None if local else self._sent.get(key)
+        local = local or self._node_reads.get(key)
+        if local and sent and local.replica == sent.replica == self.me:
             sent = None
-        return [one for one in (own, sent) if one and one.count]
+        return [one for one in (local, sent) if one and one.count]
 
     def put(self, key: str, record: ListRead, *, read: int = 0) -> None:
         """:param read: how many elements the command has read."""
         self._running[key] = record
         if record.is_trimmed:
             self._trims.setdefault(key, record)
-        self._counts[key] = self.read_in_step(key) + read
+        self._counts[key] = self.elements_read_in_step(key) + read
 
-    def read_in_step(self, key: str) -> int:
+    def elements_read_in_step(self, key: str) -> int:
         """Return how many elements of a list the running step has read."""
         return self._counts.get(key, 0)
 

@@ -31,7 +31,7 @@ _ENTRY_BYTES, _ITEM_BYTES = 400, 96
 """The most that CPython adds to an entry, and to the two byte strings of an item."""
 
 
-class _Open(Struct, frozen=True, gc=False):
+class _Decoded(Struct, frozen=True, gc=False):
     items: Items
     tree: bytes = b""
     """Set for a head that has only this tree, and no root."""
@@ -42,47 +42,47 @@ class OpenValues:
     """Decodes collections for commands that only read them."""
 
     def __init__(self) -> None:
-        self._kept = LruCache[bytes, _Open](BYTES_MAX, size=_size)
+        self._cache = LruCache[bytes, _Decoded](BYTES_MAX, size=_size)
 
     def items(self, value: bytes) -> Items:
         """Return the items of a stored collection or page; do not modify them."""
-        return self._open(value).items
+        return self._lookup(value).items
 
     def only_page(
         self, key: str, head: bytes, name: bytes, siblings: Callable[[str], Antichain]
     ) -> bytes | None:
         """Return the stored page that alone shows a name; None if that takes a join."""
-        opened = self._open(head)
-        if not opened.tree:
+        decoded = self._lookup(head)
+        if not decoded.tree:
             return None
-        prefix, path = pages_of(key, opened.tree), path_of(name)
+        prefix, path = pages_of(key, decoded.tree), path_of(name)
         on_path = [
             one.value
-            for digits in range(opened.depth + 1)
+            for digits in range(decoded.depth + 1)
             for one in siblings(prefix + path[:digits])
             if one.value
         ]
         return on_path[0] if len(on_path) == 1 else None
 
-    def _open(self, value: bytes) -> _Open:
+    def _lookup(self, value: bytes) -> _Decoded:
         if len(value) > _STORED_BYTES_MAX:
             return _decode(value)
-        if (opened := self._kept.get(value)) is None:
-            self._kept.put(value, opened := _decode(value))
-        return opened
+        if (decoded := self._cache.get(value)) is None:
+            self._cache.put(value, decoded := _decode(value))
+        return decoded
 
 
-def _decode(value: bytes) -> _Open:
+def _decode(value: bytes) -> _Decoded:
     if not is_paged(value):
         # A page has one more byte in front.  A damaged one raises ``ValueDamaged``.
-        return _Open(unpack_content(value if merges(value) else value[1:])[0].items)
+        return _Decoded(unpack_content(value if merges(value) else value[1:])[0].items)
     head = State.of(value)
     trees, paging = trees_of(head.items), head.history.paging
     assert paging is not None
     is_one_tree = len(trees) == 1 and not paging.root
-    return _Open(head.items, trees[0] if is_one_tree else b"", paging.depth)
+    return _Decoded(head.items, trees[0] if is_one_tree else b"", paging.depth)
 
 
-def _size(value: bytes, opened: _Open) -> int:
-    items = opened.items
+def _size(value: bytes, decoded: _Decoded) -> int:
+    items = decoded.items
     return _ENTRY_BYTES + 2 * len(value) + getsizeof(items) + _ITEM_BYTES * len(items)

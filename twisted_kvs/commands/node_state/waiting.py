@@ -128,8 +128,8 @@ class WaitingRoom:
         had no time to serve all commands.
         """
         known = self._waiters.get(wait.ticket)
-        has_turn = self.woken_by(wait) is not None
-        if has_turn or key not in self._queues or self._queues[key][0] is known:
+        is_woken = self.woken_by(wait) is not None
+        if is_woken or key not in self._queues or self._queues[key][0] is known:
             return False
         self.ready[key] = None
         return True
@@ -143,7 +143,7 @@ class WaitingRoom:
     def unpark(self) -> None:
         self.ready, self.parked = self.parked | self.ready, {}
 
-    def take_ready(self) -> str:
+    def pop_ready_key(self) -> str:
         """Return the key that was written first; its blocked commands run next."""
         self._serving = key = next(iter(self.ready))
         del self.ready[key]

@@ -42,11 +42,11 @@ def expression(pattern: bytes) -> bytes:
             between_stars[-1] += _choice(part[2], negated=bool(part[1]))
         else:
             between_stars[-1] += b"." if part[0] == b"?" else re.escape(part[0][-1:])
-    whole, *others = between_stars
-    if others:
-        whole += b"".join([b"(?>.*?%b)" % one for one in others[:-1]])
-        whole += b".*" + others[-1]
-    return whole
+    regex, *after_stars = between_stars
+    if after_stars:
+        regex += b"".join([b"(?>.*?%b)" % one for one in after_stars[:-1]])
+        regex += b".*" + after_stars[-1]
+    return regex
 
 
 def check_length(length: int) -> None:

@@ -81,18 +81,20 @@ def read_catalog(keyspace: Keyspace) -> Catalog:
 
 def change(keyspace: Keyspace, libraries: list[Library]) -> None:
     """Store libraries, and delete those without code; a step may call this once."""
-    known = read_catalog(keyspace)
-    kept = known.libraries | {one.name: one for one in libraries}
-    size = len(msgspec.msgpack.encode(kept))
-    count = sum([len(one.functions) for one in kept.values()])
+    catalog = read_catalog(keyspace)
+    all_libraries = catalog.libraries | {one.name: one for one in libraries}
+    size = len(msgspec.msgpack.encode(all_libraries))
+    count = sum([len(one.functions) for one in all_libraries.values()])
     if any(one.code for one in libraries) and (
-        len(kept) > LIBRARIES_MAX or count > FUNCTIONS_MAX or size > CATALOG_BYTES_MAX
+        len(all_libraries) > LIBRARIES_MAX
+        or count > FUNCTIONS_MAX
+        or size > CATALOG_BYTES_MAX
     ):
         raise TooLarge(
             f"the limits are {LIBRARIES_MAX} libraries, with {FUNCTIONS_MAX} functions "
             f"and {CATALOG_BYTES_MAX} bytes together"
         )
-    stamps = [known.records.get(one.name, (0,))[0] + 1 for one in libraries]
+    stamps = [catalog.records.get(one.name, (0,))[0] + 1 for one in libraries]
     _merge(keyspace, map(Record, [max(x, keyspace.wall_us) for x in stamps], libraries))
 
 
@@ -120,11 +122,15 @@ def merge(keyspace: Keyspace, args: Args) -> Reply:
 def import_(keyspace: Keyspace, args: Args) -> Reply:
     """KVS.IMPORT: store a line of a backup, with NX only a new library; 1 if stored."""
     library = msgspec.json.decode(args.take(), type=Library)
-    known, code, only_new = read_catalog(keyspace), library.raw(library.code), len(args)
+    catalog, code, only_new = (
+        read_catalog(keyspace),
+        library.raw(library.code),
+        len(args),
+    )
     if code and library_name(code).decode() != library.name:
         raise RedisError("ERR the first line of the code names another library")
-    is_due = not only_new if library.name in known.libraries else bool(code)
-    if is_due and only_new:
-        known.check_names(library)
-    change(keyspace, [library] * is_due)
-    return int(is_due)
+    stores = not only_new if library.name in catalog.libraries else bool(code)
+    if stores and only_new:
+        catalog.check_names(library)
+    change(keyspace, [library] * stores)
+    return int(stores)

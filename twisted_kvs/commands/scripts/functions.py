@@ -87,8 +87,10 @@ def _loaded(keyspace: Keyspace, name: bytes, source: bytes) -> Library:
     if not result:
         raise RedisError("ERR No functions registered")
     del result[FUNCTIONS_MAX + 1 :]  # That is enough to be refused.
-    found = [(x[b"function_name"], x.get(b"description"), x[b"flags"]) for x in result]
-    return Library.of(name, source, found)
+    functions = [
+        (x[b"function_name"], x.get(b"description"), x[b"flags"]) for x in result
+    ]
+    return Library.of(name, source, functions)
 
 
 def _list(catalog: Catalog, args: Args) -> Reply:

@@ -22,10 +22,10 @@ import msgspec
 
 from twisted_kvs.core.crdt.cells import STAMP_BYTES
 from twisted_kvs.core.crdt.sequences.consumer_groups import (
+    CREATION_ID_BYTES,
     CURSOR,
     GROUP_ROW,
     HASH_BYTES,
-    INCARNATION_BYTES,
     PENDING,
     RETURNED,
     Cursor,
@@ -79,23 +79,23 @@ class _Rows(Generic[_Record]):
         self._prefixes = [start + one.hex() + kind for one in cursor.incarnations]
         self._rows, self._record = stream.rows, record
 
-    def _found(self, name: bytes) -> dict[str, tuple[bytes, int, bytes]]:
+    def _entries(self, name: bytes) -> dict[str, tuple[bytes, int, bytes]]:
         keys = [prefix + name.hex() for prefix in self._prefixes]
         return {key: row[0] for key in keys if (row := self._rows.read(key))}
 
     def get(self, name: bytes) -> _Record | None:
-        if found := self._found(name):
-            return msgspec.msgpack.decode(max(found.values())[2], type=self._record)
+        if entries := self._entries(name):
+            return msgspec.msgpack.decode(max(entries.values())[2], type=self._record)
         return None
 
     def put(self, name: bytes, record: _Record) -> None:
-        stamps = [stamp + 1 for _, stamp, _ in self._found(name).values()]
-        stamp = max([self._rows.store_view.wall_us, *stamps])
+        stamps = [stamp + 1 for _, stamp, _ in self._entries(name).values()]
+        stamp = max([self._rows.context.wall_us, *stamps])
         entry = b"", stamp, msgspec.msgpack.encode(record)
         self._rows.write(self._prefixes[0] + name.hex(), {0: entry})
 
     def drop(self, name: bytes) -> None:
-        for key in self._found(name):
+        for key in self._entries(name):
             self._rows.seal(key)
 
     def names(self, first: bytes = b"") -> Iterator[bytes]:
@@ -114,8 +114,8 @@ class ConsumerGroup:
 
     @classmethod
     def find(cls, stream: SequenceReader, name: bytes) -> ConsumerGroup | None:
-        found = cursors_of(stream.items, CURSOR + hash_of(name))
-        return cls(stream, found[0]) if found else None
+        cursors = cursors_of(stream.items, CURSOR + hash_of(name))
+        return cls(stream, cursors[0]) if cursors else None
 
     @classmethod
     def all_of(cls, stream: SequenceReader) -> list[ConsumerGroup]:
@@ -133,79 +133,95 @@ class ConsumerGroup:
             raise TooLarge(
                 f"the limit for the consumer groups of a stream is {GROUPS_MAX}"
             )
-        incarnation = stream.draft.new_tag()[:INCARNATION_BYTES]
+        incarnation = stream.draft.new_tag()[:CREATION_ID_BYTES]
         group = cls(stream, Cursor(name, [incarnation], 0, {}, b"", b"", None))
-        group._place(last, read)
+        group._set_cursor(last, read)
         return group
 
     @property
-    def _changing(self) -> SequenceDraft:
+    def _editable(self) -> SequenceDraft:
         assert isinstance(self.stream, SequenceDraft)
         return self.stream
 
-    def _items(self, kind: bytes) -> list[bytes]:
+    def _item_names(self, kind: bytes) -> list[bytes]:
         prefix = kind + self._hash
         return [name for name in self.stream.items if name.startswith(prefix)]
 
     def destroy(self) -> None:
         """Remove the group; its rows are left to the sweeper."""
-        names = self._items(CURSOR) + self._items(PENDING) + self._items(RETURNED)
-        self._changing.draft.remove(names)
+        names = (
+            self._item_names(CURSOR)
+            + self._item_names(PENDING)
+            + self._item_names(RETURNED)
+        )
+        self._editable.draft.remove(names)
 
     # The cursor.
 
     def move(self, last: int, read: int | None) -> None:
         """Let the group get the entries after an id, whatever it has got so far."""
-        stamp = int.from_bytes(self._changing.draft.new_tag()[:STAMP_BYTES])
+        stamp = int.from_bytes(self._editable.draft.new_tag()[:STAMP_BYTES])
         self.cursor.epoch = max(stamp, self.cursor.epoch + 1)
-        self._place(last, read)
+        self._set_cursor(last, read)
 
-    def _place(self, last: int, read: int | None) -> None:
+    def _set_cursor(self, last: int, read: int | None) -> None:
         cursor, stream = self.cursor, self.stream
         cursor.horizons = stream.horizons_at(after(last))
-        may_come = stream.lacks_rows and not stream.rows.store_view.state.has_all()
+        may_come = stream.lacks_rows and not stream.rows.context.state.has_all()
         if may_come and last < last_id(stream):
             # An entry whose row is still on its way may have a later id.
             seen = stream.horizons()
             cursor.horizons = {n: min(at, seen[n]) for n, at in cursor.horizons.items()}
         cursor.last, cursor.read = last.to_bytes(ID_BYTES), read
-        cursor.floor = cursor.last if last > last_id(stream) else b""
+        cursor.future_id = cursor.last if last > last_id(stream) else b""
         self._save()
 
     def _save(self) -> None:
-        draft = self._changing.draft
-        own = CURSOR + self._hash + draft.writer
-        draft.put({own: pack_cursor(self.cursor)})
-        draft.remove([name for name in self._items(CURSOR) if name != own])
+        draft = self._editable.draft
+        own_name = CURSOR + self._hash + draft.writer
+        draft.put({own_name: pack_cursor(self.cursor)})
+        draft.remove([name for name in self._item_names(CURSOR) if name != own_name])
 
     def lag(self) -> int:
         """Return how many entries the group has not been given."""
-        rest, floor = self.stream.beyond(self.cursor.horizons), self.cursor.floor
-        length = rest.estimated_length()
-        return length - rest.rank(after(id_at(floor))) if floor else length
+        unread, future_id = (
+            self.stream.beyond(self.cursor.horizons),
+            self.cursor.future_id,
+        )
+        length = unread.estimated_length()
+        return length - unread.rank(after(id_at(future_id))) if future_id else length
 
     def undelivered(self) -> Iterator[Element]:
         """Yield the entries that the group has not been given, by their ids."""
-        rest, floor = self.stream.beyond(self.cursor.horizons), self.cursor.floor
-        walked = rest.walk(after(id_at(floor)) if floor else None)
+        unread, future_id = (
+            self.stream.beyond(self.cursor.horizons),
+            self.cursor.future_id,
+        )
+        walked = unread.walk(after(id_at(future_id)) if future_id else None)
         # The cursor must not pass an entry whose row is still on its way.
-        has_all = self.stream.rows.store_view.state.has_all
-        return takewhile(lambda _: not rest.lacks_rows or has_all(), walked)
+        has_all = self.stream.rows.context.state.has_all
+        return takewhile(lambda _: not unread.lacks_rows or has_all(), walked)
 
     def returned(self) -> Iterator[Element]:
         """Yield the pending entries that their consumers have not got."""
-        for entry_id in sorted([id_at(n[-ID_BYTES:]) for n in self._items(RETURNED)]):
+        for entry_id in sorted(
+            [id_at(n[-ID_BYTES:]) for n in self._item_names(RETURNED)]
+        ):
             yield from between(self.stream, entry_id, entry_id)
 
-    def give_back(self, ids: Iterable[int], consumer: bytes) -> int:
+    def undo_delivery(self, ids: Iterable[int], consumer: bytes) -> int:
         """Undo a delivery, as far as it is still pending; return how many entries."""
-        own = [i for i in ids if (p := self.find_pending(i)) and p.consumer == consumer]
+        pending_ids = [
+            i for i in ids if (p := self.find_pending(i)) and p.consumer == consumer
+        ]
         # Beyond this size the head would be refused; a claim finds the others.
-        own = own[: max(_RETURNED_MAX - len(self.stream.items), 0)]
-        if own:
-            names = [RETURNED + self._hash + one.to_bytes(ID_BYTES) for one in own]
-            self._changing.draft.put(dict.fromkeys(names, b""))
-        return len(own)
+        pending_ids = pending_ids[: max(_RETURNED_MAX - len(self.stream.items), 0)]
+        if pending_ids:
+            names = [
+                RETURNED + self._hash + one.to_bytes(ID_BYTES) for one in pending_ids
+            ]
+            self._editable.draft.put(dict.fromkeys(names, b""))
+        return len(pending_ids)
 
     def advance(self, entries: list[Element]) -> None:
         """Count the first entries of ``undelivered`` as delivered."""
@@ -234,34 +250,34 @@ class ConsumerGroup:
 
     def may_come(self, entry_id: int) -> bool:
         """Whether a pending entry that the stream lacks may still be on its way."""
-        view = self.stream.rows.store_view
+        context = self.stream.rows.context
         # A claim may write only the row, which can then arrive before the head.
-        has_all = view.state.has_all()
-        return not has_all and (view.lacks_rows or self.is_in_row(entry_id))
+        has_all = context.state.has_all()
+        return not has_all and (context.lacks_rows or self.is_in_row(entry_id))
 
     def pending(
         self, first: int = 0, consumer: bytes | None = None
     ) -> Iterator[tuple[int, Pending]]:
         """Yield the pending entries from an id on, of one consumer or of all."""
         start = first.to_bytes(ID_BYTES)
-        in_head = sorted([name[-ID_BYTES:] for name in self._items(PENDING)])
+        in_head = sorted([name[-ID_BYTES:] for name in self._item_names(PENDING)])
         in_rows: Iterable[bytes] = self._pending.names(start)
         if consumer is not None and not self._has_few_rows:
-            found = self.find_consumer(consumer)
-            in_rows = self._rows_of(found, in_rows) if found else ()
+            owner = self.find_consumer(consumer)
+            in_rows = self._rows_of(owner, in_rows) if owner else ()
         in_head = [name for name in in_head if name >= start]
         for name, _ in groupby(heapq.merge(in_head, in_rows)):
-            one = self.find_pending(id_at(name))
-            if one is not None and consumer in (None, one.consumer):
-                yield id_at(name), one
+            pending = self.find_pending(id_at(name))
+            if pending is not None and consumer in (None, pending.consumer):
+                yield id_at(name), pending
 
     def _rows_of(self, consumer: Consumer, names: Iterable[bytes]) -> Iterator[bytes]:
-        own = (
+        matching = (
             name
             for name in names
             if (one := self._pending.get(name)) and one.consumer == consumer.name
         )
-        return islice(own, max(consumer.in_rows, 0))
+        return islice(matching, max(consumer.in_rows, 0))
 
     @cached_property
     def _has_few_rows(self) -> bool:
@@ -271,7 +287,7 @@ class ConsumerGroup:
         """Return the number of pending entries of each consumer that has any."""
         if self._has_few_rows:
             return Counter([one.consumer for _, one in self.pending()])
-        ids = [id_at(name[-ID_BYTES:]) for name in self._items(PENDING)]
+        ids = [id_at(name[-ID_BYTES:]) for name in self._item_names(PENDING)]
         in_head = list(map(self.find_pending, ids))
         in_rows = Counter({one.name: one.in_rows for one in self.consumers()})
         return in_rows + Counter([one.consumer for one in in_head if one])
@@ -290,12 +306,14 @@ class ConsumerGroup:
 
     def put_pending(self, entry_id: int, pending: Pending) -> None:
         """Make an entry pending, or change it; its consumer must exist."""
-        name, draft = entry_id.to_bytes(ID_BYTES), self._changing.draft
+        name, draft = entry_id.to_bytes(ID_BYTES), self._editable.draft
         item, state = PENDING + self._hash + name, draft.state
         self._drop_row(name)
         # Small pages, as in the simulator, also mean a small head.
-        most = min(HEAD_ITEMS_MAX, 4 * self.stream.rows.store_view.node.page_size.items)
-        has_room = len(state.items) < most and state.history.size < HEAD_BYTES_MAX
+        items_max = min(
+            HEAD_ITEMS_MAX, 4 * self.stream.rows.context.node.page_size.items
+        )
+        has_room = len(state.items) < items_max and state.history.size < HEAD_BYTES_MAX
         if has_room or item in state.items:
             draft.put({item: msgspec.msgpack.encode(pending)})
         else:
@@ -306,21 +324,21 @@ class ConsumerGroup:
         """Acknowledge an entry; return whether it was pending."""
         name = entry_id.to_bytes(ID_BYTES)
         if is_in_head := (item := PENDING + self._hash + name) in self.stream.items:
-            self._changing.draft.remove([item])
+            self._editable.draft.remove([item])
         return self._drop_row(name) or is_in_head
 
     def _drop_row(self, name: bytes) -> bool:
         """Remove what a pending entry has beside its item; return whether a row."""
         if (returned := RETURNED + self._hash + name) in self.stream.items:
-            self._changing.draft.remove([returned])
-        if (found := self._pending.get(name)) is not None:
+            self._editable.draft.remove([returned])
+        if (pending := self._pending.get(name)) is not None:
             self._pending.drop(name)
-            self._count_row(found.consumer, -1)
-        return found is not None
+            self._count_row(pending.consumer, -1)
+        return pending is not None
 
-    def _count_row(self, name: bytes, more: int) -> None:
+    def _count_row(self, name: bytes, change: int) -> None:
         if consumer := self.find_consumer(name):
-            consumer.in_rows = max(consumer.in_rows + more, 0)
+            consumer.in_rows = max(consumer.in_rows + change, 0)
             self.put_consumer(consumer)
 
     # Consumers.
@@ -357,11 +375,11 @@ class ConsumerGroup:
 
     def drop_consumer(self, name: bytes) -> int:
         """Remove a consumer with its pending entries; return how many it had."""
-        own = [entry_id for entry_id, _ in self.pending(0, name)]
-        for entry_id in own:
+        pending_ids = [entry_id for entry_id, _ in self.pending(0, name)]
+        for entry_id in pending_ids:
             self.drop_pending(entry_id)
         self._consumers.drop(hash_of(name))
-        return len(own)
+        return len(pending_ids)
 
 
 def _check_name(name: bytes) -> None:

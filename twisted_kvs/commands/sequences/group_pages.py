@@ -24,42 +24,47 @@ _CONSUMERS, _PENDING = b"c", b"p"
 """Begin a place in a group; the hash of a consumer's name follows, or an id."""
 
 
-def group_page(stream: SequenceReader, cursor: bytes) -> Reply:
+def read_group_chunk(stream: SequenceReader, cursor: bytes) -> Reply:
     """
     Return the next cursor, and a part of a group; no part if there are no more groups.
 
     :param cursor: at first the last id of the copied entries.  Later ones add the name
         of a group and a place in it.
     """
-    text, *rest = cursor.split(b":")
+    text, *fields = cursor.split(b":")
     end = parse_id(text)
     try:
-        name, place = [bytes.fromhex(one.decode()) for one in rest or (b"", b"")]
+        name, bookmark = [bytes.fromhex(one.decode()) for one in fields or (b"", b"")]
     except ValueError:
         raise RedisError("ERR invalid cursor") from None
     groups = [one for one in ConsumerGroup.all_of(stream) if one.cursor.name >= name]
     if not groups:
         return [b"0", []]
-    part, place = _part(groups[0], end, place if groups[0].cursor.name == name else b"")
-    if not (following := groups if place else groups[1:]):
-        return [b"0", part]
-    rest = [one.hex().encode() for one in (following[0].cursor.name, place)]
-    return [b":".join([text, *rest]), part]
+    chunk, bookmark = _chunk_at(
+        groups[0], end, bookmark if groups[0].cursor.name == name else b""
+    )
+    if not (following := groups if bookmark else groups[1:]):
+        return [b"0", chunk]
+    fields = [one.hex().encode() for one in (following[0].cursor.name, bookmark)]
+    return [b":".join([text, *fields]), chunk]
 
 
-def _part(group: ConsumerGroup, end: int, place: bytes) -> tuple[Reply, bytes]:
+def _chunk_at(group: ConsumerGroup, end: int, bookmark: bytes) -> tuple[Reply, bytes]:
     """Return the part at a place, and the next place; that is empty at the end."""
-    consumers, pending, first = [], [], id_at(place[1:])
-    if place[:1] != _PENDING:
-        consumers, first = [*islice(group.consumers_from(place[1:]), PART_MAX + 1)], 0
+    consumers, pending, first = [], [], id_at(bookmark[1:])
+    if bookmark[:1] != _PENDING:
+        consumers, first = (
+            [*islice(group.consumers_from(bookmark[1:]), PART_MAX + 1)],
+            0,
+        )
     if len(consumers) > PART_MAX:
-        place = _CONSUMERS + hash_of(consumers.pop().name)
+        bookmark = _CONSUMERS + hash_of(consumers.pop().name)
     else:
         # The copy lacks later entries, and their deliveries must not prolong the walk.
         copied = takewhile(lambda pair: pair[0] <= end, group.pending(first))
-        pending, place = [*islice(copied, PART_MAX + 1)], b""
+        pending, bookmark = [*islice(copied, PART_MAX + 1)], b""
         if len(pending) > PART_MAX:
-            place = _PENDING + pending.pop()[0].to_bytes(ID_BYTES)
+            bookmark = _PENDING + pending.pop()[0].to_bytes(ID_BYTES)
     last = group.resumes_after()
     if end < last <= last_id(group.stream):
         last = end  # The copy may give these ids to other entries.
@@ -72,4 +77,4 @@ def _part(group: ConsumerGroup, end: int, place: bytes) -> tuple[Reply, bytes]:
             [id_text(entry_id), one.consumer, one.delivered_ms, one.deliveries]
             for entry_id, one in pending
         ],
-    }, place
+    }, bookmark

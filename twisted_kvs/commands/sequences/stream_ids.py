@@ -87,13 +87,13 @@ class Removals(NamedTuple):
 
     @classmethod
     def of(cls, stream: SequenceReader) -> Removals:
-        rest = stream.items.get(LAST_ID, b"")[ID_BYTES:]
-        return cls(int.from_bytes(rest[ID_BYTES:]), id_at(rest))
+        packed = stream.items.get(LAST_ID, b"")[ID_BYTES:]
+        return cls(int.from_bytes(packed[ID_BYTES:]), id_at(packed))
 
     def store(self, stream: SequenceDraft, last: int) -> None:
         """Write this into the stream's item ``LAST_ID``, after that id."""
-        rest = self.greatest_id.to_bytes(ID_BYTES) + self.total.to_bytes(ID_BYTES)
-        stream.draft.put({LAST_ID: last.to_bytes(ID_BYTES) + rest * any(self)})
+        packed = self.greatest_id.to_bytes(ID_BYTES) + self.total.to_bytes(ID_BYTES)
+        stream.draft.put({LAST_ID: last.to_bytes(ID_BYTES) + packed * any(self)})
 
 
 def entries_added(stream: SequenceReader) -> int:

@@ -23,33 +23,39 @@ member is away, and that member has the oldest value."""
 
 def defer_delete(state: State, stamp: int) -> list[bytes]:
     """Empty the state of a value; return the deferred delete for its eviction."""
-    old = state.history
+    history = state.history
     state.clear(stamp)
     apply_deferred(state)
-    newest = set(sorted(old.seen, key=old.seen.__getitem__)[WRITERS_MAX:])
-    bare = History(
-        seen={w: n for w, n in old.seen.items() if w not in newest},
-        horizon=old.horizon,
-        lanes={a: n for a, n in old.lanes.items() if writer_of_lane(a) not in newest},
-        born=old.born,
+    newest = set(sorted(history.seen, key=history.seen.__getitem__)[WRITERS_MAX:])
+    kept_history = History(
+        seen={w: n for w, n in history.seen.items() if w not in newest},
+        horizon=history.horizon,
+        lanes={
+            a: n for a, n in history.lanes.items() if writer_of_lane(a) not in newest
+        },
+        born=history.born,
     )
-    delete = State(state.kind, {}, {}, bare)
+    delete = State(state.kind, {}, {}, kept_history)
     # This keeps the totals of increments, but no content.
     for name in state.records():
         cell = state.cell(name)
-        cell.shares = {w: one for w, one in cell.shares.items() if w not in newest}
+        cell.shares = {w: share for w, share in cell.shares.items() if w not in newest}
         delete.store(name, cell)
     return [delete.pack()]
 
 
 def apply_deferred(emptied: State) -> None:
     """Let a state without items also remove what was evicted from its key."""
-    own = emptied.history
-    if own.deferred:
-        joined = _after(emptied, own.deferred).history
-        own.seen, own.horizon, own.lanes = joined.seen, joined.horizon, joined.lanes
-        own.removed, own.leaving, own.sweep = joined.removed, {}, None
-        own.deferred = []
+    history = emptied.history
+    if history.deferred:
+        joined = _join_with_deletes(emptied, history.deferred).history
+        history.seen, history.horizon, history.lanes = (
+            joined.seen,
+            joined.horizon,
+            joined.lanes,
+        )
+        history.removed, history.leaving, history.sweep = joined.removed, {}, None
+        history.deferred = []
 
 
 def overtaken(siblings: Sequence[Dated]) -> set[int]:
@@ -62,23 +68,23 @@ def overtaken(siblings: Sequence[Dated]) -> set[int]:
     """
     states = [State.of(*sibling) for sibling in siblings]
     alive = {at: state for at, state in enumerate(states) if state.items}
-    found = {
+    ignored = {
         at
         for later, evicting in zip(siblings, states, strict=True)
         if (deferred := evicting.history.deferred)
         for at, state in alive.items()
         if siblings[at].ts < later.ts or _is_replaced(state, evicting)
-        if not _after(state, deferred).items
+        if not _join_with_deletes(state, deferred).items
     }
-    kept = [alive[at].history.seen for at in alive.keys() - found]
-    return {at for at in found if not _is_needed(alive[at].history.seen, kept)}
+    kept = [alive[at].history.seen for at in alive.keys() - ignored]
+    return {at for at in ignored if not _is_needed(alive[at].history.seen, kept)}
 
 
 def _is_replaced(state: State, evicting: State) -> bool:
     if evicting.items and state.history.deferred:
         return False  # Else two siblings could leave each other out.
     deletes = map(State.of, evicting.history.deferred)
-    return any(one.history.born != state.history.born for one in deletes)
+    return any(delete.history.born != state.history.born for delete in deletes)
 
 
 def _is_needed(seen: dict[bytes, int], kept: list[dict[bytes, int]]) -> bool:
@@ -90,5 +96,5 @@ def _is_needed(seen: dict[bytes, int], kept: list[dict[bytes, int]]) -> bool:
     )
 
 
-def _after(state: State, deferred: list[bytes]) -> State:
+def _join_with_deletes(state: State, deferred: list[bytes]) -> State:
     return join_states(state.kind, [state, *map(State.of, deferred)])

@@ -26,7 +26,7 @@ from typing import TypeAlias
 from twisted_kvs.core.values import Binary, pack
 
 MEDIA_TYPE = "application/x-hyperloglog"
-_STORED_HEAD = pack(Binary(MEDIA_TYPE, b""))
+_STORED_PREFIX = pack(Binary(MEDIA_TYPE, b""))
 _INDEX_BITS, _RANK_BITS = 14, 50
 """The bits of an element's hash that choose a register, and those whose trailing zeros
 give the value for that register."""
@@ -38,8 +38,8 @@ SPARSE_MAX = 500
 _DENSE, _SPARSE = b"HYLL\0", b"HYLL\1"
 _UNCOUNTED = bytes(10) + b"\x80"
 """The rest of the header, which tells Redis that no estimate is cached there."""
-_HEAD_BYTES = 16
-_DENSE_BYTES = _HEAD_BYTES + REGISTERS * 6 // 8
+_HEADER_BYTES = 16
+_DENSE_BYTES = _HEADER_BYTES + REGISTERS * 6 // 8
 # The dense form has six bits for each register.  Read backwards, that is base64.
 _DIGITS = f"{string.ascii_uppercase}{string.ascii_lowercase}{string.digits}+/".encode()
 _TO_DIGITS = bytes.maketrans(bytes(range(64)), _DIGITS)
@@ -55,21 +55,21 @@ _MURMUR_SEED, _MURMUR_FACTOR, _MASK = 0xADC83B19, 0xC6A4A7935BD1E995, 2**64 - 1
 
 def is_hyperloglog(value: bytes) -> bool:
     """Return whether a stored plain value has the media type of a HyperLogLog."""
-    return value.startswith(_STORED_HEAD)
+    return value.startswith(_STORED_PREFIX)
 
 
 def has_header(content: bytes) -> bool:
     """Return whether bytes begin as a HyperLogLog does, and have a possible length."""
     if content.startswith(_DENSE):
         return len(content) == _DENSE_BYTES
-    return content.startswith(_SPARSE) and len(content) >= _HEAD_BYTES
+    return content.startswith(_SPARSE) and len(content) >= _HEADER_BYTES
 
 
 def decode(content: bytes) -> bytes | None:
     """Return the registers of a HyperLogLog in Redis's format; None if it is none."""
-    if not has_header(content) or len(content) > _HEAD_BYTES + 2 * REGISTERS:
+    if not has_header(content) or len(content) > _HEADER_BYTES + 2 * REGISTERS:
         return None
-    body = content[_HEAD_BYTES:]
+    body = content[_HEADER_BYTES:]
     if content.startswith(_DENSE):
         return b64encode(body[::-1]).translate(_FROM_DIGITS)[::-1]
     runs = list(map(_run_of, _CODES.findall(body)))
@@ -92,7 +92,7 @@ def to_value(registers: bytes) -> bytes:
         form, body = _DENSE, b64decode(registers[::-1].translate(_TO_DIGITS))[::-1]
     else:
         form, body = _SPARSE, b"".join(map(_code_of, _RUNS.findall(registers)))
-    return _STORED_HEAD + form + _UNCOUNTED + body
+    return _STORED_PREFIX + form + _UNCOUNTED + body
 
 
 def _code_of(run: bytes) -> bytes:
@@ -110,8 +110,8 @@ def add(registers: bytes, elements: Iterable[bytes], each: _Each = iter) -> byte
     """
     raised = bytearray(registers)
     for element in elements:
-        rest, index = divmod(_murmur(element, each) | 1 << 64, REGISTERS)
-        raised[index] = max(raised[index], (rest & -rest).bit_length())
+        rank_bits, index = divmod(_murmur(element, each) | 1 << 64, REGISTERS)
+        raised[index] = max(raised[index], (rank_bits & -rank_bits).bit_length())
     return bytes(raised)
 
 
@@ -130,12 +130,12 @@ def _murmur(element: bytes, each: _Each) -> int:
 
 def union(several: Iterable[bytes]) -> bytes:
     """Return the maximum of each register of several HyperLogLogs."""
-    most = 0
+    maximum = 0
     for other in map(int.from_bytes, several):
         # All registers at once: the high bit of a byte is borrowed if ``other`` wins.
-        kept = ((most | _HIGH_BITS) - other) & _HIGH_BITS
-        most = other ^ (most ^ other) & (kept - (kept >> 7))
-    return most.to_bytes(REGISTERS)
+        kept = ((maximum | _HIGH_BITS) - other) & _HIGH_BITS
+        maximum = other ^ (maximum ^ other) & (kept - (kept >> 7))
+    return maximum.to_bytes(REGISTERS)
 
 
 def join_strings(values: list[bytes]) -> bytes:
@@ -143,13 +143,13 @@ def join_strings(values: list[bytes]) -> bytes:
     Return what reads show for concurrent stored strings: the latest, which comes first;
     or if that is a HyperLogLog, its union with the other HyperLogLogs.
     """
-    found = [
-        decode(value.removeprefix(_STORED_HEAD)) if is_hyperloglog(value) else None
+    decoded = [
+        decode(value.removeprefix(_STORED_PREFIX)) if is_hyperloglog(value) else None
         for value in values
     ]
-    if found[0] is None or not any(found[1:]):
+    if decoded[0] is None or not any(decoded[1:]):
         return values[0]
-    return to_value(union(filter(None, found)))
+    return to_value(union(filter(None, decoded)))
 
 
 def estimate(registers: bytes) -> int:

@@ -21,41 +21,41 @@ SCORE_BYTES = 8
 _SIGN, _ALL = 2**63, 2**64 - 1
 
 
-def entries_of(names: Iterable[bytes], scores: Iterable[float]) -> list[bytes]:
+def sort_keys_of(names: Iterable[bytes], scores: Iterable[float]) -> list[bytes]:
     """Return the entries of members, in their given order."""
-    numbers = array("Q", array("d", scores).tobytes())
+    score_bits = array("Q", array("d", scores).tobytes())
     # -0 sorts as 0.
     return [
         (bits ^ _ALL if bits > _SIGN else bits | _SIGN).to_bytes(SCORE_BYTES) + name
-        for bits, name in zip(numbers, names, strict=True)
+        for bits, name in zip(score_bits, names, strict=True)
     ]
 
 
-def entry_of(name: bytes, score: float) -> bytes:
+def sort_key_of(name: bytes, score: float) -> bytes:
     """Return the entry of one member."""
-    return entries_of([name], [score])[0]
+    return sort_keys_of([name], [score])[0]
 
 
 def above(score: float) -> bytes:
     """Return the lowest entry that has a higher score."""
-    return (int.from_bytes(entry_of(b"", score)) + 1).to_bytes(SCORE_BYTES)
+    return (int.from_bytes(sort_key_of(b"", score)) + 1).to_bytes(SCORE_BYTES)
 
 
-def names_in(entries: Iterable[bytes]) -> list[bytes]:
+def names_in(sort_keys: Iterable[bytes]) -> list[bytes]:
     """Return the names of entries."""
-    return [entry[SCORE_BYTES:] for entry in entries]
+    return [sort_key[SCORE_BYTES:] for sort_key in sort_keys]
 
 
-def scores_in(entries: Iterable[bytes]) -> list[float]:
+def scores_in(sort_keys: Iterable[bytes]) -> list[float]:
     """Return the scores of entries."""
-    numbers = [int.from_bytes(entry[:SCORE_BYTES]) for entry in entries]
+    numbers = [int.from_bytes(sort_key[:SCORE_BYTES]) for sort_key in sort_keys]
     packed = array("Q", [n ^ (_SIGN if n >= _SIGN else _ALL) for n in numbers])
     return array("d", packed.tobytes()).tolist()
 
 
 def by_score(names: Iterable[bytes], scores: Iterable[float]) -> list[bytes]:
     """Sort names by their scores, and those with equal scores by their bytes."""
-    return names_in(sorted(entries_of(names, scores)))
+    return names_in(sorted(sort_keys_of(names, scores)))
 
 
 class Ranking:
@@ -63,12 +63,12 @@ class Ranking:
 
     def __init__(self, entries: list[bytes] | SortedList[bytes]) -> None:
         self.entries = entries
-        self._untracked = 0
+        self._untracked_blocks = 0
 
     @classmethod
     def of(cls, names: Iterable[bytes], scores: Collection[bytes]) -> Ranking:
         """Sort members, given with their stored scores."""
-        return cls(sorted(entries_of(names, doubles(scores))))
+        return cls(sorted(sort_keys_of(names, doubles(scores))))
 
     def __len__(self) -> int:
         return len(self.entries)
@@ -82,21 +82,21 @@ class Ranking:
         """
         # A private name of sortedcontainers, which has no public way to the blocks.
         blocks = vars(self.entries)["_lists"]
-        if len(blocks) != self._untracked:
-            self._untracked = len(blocks)
+        if len(blocks) != self._untracked_blocks:
+            self._untracked_blocks = len(blocks)
             for block in filter(gc.is_tracked, blocks):
                 ctypes.pythonapi.PyObject_GC_UnTrack(ctypes.py_object(block))
 
-    def rank(self, entry: bytes) -> int:
+    def rank(self, sort_key: bytes) -> int:
         """Return how many entries precede one."""
         if isinstance(self.entries, list):
-            return bisect_left(self.entries, entry)
-        return self.entries.bisect_left(entry)
+            return bisect_left(self.entries, sort_key)
+        return self.entries.bisect_left(sort_key)
 
     def at(self, ranks: range) -> list[bytes]:
         """Return the entries of consecutive ranks, which may descend."""
         if not ranks:
             return []
         low, high = sorted([ranks[0], ranks[-1]])
-        found: list[bytes] = self.entries[low : high + 1]
-        return found[:: ranks.step]
+        ascending: list[bytes] = self.entries[low : high + 1]
+        return ascending[:: ranks.step]

@@ -90,7 +90,7 @@ class PageTree:
         return self.head.history.paging
 
     def _values(self, row: str) -> list[bytes]:
-        return [one.value for one in self._siblings(row) if one.value]
+        return [version.value for version in self._siblings(row) if version.value]
 
     def _unstored_keys(self) -> Iterable[str]:
         return self._index.pending()
@@ -104,21 +104,21 @@ class PageTree:
 
     def at(self, path: str) -> list[State]:
         """Return the siblings of a page, from all trees."""
-        found = self._pages.get(path)
-        if found is None:
+        pages = self._pages.get(path)
+        if pages is None:
             values = [v for one in self._prefixes for v in self._values(one + path)]
             if DAMAGED in values:
                 raise ValueDamaged("a value is damaged on the disk of this node")
-            found = self._pages[path] = [State.of(value[1:]) for value in values]
-        return found
+            pages = self._pages[path] = [State.of(value[1:]) for value in values]
+        return pages
 
     def over(self, path: str) -> list[State]:
         """Return the parts of the root and of shallower pages that belong to a path."""
-        found = self._root
+        pages = self._root
         for depth, digit in enumerate(path):
-            if found := self.at(path[:depth]) + found:
-                found = [quarters(one, depth, self._path)[digit] for one in found]
-        return found
+            if pages := self.at(path[:depth]) + pages:
+                pages = [quarters(one, depth, self._path)[digit] for one in pages]
+        return pages
 
     def join(self, pages: list[State]) -> State:
         return pages[0] if len(pages) == 1 else join_states(self.head.kind, pages)
@@ -141,8 +141,8 @@ class PageTree:
     def paths(self, first: str = "", under: str = "") -> Iterator[str]:
         """Yield the paths of pages in order, from ``first`` to the end of ``under``."""
         listed = [self.stored_paths(prefix, first) for prefix in self._prefixes]
-        places = range(bisect_left(self.unstored, first), len(self.unstored))
-        unstored = map(self.unstored.__getitem__, places)
+        indexes = range(bisect_left(self.unstored, first), len(self.unstored))
+        unstored = map(self.unstored.__getitem__, indexes)
         for path, _ in groupby(heapq.merge(*listed, unstored)):
             if not path.startswith(under):
                 return
@@ -159,17 +159,17 @@ class PageTree:
         all names from where ``first`` begins to the end of ``under``.
         """
         paths = self.paths(first, under)
-        ahead = next(paths, None)
+        next_path = next(paths, None)
         while first.startswith(under):
-            left = [(first, self.over(first))]
-            while left:
-                path, pages = left.pop()
-                if ahead == path:
-                    pages, ahead = self.at(path) + pages, next(paths, None)
-                if ahead is None or not ahead.startswith(path):
+            stack = [(first, self.over(first))]
+            while stack:
+                path, pages = stack.pop()
+                if next_path == path:
+                    pages, next_path = self.at(path) + pages, next(paths, None)
+                if next_path is None or not next_path.startswith(path):
                     yield path, self.join(pages)
                     continue
                 parts = [quarters(one, len(path)) for one in pages]
-                left += [(path + d, [one[d] for one in parts]) for d in DIGITS[::-1]]
+                stack += [(path + d, [one[d] for one in parts]) for d in DIGITS[::-1]]
             if not (first := following(first)):
                 return

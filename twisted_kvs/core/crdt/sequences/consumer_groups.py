@@ -25,8 +25,8 @@ follows; then a writer, or the id of a pending entry.  One is *returned* if its 
 has not got it, so that the group gets it again."""
 GROUP_ROW = "q"
 """Begins the name of a group's row; the incarnation follows."""
-HASH_BYTES, INCARNATION_BYTES = 12, STAMP_BYTES + 3
-_STREAM = ValueKind.STREAM.head
+HASH_BYTES, CREATION_ID_BYTES = 12, STAMP_BYTES + 3
+_STREAM = ValueKind.STREAM.prefix
 _CURSOR_MARK = bytes([0xC4, 1 + HASH_BYTES + TAG_BYTES - STAMP_BYTES]) + CURSOR
 """How the name of a cursor's item begins in MessagePack."""
 
@@ -41,7 +41,7 @@ class Cursor(msgspec.Struct, array_like=True, gc=False):
     """The stamp of the last ``XGROUP SETID``; only the cursors of the latest count."""
     horizons: dict[bytes, int]
     """The first entry that was not delivered, in each lane and of each writer."""
-    floor: bytes
+    future_id: bytes
     """An id that the stream had not reached when it was set; else empty."""
     last: bytes
     """The greatest id that was delivered or set."""
@@ -87,10 +87,10 @@ def _join(copies: Sequence[Cursor]) -> Cursor:
     horizons = dict(sorted([pair for one in latest for pair in one.horizons.items()]))
     return Cursor(
         copies[0].name,
-        sorted({found for one in copies for found in one.incarnations}),
+        sorted({creation_id for one in copies for creation_id in one.incarnations}),
         epoch,
         horizons,
-        max([one.floor for one in latest]),
+        max([one.future_id for one in latest]),
         max([one.last for one in latest]),
         max([one.read for one in latest if one.read is not None], default=None),
     )
@@ -98,9 +98,11 @@ def _join(copies: Sequence[Cursor]) -> Cursor:
 
 def incarnations_of(items: Items) -> set[bytes]:
     """Return the incarnations whose rows a stream names."""
-    return {found for one in cursors_of(items) for found in one.incarnations}
+    return {
+        creation_id for one in cursors_of(items) for creation_id in one.incarnations
+    }
 
 
 def parse_group_row(text: str) -> bytes:
     """Return the incarnation of a group's row, given the end of its key."""
-    return bytes.fromhex(text[1 : 1 + 2 * INCARNATION_BYTES])
+    return bytes.fromhex(text[1 : 1 + 2 * CREATION_ID_BYTES])

@@ -53,7 +53,7 @@ unpack_lane = msgspec.msgpack.Decoder(Lane).decode
 @lru_cache(maxsize=256)
 def lane_name(writer: bytes, size: int, *, left: bool) -> bytes:
     """Return the lane to which a process appends an element of ``size`` bytes."""
-    count = next((count for most, count in _PER_ROW if size <= most), 1)
+    count = next((count for size_max, count in _PER_ROW if size <= size_max), 1)
     return LANE + writer + bytes((left, count))
 
 
@@ -105,14 +105,16 @@ def join_lanes(states: list[State]) -> dict[bytes, Lane]:
     Merge the lanes of a key's siblings: an element stays unless a sibling has seen it
     and lacks it.
     """
-    owned = [lanes_of(one.items) if one.kind.is_sequence else {} for one in states]
+    lanes_by_sibling = [
+        lanes_of(one.items) if one.kind.is_sequence else {} for one in states
+    ]
     joined = {}
-    for name in sorted({name for lanes in owned for name in lanes}):
-        edges = [lanes[name].edge for lanes in owned if name in lanes]
+    for name in sorted({name for lanes in lanes_by_sibling for name in lanes}):
+        edges = [lanes[name].edge for lanes in lanes_by_sibling if name in lanes]
         last_push = max([edge[-TAG_BYTES:] for edge in edges])
         spared = [
             [*(lanes[name].runs if name in lanes else ()), one.history.unseen(name)]
-            for lanes, one in zip(owned, states, strict=True)
+            for lanes, one in zip(lanes_by_sibling, states, strict=True)
             # Skip a sibling that garbage-collected the lane before the last push: it
             # would treat the new elements as removed (R34).
             if name in one.history.lanes or one.history.has_seen(last_push)
@@ -123,18 +125,18 @@ def join_lanes(states: list[State]) -> dict[bytes, Lane]:
     return joined
 
 
-def _common(several: list[Runs]) -> Runs:
+def _common(run_lists: list[Runs]) -> Runs:
     """
     Intersect runs.  The last range of each input has only a start, and stands for the
     elements that its sibling has not seen.
     """
     changes: dict[int, int] = {}
-    for runs in several:
+    for runs in run_lists:
         for at, number in enumerate(runs):
             changes[number] = changes.get(number, 0) + (-1 if at % 2 else 1)
     common, depth = list[int](), 0
     for number in sorted(changes):
         depth += changes[number]
-        if (depth == len(several)) != len(common) % 2:
+        if (depth == len(run_lists)) != len(common) % 2:
             common.append(number)
     return [*common, ENDLESS]

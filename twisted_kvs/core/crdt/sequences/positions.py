@@ -39,8 +39,8 @@ def tag_of(position: bytes) -> tuple[int, bytes]:
 
 def outermost(positions: Iterable[bytes]) -> int:
     """Return the greatest distance of positions from the middle; 0 without any."""
-    places = [abs(int.from_bytes(one[:STAMP_BYTES]) - _MIDDLE) for one in positions]
-    return max(places, default=0)
+    distances = [abs(int.from_bytes(one[:STAMP_BYTES]) - _MIDDLE) for one in positions]
+    return max(distances, default=0)
 
 
 def at_distance(distance: int, tag: bytes, *, left: bool) -> bytes:
@@ -63,9 +63,9 @@ def between(low: bytes, high: bytes, ending: bytes) -> bytes:
         start, stop = (
             int.from_bytes(p[:width].ljust(width, b"\0")) for p in (low, high)
         )
-    step = isqrt(stop - start)
-    place = start + step if low[-TAG_BYTES:] > high[-TAG_BYTES:] else stop - step
-    return place.to_bytes(width) + ending
+    gap = isqrt(stop - start)
+    number = start + gap if low[-TAG_BYTES:] > high[-TAG_BYTES:] else stop - gap
+    return number.to_bytes(width) + ending
 
 
 def pack_context(history: History, writer: bytes) -> bytes:
@@ -81,14 +81,14 @@ def pack_context(history: History, writer: bytes) -> bytes:
 
 def context_of(position: bytes) -> History | None:
     """Return what the writer of an inserted element had seen; None for a pushed one."""
-    stamp, own = tag_of(position)
+    stamp, inserter = tag_of(position)
     # Only a context makes the length odd.
     if len(position) % 2 == 0:
         if len(position) == STAMP_BYTES + TAG_BYTES and outermost([position]) >= stamp:
             return None
         return History(horizon=stamp)  # Release 0.5.0 inserts without a context.
-    seen, rest = {own: stamp}, position[: -TAG_BYTES - 1]
+    seen, context = {inserter: stamp}, position[: -TAG_BYTES - 1]
     for _ in range(position[-TAG_BYTES - 1]):
-        at, writer = tag_of(rest)
-        seen[writer], rest = at, rest[:-TAG_BYTES]
-    return History(seen=seen, horizon=int.from_bytes(rest[-STAMP_BYTES:]))
+        at, writer = tag_of(context)
+        seen[writer], context = at, context[:-TAG_BYTES]
+    return History(seen=seen, horizon=int.from_bytes(context[-STAMP_BYTES:]))
