@@ -23,7 +23,7 @@ _INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 _CURSOR = re.compile(rb"(?:[-+]?[0-9]{1,20})?")
 NO_INTEGER = "ERR value is not an integer or out of range"
 _FREE_WORDS = 16
-"""The overhead of a command covers so many arguments."""
+"""The overhead of a command covers this many arguments."""
 
 
 class Args:

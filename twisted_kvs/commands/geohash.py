@@ -1,8 +1,8 @@
 """
 Maps places on the earth to scores of a sorted set, and measures distances, as in Redis.
 
-A grid has 2**26 columns and rows.  A *score* interleaves the bits of a place's column
-and row.  So the scores of a *cell*, a square of a coarser grid, are consecutive.
+A grid has 2**26 columns and rows.  The score of a place interleaves the bits of its
+column and row.  So the scores within one cell of a coarser grid are consecutive.
 """
 
 from __future__ import annotations

@@ -2,8 +2,9 @@
 Finds the elements that a merge has put into the part of a list which was read before,
 so that commands with an index from that read do not destroy them (R49).
 
-An element is *late* for a read that has not seen it, if its writer lacked a change of
-the list which that read has seen.  So without concurrent writes there are none.
+Such an element has arrived late for that read: the read has not seen it, and the
+element's writer lacked a change of the list that the read has seen.  So without
+concurrent writes no element is late.
 
 Rules: R34, garbage collection in CRDTs; R49, late elements.
 """
@@ -95,17 +96,18 @@ def element_as_read(
 def _horizons(sequence: SequenceReader, history: History) -> Horizons:
     """Return which changes a list has seen, also those that have left no element."""
     seen = {w: stamp + 1 for w, stamp in history.seen.items() if is_process(w)}
-    # Only their elements name the writers that the history has folded (R34).
+    # Only their elements name the writers that the history has pruned (R34).
     return (sequence.horizons() if history.horizon else {}) | history.lanes | seen
 
 
 def _late(
     reads: RequestReads, sequence: SequenceReader, history: History, record: ListRead
 ) -> Ranges:
-    """Return the elements that are late for the last read of a record."""
+    """Return the elements that are late for the last read in a ``ListRead``."""
     horizons, reach = record.latest, record.reach
     late, inline = sequence.unseen(horizons, reach)
-    # A replica that is behind has made or got all these without what was read.
+    # On a replica that is behind, all these elements are late: it has made or received
+    # them without the changes that the read has seen.
     if (late or inline) and not _is_behind(reads, history, record):
         seen = sequence.without(
             {name: (horizons.get(name, 0), ENDLESS) for name in sequence.horizons()}
@@ -114,7 +116,7 @@ def _late(
         if not ends:
             return {}
         # A push goes beyond all elements that its writer has.  So it was concurrent
-        # with each one that lies as far out, was read, and is still there.
+        # with each element that lies as far out, was read, and is still there.
         reach = outermost(ends)
         late, _ = sequence.unseen(horizons, reach)
         inline = [one for one in inline if _was_concurrent(one, horizons, reach)]
@@ -135,7 +137,8 @@ def _was_concurrent(position: bytes, horizons: Horizons, reach: int) -> bool:
 def _is_behind(reads: RequestReads, history: History, record: ListRead) -> bool:
     """Return whether this replica lacks changes that a read has seen."""
     is_own = record.dots is None and record.replica == reads.me
-    # The history alone cannot tell: that of a deleted, compacted list is gone.
+    # Check the dots first, because a list that was deleted and compacted has lost its
+    # history.
     if is_own or reads.has_received(record.dots):
         return False
     return not all(

@@ -1,5 +1,5 @@
 """
-Keeps the node and its Lua process on one core while they take turns.
+Keeps the node and its Lua process on one core while they run alternately.
 
 Linux wakes each of them on an idle core if there is one.  In a virtual machine, that
 takes about as long as a command of the script.

@@ -54,7 +54,7 @@ def _size(args: Args, source: _Source) -> int:
 
 
 def _among(args: Args, source: _Source, names: Collection[bytes]) -> Items:
-    """Return at least those items of a source that have one of some names."""
+    """Return the items of a source that have the given names, and maybe others."""
     if not isinstance(source, PagedItems) or _LOOKUP_FACTOR * len(names) > len(source):
         return _all_items(source)
     args.meter.charge(ITEM_US * len(names))
@@ -157,7 +157,8 @@ def _scored(
         args.meter.charge(len(names) // 4)
         left = {name: sources[0][name] for name in names}
         return dict(_weighed(left, 1.0, nan=0.0)), scored
-    # The smallest first, as Redis does: the order changes the last digits of a sum.
+    # Take the smallest source first, as Redis does: the order changes the last digits
+    # of a sum.
     pairs = zip(sources, weights, strict=True)
     weighted = sorted(pairs, key=lambda one: _size(args, one[0]))
     first, weight = weighted[0]

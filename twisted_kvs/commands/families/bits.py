@@ -127,7 +127,8 @@ def bitop(keyspace: Keyspace, args: Args) -> Reply:
         raise RedisError(SYNTAX)
     if name == b"NOT" and len(keys) > 1:
         raise RedisError("ERR BITOP NOT must be called with a single source key.")
-    # Short ones first, so that each operation takes time only for its own source.
+    # Take short sources first, so that each operation takes time only for its own
+    # source.
     sources = sorted([StringParts(keyspace, key).content for key in keys], key=len)
     args.meter.charge_bytes(sum(map(len, sources)))
     length = len(sources[-1])
@@ -209,7 +210,8 @@ def _run_fields(string: StringParts, fields: list[_Field], args: Args) -> list[R
     if not ends:
         return [f.wrapped(_read(old, f.offset, f.width)) for f in fields]
     check_size(max(ends), max(args.value_bytes_max, len(old)))
-    # Only the bytes from the first field to the last are copied; one spans up to nine.
+    # Only the bytes from the first field to the last are copied; a field spans up to
+    # nine bytes.
     offsets = [field.offset // 8 for field in fields]
     start = min(offsets)
     before = bytes(old[start : max(offsets) + 9])

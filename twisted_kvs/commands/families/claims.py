@@ -30,7 +30,7 @@ from .pops import NO_ARRAY
 from .streams import STREAM, entries_of, entry_with_id
 
 _ATTEMPTS = 10
-"""As in Redis, XAUTOCLAIM looks at so many entries for each that it may claim."""
+"""As in Redis, XAUTOCLAIM looks at this many entries for each that it may claim."""
 
 
 def _group(

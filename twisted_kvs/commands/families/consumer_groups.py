@@ -37,8 +37,8 @@ from .pops import NO_ARRAY
 from .streams import STREAM, entries_of, entry_with_id, read_options
 
 UNCOUNTED_MAX, COUNT_MAX, REPLY_BYTES_MAX = 1000, 5000, 8 * 2**20
-"""A read or claim returns at most so many entries of a stream: without COUNT, and with
-it.  It ends with the entry that reaches this size."""
+"""The most entries of a stream that a read or claim returns without COUNT, and with
+COUNT.  A reply also ends with the entry that reaches this many bytes."""
 ACTIVE_MS, SEEN_MS = 1000, 10_000
 """The times of a consumer are written at most this often: when it gets entries, and
 when it gets none."""

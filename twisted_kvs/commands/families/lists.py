@@ -142,7 +142,9 @@ def lrem(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def ltrim(keyspace: Keyspace, args: Args) -> Reply:
-    """LTRIM: keep only the elements between two indexes, and late ones (R49)."""
+    """
+    LTRIM: keep only the elements between two indexes, and spare late elements (R49).
+    """
     key, first, last = args.key(), args.integer(), args.integer()
     if not (first == 0 <= last or first <= last == -1):
         keyspace.access.check_first_run()  # A second run would remove more.

@@ -78,13 +78,17 @@ def _chooser(by: By, low: bytes, high: bytes, *, reverse: bool = False) -> Choos
 
 
 def _score_bound(end: bytes, *, upper: bool) -> bytes:
-    """Return the lowest entry in a range, or with ``upper`` the lowest after it."""
+    """Return the lowest sort key in a range; with ``upper``, the lowest after it."""
     score = double((end.removeprefix(b"(") or b"0").lstrip(), _NO_BOUND)
     return sort_key_of(b"", score) if end.startswith(b"(") == upper else above(score)
 
 
 def _name_bound(end: bytes, *, upper: bool) -> bytes | None:
-    """Return the same for names; None sorts after all."""
+    """
+    Return the lowest name in a range; with ``upper``, the lowest after it.
+
+    None sorts after all names.
+    """
     if end in {b"-", b"+"}:
         return b"" if end == b"-" else None
     if not end.startswith((b"(", b"[")):
@@ -114,7 +118,7 @@ def _select(
 
     :param by: the kind of the bounds; None if an option may choose it.
     :param reverse: whether the order is descending; None if REV may choose it.
-    :returns: the entries in the range, and whether WITHSCORES was given.
+    :returns: the sort keys in the range, and whether WITHSCORES was given.
     """
     key, low, high = args.key(), args.take(), args.take()
     scored, skip, count = False, 0, -1

@@ -152,7 +152,7 @@ def _added(raw: bytes) -> int:
 
 
 def xsetid(keyspace: Keyspace, args: Args) -> Reply:
-    """XSETID: set the last id of a stream, and what XINFO says it has lost."""
+    """XSETID: set the last id of a stream, and the removals that XINFO reports."""
     key, last = args.key(), parse_id(args.take())
     checks = {b"ENTRIESADDED": _added, b"MAXDELETEDID": parse_id}
     given = args.options({b"ENTRIESADDED": 1}, {b"MAXDELETEDID": 1}, checks=checks)
@@ -178,7 +178,8 @@ def xsetid(keyspace: Keyspace, args: Args) -> Reply:
     is_lowered = last < last_id(stream)
     Removals(total, deleted or removals.greatest_id).store(stream, last)
     for group in ConsumerGroup.all_of(stream) if is_lowered else ():
-        # Otherwise the group would take new entries below this id for late ones.
+        # Set the cursor anew.  Otherwise the consumer group would treat new entries
+        # below its id as late elements of a merge.
         if (delivered := id_at(group.cursor.last)) > last:
             keyspace.pops.check_may_pop()
             group.move(delivered, group.cursor.read)

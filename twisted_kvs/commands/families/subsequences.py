@@ -17,7 +17,7 @@ _OPTIONS = {b"IDX": 0}, {b"LEN": 0}, {b"WITHMATCHLEN": 0}, {b"MINMATCHLEN": 1}
 
 
 def lcs(keyspace: Keyspace, args: Args) -> Reply:
-    """LCS: return the subsequence, its length, or its places in both strings."""
+    """LCS: return the subsequence, its length, or its offsets in both strings."""
     keys = args.key(), args.key()
     if any(kind and not kind.is_string for kind in map(keyspace.kind, keys)):
         raise RedisError("ERR The specified keys must contain string values")

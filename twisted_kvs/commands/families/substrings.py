@@ -81,7 +81,8 @@ def append(keyspace: Keyspace, args: Args) -> Reply:
     """APPEND: add bytes to the end of a string, and return its length."""
     string, part = StringParts(keyspace, args.key()), args.take()
     if string.exists and not part:
-        # Spring Session sends this.  A write could undo a concurrent logout.
+        # Write nothing.  Spring Session sends this, and a write could undo a concurrent
+        # logout.
         return len(string.content)
     return string.write(len(string.content), part, args.value_bytes_max)
 

@@ -35,13 +35,14 @@ class Access(Struct, gc=False):
 
     _context: StepContext
     token: AccessToken | None
-    """That of the client; None allows all keys."""
+    """The client's token; None allows all keys."""
     _is_owner: bool
     """Whether the step may write the keys that belong to a link."""
     needs_room: bool = False
     """Whether a command has run that may add data, although the node is at its cap."""
     has_written: bool | None = None
-    """Whether the running script has called a command that writes; None outside one."""
+    """Whether the running script has called a command that writes; None if no script is
+    running."""
 
     def note_command(self, command: Command[Any, Any]) -> None:
         """
@@ -56,7 +57,7 @@ class Access(Struct, gc=False):
     def check_room(
         self, edits: Mapping[str, Edit], earlier: Mapping[str, Edit]
     ) -> None:
-        """Raise ``CapReached`` if such a command has left more data than it found."""
+        """Raise ``CapReached`` if a command that ``needs_room`` has added data."""
         context, growth = self._context, 0
         if not (self.needs_room and context.writes.refusal):
             return
@@ -76,7 +77,7 @@ class Access(Struct, gc=False):
         Check that the token and the links allow a key, and that this group has it.
 
         :raises MustLeaveSite: for an ordered key that a script has not declared (R48).
-        :raises NeedsMajority: the same for a majority key.
+        :raises NeedsMajority: for a majority key that a script has not declared.
         """
         if self.token is not None:
             self.token.check_right(right)

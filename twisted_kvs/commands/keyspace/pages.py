@@ -27,7 +27,7 @@ from twisted_kvs.core.pages.summaries import Summaries, Summary
 from twisted_kvs.core.pages.tree import NotReady, PageTree
 
 READ_US, WRITE_US, _NAME_US = 30, 40, 3
-"""The cost of reading a page, of encoding one, and of finding that of a name."""
+"""The cost of reading a page, of encoding one, and of finding a name's page."""
 _CHANGE_US = 400
 """The overhead of a command that changes pages, and of following it in a summary."""
 _PAGE_BYTES, _DECODED_FACTOR = 1500, 4
@@ -35,18 +35,19 @@ _PAGE_BYTES, _DECODED_FACTOR = 1500, 4
 CLEARED_PAGES_MAX = 4096
 """A delete keeps the totals of the increments in up to this many pages."""
 _PROBED_MAX, _MOVED_MAX = 32, 4
-"""The pages that are searched for an item or for one to move, and those that each
+"""How many pages are searched for an item or for a page to move, and how many each
 change moves from a younger tree into the oldest."""
 _DOUBLINGS_MAX = 4
-"""Pages may change again before a step is sent anew, by writers or the sweeper.  So
-each miss doubles what the next step may read for the summary, at most this often."""
+"""Each time a step finds the summary incomplete, the next step may read twice as many
+pages for it, up to this many doublings.  The reason is that writers or the row sweeper
+may change more pages before the step is sent again."""
 
 
 class PagedItems(PageTree, Mapping[bytes, bytes]):
     """
     The items of a collection in pages, as one step sees them.
 
-    :raises NotReady: from each method that needs the summary, while that is built.
+    :raises NotReady: from each method that needs the summary, while it is being built.
     """
 
     def __init__(
@@ -103,8 +104,8 @@ class PagedItems(PageTree, Mapping[bytes, bytes]):
         self, first: str, count: float, size: float = math.inf, leaves: float = math.inf
     ) -> tuple[Items, str]:
         """
-        Return the items of the leaves from a path on, until they reach a number or a
-        size, or so many leaves are read.
+        Return the items of the leaves from a path on, until there are ``count`` items
+        or ``size`` bytes, or the given number of ``leaves`` is read.
 
         :returns: also the path at which to go on; empty at the end.
         """
@@ -187,9 +188,11 @@ class PagedDraft(PagedItems):
         self.draft, self.kind = draft, draft.kind
         self._changed: set[str] = set()
         self._writable: set[str] = set()
-        """The changed paths that have one page, which no other overlaps."""
+        """The changed paths that have exactly one page, which no other page
+        overlaps."""
         if root is not None:
-            # If the step runs again, it may need the summary of the former value.
+            # Keep the node's summaries untouched: if the step runs again, it may need
+            # the summary of the former value.
             self._root, self._summaries = [root], Summaries()
             self._store_root()
             self._split_if_full("")
@@ -254,7 +257,7 @@ class PagedDraft(PagedItems):
         return has_items
 
     def _record_in_head(self, *, adds: bool) -> None:
-        """Record a change in the head; the stamp tells it from a renewal (R36)."""
+        """Record a change in the head; the stamp tells it from a TTL change (R36)."""
         tree = {self.trees[0]: self.draft.new_tag()[:8]}
         self.draft.put(tree | {ADDED: b""} if adds else tree)
 
@@ -292,8 +295,9 @@ class PagedDraft(PagedItems):
 
     def _writable_path(self, name: bytes) -> str:
         """
-        Return the path of the page to change for a name.  Pages over it are pushed down
-        first: a change claims to have seen all earlier writes of this writer.
+        Return the path of the page to change for a name.  The shallower pages on the
+        name's path are split first, because a change claims to have seen all earlier
+        writes of this writer.
         """
         full = self._path(name)
         on_path = (full[:depth] for depth in range(self.paging.depth + 1))
@@ -320,7 +324,10 @@ class PagedDraft(PagedItems):
         return is_named and context.state.has_all()
 
     def clear_pages(self, stamp: int) -> dict[bytes, bytes]:
-        """Return the tombstones that a delete would leave in a whole value."""
+        """
+        Clear the pages; return the tombstones that a delete would leave in a value
+        without pages.
+        """
         tombstones: dict[bytes, bytes] = {}
         has_time = self._context.long or self._meter.us < STEP_US_MAX / 2
         is_small = self.paging.count <= ITEMS_MAX and self.paging.size <= 2 * BYTES_MAX
@@ -360,8 +367,8 @@ class PagedDraft(PagedItems):
 
     def _merge_trees(self) -> None:
         """
-        Move a few pages into the oldest tree.  Forget a tree that has none, but only
-        when no member can still have its items only there.
+        Move a few pages into the oldest tree.  Forget a tree without pages, but not
+        while any member may still have items only in that tree.
         """
         if len(self.trees) == 1 or self.draft.only_renewed:
             return

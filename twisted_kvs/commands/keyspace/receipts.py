@@ -69,7 +69,7 @@ class Pops(msgspec.Struct, gc=False):
     _context: StepContext
     wait: Wait | None
     receipts: dict[str, Receipt] = {}
-    """By their internal keys."""
+    """The receipts of the step, by their internal keys."""
     read_lists: set[str] = set()
     """The lists whose elements the step has read.  To remove elements from them
     afterwards counts as a pop."""
@@ -100,7 +100,7 @@ class Pops(msgspec.Struct, gc=False):
         return bool(self.wait and room and room.woken_by(self.wait) not in (None, key))
 
     def keep_receipt(self, key: str, draft: Draft, receipt: Receipt) -> None:
-        """Record a pop; consecutive ones from one end of a key share receipts."""
+        """Record a pop; consecutive pops from one end of a key share receipts."""
         context, wait = self._context, self.wait
         assert context.writes.editor is not None
         receipt.expires = draft.state.history.lifetime.expires

@@ -1,6 +1,6 @@
 """
-Keeps the records of reads of lists, by which a trim spares what they have not seen
-(R49).  ``late_elements.py`` makes and uses them.
+Keeps the ``ListRead`` records of recent reads, so that a trim can spare the elements
+that those reads have not seen (R49).  ``late_elements.py`` makes and uses the records.
 
 The replica that runs a read keeps its record.  So does the client's node, which sends
 it along with later commands.  So a record outlasts either a change of the primary, or
@@ -49,18 +49,20 @@ class _Change(Struct, weakref=True):
     count: int
     """How many elements were read in the round that a trim of this request ends."""
     next: _Change | None = None
-    """That of the next write.  Reads, which cannot fail, may lie in between."""
+    """The change of the next request that writes.  Reads, which cannot fail, may lie in
+    between."""
 
     def undo(self, current: ListRead, trim: ListRead | None) -> ListRead:
         """
-        Return the current record without this change.  Take it out of the later changes
-        too, so that requests can fail in any order.
+        Return the current record without this change.  Remove the change from the later
+        changes, too, so that requests can fail in any order.
 
         :param trim: the record of the request's first trim.  Later reads have begun a
             new round because of it, and now continue the old one.
         """
         before = self.before or replace(self.after, count=0)
-        # By identity: an equal record may be that of a read that has succeeded.
+        # Look records up by identity: an equal record may belong to a read that has
+        # succeeded.
         restored = {id(self.after): before}
 
         def restore(record: ListRead) -> ListRead:
@@ -90,11 +92,12 @@ class ListReads:
         self.get = self._records.get
         self.is_used = False
         self.uncommitted: WeakValueDictionary[str, _Change] = WeakValueDictionary()
-        """The last change of each record by a write, while a request can undo any."""
+        """The last change of each record by a write, as long as a request may still
+        undo one of the record's changes."""
         self.undone: LruCache[str, _Undone] = LruCache(
             UNDONE_BYTES_MAX, size=_undone_size
         )
-        """By id, the requests that have timed out, and may commit all the same."""
+        """The undone changes of requests that timed out but may still commit, by id."""
 
     def keep(self, records: Mapping[str, ListRead]) -> None:
         self.is_used = True
@@ -125,7 +128,7 @@ class RequestReads(Struct, gc=False):
     """Whether this node has received some writes; for None, those of the request's
     causal payload."""
     made: dict[str, ListRead] = {}
-    """Those of the steps that have ended, for the client's node."""
+    """The records of the steps that have ended, for the client's node."""
     _sent: Mapping[str, ListRead] = {}
     _running: dict[str, ListRead] = {}
     _counts: dict[str, int] = {}
@@ -155,7 +158,10 @@ class RequestReads(Struct, gc=False):
             self.made |= self._running
 
     def await_commit(self) -> None:
-        """Join the requests that may still fail, so that each can undo its part."""
+        """
+        Chain the changes to those of earlier requests that may still fail, so that each
+        request can undo its part.
+        """
         for key, change in self._changes.items():
             if earlier := self._node_reads.uncommitted.get(key):
                 earlier.next = change
@@ -177,7 +183,9 @@ class RequestReads(Struct, gc=False):
             self._node_reads.undone.put(request_id, undone)
 
     def find(self, key: str) -> list[ListRead]:
-        """Return the records of a list that have not ended, the client's one last."""
+        """
+        Return the records of a list that are still in force; the client's is last.
+        """
         local = self._running.get(key) or self.made.get(key)
         sent = None if local else self._sent.get(key)
         local = local or self._node_reads.get(key)

@@ -1,5 +1,5 @@
 """
-A node's cache of decoded collections, heads and pages: its *open values*.
+A node's cache of decoded collections, heads and pages.
 
 Invariant: an entry is found by its stored bytes, and depends on nothing else.  Each
 command still asks its own state which bytes a key or page has.  So no write, expiry or
@@ -34,7 +34,7 @@ _ENTRY_BYTES, _ITEM_BYTES = 400, 96
 class _Decoded(Struct, frozen=True, gc=False):
     items: Items
     tree: bytes = b""
-    """Set for a head that has only this tree, and no root."""
+    """The only tree of a head without a root page; otherwise empty."""
     depth: int = 0
 
 

@@ -2,8 +2,8 @@
 A primary's queue of blocked Redis clients, those of all nodes (R44).
 
 The primary keeps each blocking command that has found nothing, and runs it again right
-after a command has written one of its keys.  The client's node sends the command again
-and again while it waits; each time is a *try*.
+after a command has written one of its keys.  The client's node retries the command at
+intervals while the client waits.
 
 Rule: R44, blocked clients.
 """
@@ -22,10 +22,11 @@ from twisted_kvs.core.messages.requests import Step, Ticket, Wait
 
 STILL_WAITING = pack_reply(Shaped(Shape.WAITING, []))
 SERVED_S = 10.0
-"""For at least this long, a late try of a served command does not run as a new one."""
+"""For at least this long, a late retry of a served command does not run as a new
+one."""
 _JITTER_S = 0.02
-"""A blocked command moves up only if a try shows that it is older by this much, which
-is more than the jitter of the network."""
+"""A blocked command moves up in its queue only if a retry shows that it is older by
+this much.  That is more than the jitter of the network."""
 
 
 class WouldBlock(Exception):
@@ -69,11 +70,11 @@ class WaitingRoom:
         self._waiters: dict[Ticket, Waiter] = {}
         self._queues: dict[str, list[Waiter]] = {}
         self._outcomes: dict[Ticket, tuple[float, bytes]] = {}
-        """For each served command: until when a try is answered, and with what."""
+        """For each served command: until when a retry is answered, and the answer."""
         self.ready: dict[str, None] = {}
         """The keys that were written since their blocked commands have last run."""
         self.parked: dict[str, None] = {}
-        """The ready keys whose next command names a majority key, so needs votes."""
+        """The ready keys whose next command names a majority key, and needs votes."""
         self.served: list[tuple[Ticket, bytes]] = []
         """The outcomes to send to clients when the current request is durable."""
         self._serving = ""
@@ -82,14 +83,15 @@ class WaitingRoom:
         return len(self._waiters)
 
     def enter(self, step: Step, blocked: WouldBlock) -> None:
-        """Queue a blocked command, or renew its place."""
+        """Queue a blocked command, or extend its lease."""
         wait, now = step.wait, self._now()
         assert wait is not None
         known = self._waiters.get(wait.ticket)
         if known and known.since < now - wait.waited_s + _JITTER_S:
             known.until = now + wait.lease_s
         else:
-            # A try that was long on its way has made the command seem younger.
+            # The command is new, or a delayed request has made the command seem
+            # younger.
             self.leave(wait.ticket)
             [(name, words, database)] = step.commands
             commands = [(name, blocked.words or words, database)]
@@ -121,7 +123,7 @@ class WaitingRoom:
 
     def defers(self, key: str, wait: Wait) -> bool:
         """
-        Return whether a try must queue although its key has elements, because other
+        Return whether a command must queue although its key has elements, because other
         commands are ahead of it.  The key is then served next.
 
         That happens while another node's push is not yet committed, and when a request
@@ -150,9 +152,12 @@ class WaitingRoom:
         return key
 
     def woken_by(self, wait: Wait) -> str | None:
-        """Return the key for which a blocked command runs; None if this is a try."""
+        """
+        Return the key for which a blocked command runs; None if the client's node has
+        sent it.
+        """
         known = self._waiters.get(wait.ticket)
-        # The queued copy of a command runs only when it is that command's turn.
+        # The queued copy of a command runs only when a write has woken it.
         return self._serving if known and known.step.wait is wait else None
 
     def is_awaited(self, key: str) -> bool:
@@ -174,17 +179,19 @@ class WaitingRoom:
         self.served.append((waiter.ticket, outcome))
 
     def outcome(self, ticket: Ticket) -> bytes | None:
-        """Return the answer to a try of a command that was served; else None."""
+        """Return the answer to a retry of a served command; otherwise None."""
         return self._outcomes.get(ticket, (0, None))[1]
 
     def delivered(self, ticket: Ticket) -> None:
         """
-        Free an outcome that the client's node has got; a late try still does not run.
+        Free an outcome that the client's node has got; a late retry still does not run.
         """
         self._outcomes[ticket] = self._now() + SERVED_S, STILL_WAITING
 
     def revoke(self, is_void: Callable[[Ticket], bool]) -> None:
-        """Drop undelivered outcomes, so that the next tries run these commands anew."""
+        """
+        Drop undelivered outcomes, so that the next retries run these commands anew.
+        """
         for ticket, (_, outcome) in list(self._outcomes.items()):
             if outcome is not STILL_WAITING and is_void(ticket):
                 del self._outcomes[ticket]

@@ -2,7 +2,7 @@
 The settings that choose keys: ``KVS_ID_KEYS``, ``KVS_ORDERED_KEYS`` (R48) and
 ``KVS_MAJORITY_KEYS`` (R53).
 
-A *pattern* is a glob of Redis, for all databases; or ``DATABASE/GLOB``, for one.
+Each pattern is a Redis glob, which applies to all databases, or ``DATABASE/GLOB``.
 
 Rules: R48, ordered keys and ids; R53, majority keys.
 """
@@ -43,7 +43,7 @@ def parse_patterns(text: str) -> tuple[str, ...]:
     """
     Return the patterns of a list with commas.
 
-    :raises BadConfiguration: if one is malformed.
+    :raises BadConfiguration: if a pattern is malformed.
     """
     patterns = tuple(dict.fromkeys(_LISTED.findall(text)))
     if len(patterns) > PATTERNS_MAX:
@@ -81,7 +81,7 @@ def _fault(pattern: str) -> str | None:
 def doubts(patterns: Sequence[str]) -> Iterator[str]:
     """Yield a warning for each valid pattern that seems to be in another notation."""
     for pattern in patterns:
-        # A class of a regular expression is a mere letter here.
+        # A glob reads a class of a regular expression as a mere letter.
         glob = re.sub(r"\\[dwsS][+*]", ".+", _split(pattern)[1])
         bare = _CLASS.sub("[_]", _ESCAPED.sub("_", glob))
         for notation, what in _OTHER_NOTATIONS.items():

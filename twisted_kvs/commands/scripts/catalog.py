@@ -1,5 +1,5 @@
 """
-The *catalog*: all libraries of functions, as the value of one internal key (R61).
+The ``Catalog`` of all libraries of functions, as the value of one internal key (R61).
 
 It is a CRDT: a map in which the latest record of each library wins, also a deletion.
 So siblings, and the catalogs of several groups, merge in any order.
@@ -26,7 +26,8 @@ from twisted_kvs.core.keys.rows import CATALOG
 from .source import library_name
 
 LIBRARIES_MAX, CATALOG_BYTES_MAX = 1000, 4 * 2**20
-"""Each change writes the whole catalog.  It remembers as many deleted libraries."""
+"""Limits for the catalog, which each change writes whole.  The catalog also remembers
+up to ``LIBRARIES_MAX`` deleted libraries."""
 
 
 class Record(NamedTuple):
@@ -55,7 +56,8 @@ class Catalog:
             for library in self.libraries.values()
             for one in library.functions
         }
-        """By name in lower case.  If concurrent loads share one, the later has it."""
+        """The functions by name in lower case.  If concurrently loaded libraries use
+        the same name, the later library wins."""
 
     def check_names(self, library: Library) -> None:
         """Raise an error if another library has one of a library's functions."""
@@ -120,7 +122,11 @@ def merge(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def import_(keyspace: Keyspace, args: Args) -> Reply:
-    """KVS.IMPORT: store a line of a backup, with NX only a new library; 1 if stored."""
+    """
+    KVS.IMPORT: store a line of a backup, with NX only a new library.
+
+    The reply is 1 if the library was stored.
+    """
     library = msgspec.json.decode(args.take(), type=Library)
     catalog, code, only_new = (
         read_catalog(keyspace),

@@ -44,7 +44,8 @@ def function(keyspace: Keyspace, args: Args) -> Reply:
         if [one.upper() for one in (word, *args.rest())] not in _FLUSHES:
             raise
         keyspace.rows.put(CATALOG, [])
-        # No OK: the names are lost, so other groups keep their libraries.
+        # Reply with an error, not OK.  The names of the libraries are lost, so other
+        # groups keep their copies.
         return RedisError(
             "ERR the functions were damaged here, and are deleted now; with groups, "
             "send FUNCTION FLUSH to each"

@@ -1,8 +1,8 @@
 """
 Lists and streams of any length, stored in rows (R42).
 
-The *position* of an element is its sort key.  ``core/crdt/sequences/lanes.py``
-defines *lanes* and *runs*.
+The *position* of an element is its sort key.  ``core/crdt/sequences/lanes.py`` defines
+lanes and runs.
 
 Rule: R42, sequences and rows.
 """

@@ -2,8 +2,9 @@
 A consumer group as a command sees it: its cursor, consumers and pending entries (R50).
 
 The first pending entries of a stream are items of its head, so a delivery and its
-acknowledgement write one key each.  Each further one, and each consumer, is a row.  The
-store keeps rows in the order of their keys, and so pending entries by their ids.
+acknowledgement write one key each.  Each further pending entry, and each consumer, is a
+row.  The store keeps rows in the order of their keys, and so pending entries by their
+ids.
 
 Rule: R50, consumer groups.
 """
@@ -41,12 +42,13 @@ from .stream_ids import ID_BYTES, ID_MAX, after, between, entries_added, id_at, 
 from .tracks import Element
 
 GROUPS_MAX, CONSUMERS_MAX, NAME_BYTES_MAX = 1000, 5000, 1024
-"""Limits for the groups of a stream, the consumers of a group, and their names."""
+"""Limits for the consumer groups of a stream, the consumers of a group, and their
+names."""
 HEAD_ITEMS_MAX, HEAD_BYTES_MAX = 128, 12 * 1024
 """A head of this size takes no more pending entries."""
 COUNTED_MAX = 500
-"""Up to this many pending entries in rows are counted one by one.  Beyond, the numbers
-in the rows of the consumers count, which a merge can make wrong."""
+"""Up to this many pending entries in rows are counted one by one.  With more, commands
+use ``Consumer.in_rows``, which a merge can make wrong."""
 _RETURNED_MAX = 8000
 _Record = TypeVar("_Record")
 
@@ -70,7 +72,7 @@ class Consumer(msgspec.Struct, array_like=True, gc=False):
 
 
 class _Rows(Generic[_Record]):
-    """One kind of a group's rows, by name; of concurrent writes the later wins."""
+    """One kind of a consumer group's rows, by name; the later write wins."""
 
     def __init__(
         self, stream: SequenceReader, cursor: Cursor, kind: str, record: type[_Record]
@@ -105,7 +107,7 @@ class _Rows(Generic[_Record]):
 
 
 class ConsumerGroup:
-    """A group of a stream.  Only one of a ``SequenceDraft`` can be changed."""
+    """A consumer group; it can be changed only if its stream is a ``SequenceDraft``."""
 
     def __init__(self, stream: SequenceReader, cursor: Cursor) -> None:
         self.stream, self.cursor, self._hash = stream, cursor, hash_of(cursor.name)
@@ -119,14 +121,14 @@ class ConsumerGroup:
 
     @classmethod
     def all_of(cls, stream: SequenceReader) -> list[ConsumerGroup]:
-        """Return the groups of a stream, sorted by name."""
+        """Return the consumer groups of a stream, sorted by name."""
         return [cls(stream, cursor) for cursor in cursors_of(stream.items)]
 
     @classmethod
     def create(
         cls, stream: SequenceDraft, name: bytes, last: int, read: int | None
     ) -> ConsumerGroup:
-        """Add a group that gets the entries after the id ``last``."""
+        """Add a consumer group that gets the entries after the id ``last``."""
         _check_name(name)
         hashes = {n[: 1 + HASH_BYTES] for n in stream.items if n[:1] == CURSOR}
         if len(hashes) >= GROUPS_MAX:
@@ -148,7 +150,7 @@ class ConsumerGroup:
         return [name for name in self.stream.items if name.startswith(prefix)]
 
     def destroy(self) -> None:
-        """Remove the group; its rows are left to the sweeper."""
+        """Remove the consumer group; ``RowSweeper`` removes its rows later."""
         names = (
             self._item_names(CURSOR)
             + self._item_names(PENDING)
@@ -210,11 +212,11 @@ class ConsumerGroup:
             yield from between(self.stream, entry_id, entry_id)
 
     def undo_delivery(self, ids: Iterable[int], consumer: bytes) -> int:
-        """Undo a delivery, as far as it is still pending; return how many entries."""
+        """Mark the entries that are still pending for redelivery; return how many."""
         pending_ids = [
             i for i in ids if (p := self.find_pending(i)) and p.consumer == consumer
         ]
-        # Beyond this size the head would be refused; a claim finds the others.
+        # Beyond this size the head would be refused; a claim finds the other entries.
         pending_ids = pending_ids[: max(_RETURNED_MAX - len(self.stream.items), 0)]
         if pending_ids:
             names = [
@@ -297,7 +299,7 @@ class ConsumerGroup:
         if self._has_few_rows:
             return max([entry_id for entry_id, _ in self.pending()])
         low, high = 0, ID_MAX
-        # Rows are listed in one direction only.
+        # Bisect, because rows can be listed only in ascending order.
         while low < high:
             middle = (low + high + 1) // 2
             found = next(self.pending(middle), None)
@@ -328,7 +330,10 @@ class ConsumerGroup:
         return self._drop_row(name) or is_in_head
 
     def _drop_row(self, name: bytes) -> bool:
-        """Remove what a pending entry has beside its item; return whether a row."""
+        """
+        Remove the row and the ``RETURNED`` item of a pending entry; return whether it
+        had a row.
+        """
         if (returned := RETURNED + self._hash + name) in self.stream.items:
             self._editable.draft.remove([returned])
         if (pending := self._pending.get(name)) is not None:
@@ -359,7 +364,7 @@ class ConsumerGroup:
         self._consumers.put(hash_of(consumer.name), consumer)
 
     def add_consumer(self, consumer: Consumer) -> None:
-        """Add a consumer; at the limit, idle ones without pending entries make room."""
+        """Add a consumer; at the limit, drop idle consumers without pending entries."""
         _check_name(consumer.name)
         if next(islice(self._consumers.names(), CONSUMERS_MAX - 1, None), None):
             counts, known = self.count_pending(), self.consumers()

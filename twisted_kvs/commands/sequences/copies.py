@@ -16,10 +16,11 @@ from .sequence import SequenceDraft, SequenceReader
 from .stream_ids import ID_BYTES, id_at
 
 GROUP_COPY = b"G"
-"""Begins the name of an item that is a ``FlatGroup``; the group's name follows."""
+"""Begins the name of an item that is a ``FlatGroup``; the consumer group's name
+follows."""
 PART_MAX = 250
-"""Limit for the consumers, and for the pending entries, in one part of an export or
-import.  Each may need a row, so a part is as much work as 1,000 large entries."""
+"""Limit for the consumers, and for the pending entries, in one chunk of an export or
+import.  Each may need a row, so a chunk is as much work as 1,000 large entries."""
 _COPY_US = 1.5
 
 
@@ -49,7 +50,7 @@ def copy_out(sequence: SequenceReader) -> Items:
 
 
 def copy_in(sequence: SequenceDraft, content: Content) -> None:
-    """Append what ``copy_out`` has returned, or an excerpt of an import."""
+    """Append what ``copy_out`` has returned, or a chunk of an import."""
     items = content.items
     names = sorted([name for name in items if name[:1] == INLINE])
     if content.kind is ValueKind.LIST:
@@ -62,7 +63,7 @@ def copy_in(sequence: SequenceDraft, content: Content) -> None:
 
 
 def copies_in(items: Items) -> tuple[tuple[bytes, FlatGroup], ...]:
-    """Return the names and copies of the groups among some items."""
+    """Return the names and copies of the consumer groups among some items."""
     return tuple(
         (name[1:], msgspec.msgpack.decode(content, type=FlatGroup))
         for name, content in items.items()

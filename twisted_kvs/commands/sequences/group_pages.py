@@ -1,5 +1,5 @@
 """
-Reads the consumer groups of a stream page by page, for an export (R50).
+Reads the consumer groups of a stream chunk by chunk, for an export (R50).
 
 An export reads the entries first, then where a group reads on, then its pending
 entries.  An entry only moves from undelivered to pending to acknowledged, so in this
@@ -21,15 +21,16 @@ from .sequence import SequenceReader
 from .stream_ids import ID_BYTES, id_at, id_text, last_id, parse_id
 
 _CONSUMERS, _PENDING = b"c", b"p"
-"""Begin a place in a group; the hash of a consumer's name follows, or an id."""
+"""The first byte of a bookmark within a consumer group.  The hash of a consumer's name
+follows, or the id of a pending entry."""
 
 
 def read_group_chunk(stream: SequenceReader, cursor: bytes) -> Reply:
     """
-    Return the next cursor, and a part of a group; no part if there are no more groups.
+    Return the next cursor and a chunk of a consumer group, empty after the last group.
 
-    :param cursor: at first the last id of the copied entries.  Later ones add the name
-        of a group and a place in it.
+    :param cursor: at first the last id of the copied entries.  Later cursors add the
+        name of a consumer group and a bookmark within it.
     """
     text, *fields = cursor.split(b":")
     end = parse_id(text)
@@ -50,7 +51,7 @@ def read_group_chunk(stream: SequenceReader, cursor: bytes) -> Reply:
 
 
 def _chunk_at(group: ConsumerGroup, end: int, bookmark: bytes) -> tuple[Reply, bytes]:
-    """Return the part at a place, and the next place; that is empty at the end."""
+    """Return the chunk at a bookmark, and the next bookmark, empty at the end."""
     consumers, pending, first = [], [], id_at(bookmark[1:])
     if bookmark[:1] != _PENDING:
         consumers, first = (

@@ -79,11 +79,11 @@ def between(
 
 
 class Removals(NamedTuple):
-    """What a stream has lost, for ``XINFO``; of concurrent changes the later counts."""
+    """What was removed from a stream, for ``XINFO``; the later change wins."""
 
     total: int = 0
     greatest_id: int = 0
-    """Of an entry that ``XDEL`` has removed."""
+    """The greatest id that ``XDEL`` has removed."""
 
     @classmethod
     def of(cls, stream: SequenceReader) -> Removals:
@@ -91,7 +91,7 @@ class Removals(NamedTuple):
         return cls(int.from_bytes(packed[ID_BYTES:]), id_at(packed))
 
     def store(self, stream: SequenceDraft, last: int) -> None:
-        """Write this into the stream's item ``LAST_ID``, after that id."""
+        """Write ``last`` and these numbers into the stream's item ``LAST_ID``."""
         packed = self.greatest_id.to_bytes(ID_BYTES) + self.total.to_bytes(ID_BYTES)
         stream.draft.put({LAST_ID: last.to_bytes(ID_BYTES) + packed * any(self)})
 

@@ -2,8 +2,8 @@
 What a key remembers of its evicted CRDTs, until every member has the eviction (R45).
 
 An eviction has seen nothing, so it removes no item from a concurrent version.  But it
-carries a *deferred delete*: the emptied state that a delete in its place would have
-written.  The next versions of the key inherit that.
+carries a deferred delete (``History.deferred``): the state without items that a delete
+would have written instead.  The next versions of the key inherit that state.
 
 Rule: R45, eviction.
 """
@@ -17,8 +17,8 @@ from .sequences.lanes import writer_of_lane
 from .state import History, State
 
 WRITERS_MAX = 64
-"""A deferred delete keeps so many writers, the oldest.  Each eviction adds one while a
-member is away, and that member has the oldest value."""
+"""A deferred delete keeps at most this many writers, the oldest ones.  While a member
+is away, each eviction adds a writer, and that member has the oldest value."""
 
 
 def defer_delete(state: State, stamp: int) -> list[bytes]:
@@ -45,7 +45,7 @@ def defer_delete(state: State, stamp: int) -> list[bytes]:
 
 
 def apply_deferred(emptied: State) -> None:
-    """Let a state without items also remove what was evicted from its key."""
+    """Make a state without items also remove the items evicted from its key."""
     history = emptied.history
     if history.deferred:
         joined = _join_with_deletes(emptied, history.deferred).history
@@ -60,11 +60,13 @@ def apply_deferred(emptied: State) -> None:
 
 def overtaken(siblings: Sequence[Dated]) -> set[int]:
     """
-    Return the indexes of the siblings that a join leaves out: they add nothing to an
-    evicted value, and the evicting side has written the key later, or created it anew.
-    So a renewal undoes no write or removal that the eviction has forgotten.
+    Return the indexes of the siblings that a join leaves out.
 
-    :raises ValueDamaged: if one cannot be decoded.
+    Such a sibling adds nothing to an evicted value, and the evicting side has written
+    the key later, or created it anew.  So a TTL renewal undoes no write or removal that
+    the eviction has forgotten.
+
+    :raises ValueDamaged: if a sibling cannot be decoded.
     """
     states = [State.of(*sibling) for sibling in siblings]
     alive = {at: state for at, state in enumerate(states) if state.items}
@@ -88,7 +90,10 @@ def _is_replaced(state: State, evicting: State) -> bool:
 
 
 def _is_needed(seen: dict[bytes, int], kept: list[dict[bytes, int]]) -> bool:
-    """Whether other siblings keep the same value, and lack a TTL or removal of this."""
+    """
+    Whether the ``kept`` siblings include copies of the same value, and each copy lacks
+    a TTL change or removal that is in ``seen``.
+    """
     same = [other for other in kept if not other.keys().isdisjoint(seen)]
     return bool(same) and all(
         any(stamp > other.get(writer, 0) for writer, stamp in seen.items())

@@ -3,8 +3,7 @@ HyperLogLogs, which estimate how many different elements they were given (R32).
 
 A HyperLogLog is a binary value in the format of Redis, with the same hash function.  So
 it can be copied from and to a Redis, and both give the same estimate.  In memory it is
-one byte for each of its *registers*.  The union of two has the maximum of each
-register.
+one byte for each of its registers.  The union of two has the maximum of each register.
 
 After Flajolet et al., "HyperLogLog" (2007), with the estimator of Ertl, "New
 cardinality estimation algorithms for HyperLogLog sketches" (arXiv 1702.01284).
@@ -66,7 +65,7 @@ def has_header(content: bytes) -> bool:
 
 
 def decode(content: bytes) -> bytes | None:
-    """Return the registers of a HyperLogLog in Redis's format; None if it is none."""
+    """Return the registers of a HyperLogLog in Redis's format; None if invalid."""
     if not has_header(content) or len(content) > _HEADER_BYTES + 2 * REGISTERS:
         return None
     body = content[_HEADER_BYTES:]

@@ -42,8 +42,8 @@ def parse(text: bytes) -> Number | None:
 
 def plus(one: Number, other: Number) -> Number:
     """
-    Return the exact sum: an int if both are ints and it fits into 64 bits, as
-    MessagePack needs; otherwise a decimal.
+    Return the exact sum: an int if both numbers are ints and the sum fits into 64 bits,
+    as MessagePack needs; otherwise a decimal.
     """
     if type(one) is int is type(other) and -(2**63) <= (total := one + other) < 2**63:
         return total
@@ -64,8 +64,8 @@ def spell(number: Number) -> bytes:
 
 def spell_score(score: float) -> bytes:
     """Return the shortest text that represents a score of a sorted set."""
-    # The JSON encoder, because ``commands/floats.py`` formats many scores at once with
-    # it; ``repr`` writes exponents differently.
+    # Use the JSON encoder, because ``commands/floats.py`` formats many scores at once
+    # with it; ``repr`` writes exponents differently.
     text = msgspec.json.encode(score) if math.isfinite(score) else repr(score).encode()
     return text.removesuffix(b".0")
 

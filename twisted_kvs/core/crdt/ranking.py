@@ -1,8 +1,8 @@
 """
 The order of a sorted set, which is kept in memory and never stored.
 
-An *entry* is a member's score in eight bytes that sort as the number does, followed by
-its name.  So entries sort as members do, and each takes only one object.
+Each member is kept as a sort key: its score in eight bytes that sort as the number
+does, followed by its name.  So each member takes only one object.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _SIGN, _ALL = 2**63, 2**64 - 1
 
 
 def sort_keys_of(names: Iterable[bytes], scores: Iterable[float]) -> list[bytes]:
-    """Return the entries of members, in their given order."""
+    """Return the sort keys of members, in their given order."""
     score_bits = array("Q", array("d", scores).tobytes())
     # -0 sorts as 0.
     return [
@@ -32,22 +32,22 @@ def sort_keys_of(names: Iterable[bytes], scores: Iterable[float]) -> list[bytes]
 
 
 def sort_key_of(name: bytes, score: float) -> bytes:
-    """Return the entry of one member."""
+    """Return the sort key of one member."""
     return sort_keys_of([name], [score])[0]
 
 
 def above(score: float) -> bytes:
-    """Return the lowest entry that has a higher score."""
+    """Return the lowest sort key that has a higher score."""
     return (int.from_bytes(sort_key_of(b"", score)) + 1).to_bytes(SCORE_BYTES)
 
 
 def names_in(sort_keys: Iterable[bytes]) -> list[bytes]:
-    """Return the names of entries."""
+    """Return the names in sort keys."""
     return [sort_key[SCORE_BYTES:] for sort_key in sort_keys]
 
 
 def scores_in(sort_keys: Iterable[bytes]) -> list[float]:
-    """Return the scores of entries."""
+    """Return the scores in sort keys."""
     numbers = [int.from_bytes(sort_key[:SCORE_BYTES]) for sort_key in sort_keys]
     packed = array("Q", [n ^ (_SIGN if n >= _SIGN else _ALL) for n in numbers])
     return array("d", packed.tobytes()).tolist()
@@ -59,7 +59,7 @@ def by_score(names: Iterable[bytes], scores: Iterable[float]) -> list[bytes]:
 
 
 class Ranking:
-    """The entries of a sorted set in order; those of a large one in a sorted list."""
+    """The sort keys of a sorted set, in order; a large set uses a ``SortedList``."""
 
     def __init__(self, entries: list[bytes] | SortedList[bytes]) -> None:
         self.entries = entries
@@ -77,8 +77,8 @@ class Ranking:
         """
         Hide the blocks of a sorted list from the garbage collector; call after changes.
 
-        They hold only bytes, and so are in no cycle.  Each full collection would visit
-        all entries, which takes 100 ms for a million.
+        The blocks hold only bytes, and so are in no cycle.  Each full collection would
+        otherwise visit all sort keys, which takes 100 ms for a million.
         """
         # A private name of sortedcontainers, which has no public way to the blocks.
         blocks = vars(self.entries)["_lists"]
@@ -88,13 +88,13 @@ class Ranking:
                 ctypes.pythonapi.PyObject_GC_UnTrack(ctypes.py_object(block))
 
     def rank(self, sort_key: bytes) -> int:
-        """Return how many entries precede one."""
+        """Return how many members precede a sort key."""
         if isinstance(self.entries, list):
             return bisect_left(self.entries, sort_key)
         return self.entries.bisect_left(sort_key)
 
     def at(self, ranks: range) -> list[bytes]:
-        """Return the entries of consecutive ranks, which may descend."""
+        """Return the sort keys of consecutive ranks, which may descend."""
         if not ranks:
             return []
         low, high = sorted([ranks[0], ranks[-1]])

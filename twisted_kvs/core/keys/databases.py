@@ -2,9 +2,9 @@
 How keys of Redis databases 1 to 15, and binary key names, are stored (R35).
 
 A name in database 0 that is a valid HTTP key is stored as it is.  Any other name is
-stored as a *marked* key: a control character for its database, and a character for each
+stored as an encoded key: a control character for its database, and a character for each
 byte of its name.  No key of HTTP has a control character, so nothing collides, and all
-marked keys sort before the others.
+encoded keys sort before the ordinary ones.
 
 Rule: R35, databases and other keys.
 """
@@ -18,7 +18,7 @@ NAME_BYTES_MAX = 4096
 STORED_KEY_MAX = 1 + NAME_BYTES_MAX
 """Limit for the characters of a stored key, including the one for its database."""
 BEFORE_MARKED, FIRST_PLAIN = "\0", " "
-"""Marked keys sort between these two, ordinary keys from ``FIRST_PLAIN`` on."""
+"""Encoded keys sort between these two, ordinary keys from ``FIRST_PLAIN`` on."""
 CONTROL = re.compile("[\x00-\x1f\x7f-\x9f]")
 """All control characters: Unicode's category Cc."""
 _NUL = "\u0100"
@@ -26,12 +26,12 @@ _NUL = "\u0100"
 
 
 def is_marked(key: str) -> bool:
-    """Return whether a stored key or prefix is marked."""
+    """Return whether a stored key or prefix is an encoded one."""
     return "" < key < FIRST_PLAIN
 
 
 def marked_key(database: int, name: bytes) -> str:
-    """Return the marked key of a name; a prefix of it gives a prefix of the key."""
+    """Return the encoded key of a name; a prefix of the name gives one of the key."""
     return chr(database or DATABASES) + name.decode("latin-1").replace("\0", _NUL)
 
 
@@ -56,7 +56,7 @@ def text_of(name: bytes) -> str | None:
 
 def in_words(key: str) -> str:
     """
-    Quote a stored key or prefix for an error message; if marked, with its database.
+    Quote a stored key or prefix for an error message; if encoded, with its database.
     """
     if not is_marked(key):
         return repr(key)
@@ -79,8 +79,8 @@ def ranges_of(prefix: str) -> tuple[str, ...]:
     """
     Return the key ranges to scan for a stored prefix, as prefixes in key order.
 
-    A marked prefix stands for all names of its database that start with it.  In
-    database 0 these lie in two ranges: marked and ordinary keys.
+    An encoded prefix stands for all names of its database that start with it.  In
+    database 0 these lie in two ranges: encoded and ordinary keys.
     """
     database, begins = database_and_name(prefix)
     plain = text_of(begins) if is_marked(prefix) and not database else None
@@ -90,7 +90,7 @@ def ranges_of(prefix: str) -> tuple[str, ...]:
 def in_all_databases(prefix: str) -> tuple[str, ...]:
     """
     Return the stored prefixes to scan, in key order, for the names that start with
-    ``prefix`` in any database.  An empty or marked prefix is treated as by
+    ``prefix`` in any database.  An empty or encoded prefix is treated as by
     ``ranges_of``.
     """
     if not prefix or is_marked(prefix):

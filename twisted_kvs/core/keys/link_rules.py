@@ -1,5 +1,5 @@
 """
-The rules of a link between two clusters, a *shop* and its *head office*.
+The rules of a link between two clusters, a shop and its head office.
 
 A rule names a prefix that is mirrored, or a list whose elements are moved.  Each key
 has one owner.  At head office, a shop's own keys have its name and a colon in front.
@@ -23,7 +23,7 @@ RECORDS = "~link:"
 """The prefix of the keys in which links keep their state.  An import writes keys in
 their order, so it restores these after the data that they describe."""
 PARTS = f"{RECORDS}part:"
-"""Among these, the prefix of the large values that are being copied."""
+"""Among these keys, the prefix of the large values that are being copied."""
 RULES_MAX, NAME_CHARACTERS_MAX = 32, 100
 """The limits for the rules of a link, and for each prefix or list."""
 _DATABASE = re.compile(r"([0-9]{1,2})/(.*)", re.DOTALL)
@@ -96,8 +96,8 @@ class LinkRules(msgspec.Struct, frozen=True, omit_defaults=True):
 
 def is_record(key: str) -> bool:
     """
-    Whether a stored key holds only the state of a link.  That may grow at the cap, or a
-    full shop could not send its lists.
+    Whether a stored key holds only the state of a link.  Such a key may grow at the
+    cap; otherwise a full shop could not send its lists.
     """
     return key.startswith(RECORDS) and not key.startswith(PARTS)
 

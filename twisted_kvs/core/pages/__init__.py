@@ -1,8 +1,8 @@
 """
 Hashes, sets and sorted sets of any size, stored in pages (R47).
 
-A *collection* is a value of one of these types.  ``crdt/heads.py`` describes what its
-own key holds when it is large.
+These three types are the collections.  ``crdt/heads.py`` describes the head of a large
+collection.
 
 Rule: R47, pages.
 """

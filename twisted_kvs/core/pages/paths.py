@@ -1,8 +1,8 @@
 """
 How a collection is divided into pages (R47).
 
-A *page* is a CRDT state for the names whose hash begins with the page's *path*, a
-number in base 4.  The empty path stands for all names.
+A *page* is a CRDT state for the names whose hash begins with the page's path in a trie,
+a number in base 4.  The empty path stands for all names.
 
 Rule: R47, pages.
 """
@@ -28,7 +28,7 @@ _BYTE_PATHS = ["".join(digits) for digits in product(DIGITS, repeat=4)]
 
 
 def is_full(state: State, size: PageSize, times: int = 1) -> bool:
-    """Return whether a state is larger than so many pages."""
+    """Return whether a state is larger than ``times`` pages."""
     history = state.history
     count = len(state.items) + len(history.removed) + len(history.leaving)
     # A few long items stay together, or each would need a row of its own.
@@ -52,12 +52,12 @@ def following(path: str) -> str:
 
 
 def to_cursor(path: str) -> int:
-    """Return the place at which a path begins as a number, as Redis clients expect."""
+    """Return the start of a path as a number, the cursor that Redis clients expect."""
     return int(path.ljust(DEPTH_MAX, "0"), 4)
 
 
 def from_cursor(cursor: int) -> str:
-    """Return the shortest path that begins at a cursor; any number is one."""
+    """Return the shortest path that begins at a cursor; any number is valid."""
     return "".join([_BYTE_PATHS[b] for b in (cursor % 2**32).to_bytes(4)]).rstrip("0")
 
 

@@ -3,7 +3,7 @@ Reads the pages of one collection (R47).
 
 Invariant: a name shows the join (R32) of the root and of all pages on its path, in all
 trees of the head.  Pages of different depths may overlap, so a split needs no
-agreement.  A *leaf* is a path below which there is no page.
+agreement.  A leaf is a path below which there is no page.
 
 Rules: R32, join; R46, absent members; R47, pages.
 """
@@ -27,8 +27,8 @@ from twisted_kvs.core.versions import Antichain
 from .paths import DIGITS, following, pages_of, path_of, quarters
 
 _LISTED_FIRST, _LISTED_MAX = 1, 256
-"""The keys that the first query of a listing asks for, and the later ones.  Most
-listings only ask whether there is any."""
+"""How many keys the first query of a listing asks for, and the limit for later queries.
+Most listings only ask whether there is any key."""
 
 
 class NotReady(Overloaded):
@@ -41,7 +41,7 @@ class RowIndex(NamedTuple):
     stored: Callable[[str, int], list[str]] = lambda first, count: []
     """Lists keys of the store, as ``VersionReader.keys`` does."""
     pending: Callable[[], Iterable[str]] = tuple
-    """Returns the keys of which the store may not show this state."""
+    """Returns the keys for which the store may differ from this state."""
     commit: Callable[[], int] | None = None
     """Returns the number of the durable state; None for the applied one."""
 
@@ -97,7 +97,7 @@ class PageTree:
 
     @cached_property
     def unstored(self) -> list[str]:
-        """The sorted paths at which the store may not show these pages."""
+        """The sorted paths at which the store may differ from these pages."""
         prefixes, start = tuple(self._prefixes), len(self._prefixes[0])
         rows = self._unstored_keys()
         return sorted({row[start:] for row in rows if row.startswith(prefixes)})

@@ -1,9 +1,10 @@
 """
 What the head of a stream holds of its consumer groups, and how that merges (R50).
 
-A group is its *cursor*: which entries it has been given.  Each writer keeps its copy of
-the cursor as an item of its own, so a merge keeps all, and readers join them.  Each
-``XGROUP CREATE`` begins an *incarnation*, which names the rows of the group.
+A consumer group has a ``Cursor``, which says which entries it has been given.  Each
+writer keeps its copy of the cursor as an item of its own.  So a merge keeps all copies,
+and readers join them.  Each ``XGROUP CREATE`` makes a new creation id, which is part of
+the keys of the consumer group's rows.
 
 Rule: R50, consumer groups.
 """
@@ -20,13 +21,13 @@ from twisted_kvs.core.crdt.contents import Items, ValueKind, content_of
 from twisted_kvs.core.errors import ValueDamaged
 
 CURSOR, PENDING, RETURNED = b"g", b"p", b"r"
-"""The first bytes of the names of a group's items.  The hash of the group's name
-follows; then a writer, or the id of a pending entry.  One is *returned* if its consumer
-has not got it, so that the group gets it again."""
+"""The first bytes of the names of a consumer group's items.  The hash of the group's
+name follows, and then a writer or the id of a pending entry.  ``RETURNED`` marks a
+pending entry that has not reached its consumer, and must be delivered again."""
 GROUP_ROW = "q"
-"""Begins the name of a group's row; the incarnation follows."""
+"""Begins the name of a consumer group's row; the creation id follows."""
 HASH_BYTES, CREATION_ID_BYTES = 12, STAMP_BYTES + 3
-_STREAM = ValueKind.STREAM.prefix
+_STREAM = ValueKind.STREAM.head
 _CURSOR_MARK = bytes([0xC4, 1 + HASH_BYTES + TAG_BYTES - STAMP_BYTES]) + CURSOR
 """How the name of a cursor's item begins in MessagePack."""
 
@@ -36,13 +37,15 @@ class Cursor(msgspec.Struct, array_like=True, gc=False):
 
     name: bytes
     incarnations: list[bytes]
-    """More than one if both sides of a partition have created the group."""
+    """The creation ids; several if both sides of a partition have created the group."""
     epoch: int
-    """The stamp of the last ``XGROUP SETID``; only the cursors of the latest count."""
+    """The stamp of the last ``XGROUP SETID``; only copies with the latest epoch
+    count."""
     horizons: dict[bytes, int]
     """The first entry that was not delivered, in each lane and of each writer."""
     future_id: bytes
-    """An id that the stream had not reached when it was set; else empty."""
+    """The id after which to read, if the stream had not reached that id when it was
+    set; otherwise empty."""
     last: bytes
     """The greatest id that was delivered or set."""
     read: int | None
@@ -59,7 +62,7 @@ def hash_of(name: bytes) -> bytes:
 
 
 def cursors_of(items: Items, prefix: bytes = CURSOR) -> list[Cursor]:
-    """Return the cursors of a stream's groups, sorted by name."""
+    """Return the cursors of a stream's consumer groups, sorted by name."""
     copies: dict[bytes, list[Cursor]] = {}
     for name in [name for name in items if name.startswith(prefix)]:
         cursor = _unpack_cursor(items[name])
@@ -68,7 +71,9 @@ def cursors_of(items: Items, prefix: bytes = CURSOR) -> list[Cursor]:
 
 
 def count_groups(value: bytes | None) -> int:
-    """Count the groups of any stored value; most without groups are not decoded."""
+    """
+    Count the consumer groups of a stored value; a value without any is seldom decoded.
+    """
     if not (value and value.startswith(_STREAM) and _CURSOR_MARK in value):
         return 0
     try:
@@ -97,12 +102,12 @@ def _join(copies: Sequence[Cursor]) -> Cursor:
 
 
 def incarnations_of(items: Items) -> set[bytes]:
-    """Return the incarnations whose rows a stream names."""
+    """Return the creation ids of a stream's consumer groups."""
     return {
         creation_id for one in cursors_of(items) for creation_id in one.incarnations
     }
 
 
 def parse_group_row(text: str) -> bytes:
-    """Return the incarnation of a group's row, given the end of its key."""
+    """Return the creation id of a consumer group's row, given the end of its key."""
     return bytes.fromhex(text[1 : 1 + 2 * CREATION_ID_BYTES])

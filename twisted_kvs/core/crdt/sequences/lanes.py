@@ -2,8 +2,8 @@
 How a long list or stream records which elements it has, and how that merges (R42).
 
 A *lane* is an append-only log: the elements of similar size that one process has pushed
-to one end.  They have consecutive numbers, and are stored in rows.  The list's own
-value has only the ranges of the numbers that were not removed, the *runs*.  So it is an
+to one end.  They have consecutive numbers, and are stored in rows.  The head has only
+the ranges of the numbers that were not removed, the *runs*.  So it is an
 observed-remove set in which a million queued jobs take one range.
 
 Rules: R34, garbage collection in CRDTs; R42, sequences and rows.
@@ -127,8 +127,8 @@ def join_lanes(states: list[State]) -> dict[bytes, Lane]:
 
 def _common(run_lists: list[Runs]) -> Runs:
     """
-    Intersect runs.  The last range of each input has only a start, and stands for the
-    elements that its sibling has not seen.
+    Intersect lists of runs.  The last range of each input has only a start, and stands
+    for the elements that its sibling has not seen.
     """
     changes: dict[int, int] = {}
     for runs in run_lists:

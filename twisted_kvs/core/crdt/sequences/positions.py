@@ -5,8 +5,8 @@ A position is a string of bytes that ends with the tag of its write, so it is un
 Pushes move outwards from the middle by the clock, so those of two sides of a partition
 interleave by time.
 
-The position of an inserted element has a *context* before its tag: which changes of
-the list its writer had seen (R49).
+The position of an inserted element has a causal context before its tag: the changes of
+the list that its writer had seen (R49).
 
 Rules: R42, sequences and rows; R49, late elements.
 """
@@ -27,8 +27,8 @@ LAST_ID = b"i"
 stream without entries from counting as deleted."""
 _MIDDLE = 2**63
 _CONTEXT_WRITERS_MAX = 8
-"""A context names the latest of the other writers, in 16 bytes each.  All further ones
-count as seen up to the last stamp of any of them."""
+"""A causal context names at most this many other writers, the latest ones, in 16 bytes
+each.  All further writers count as seen up to the last stamp of any of them."""
 
 
 def tag_of(position: bytes) -> tuple[int, bytes]:
@@ -52,10 +52,10 @@ def between(low: bytes, high: bytes, ending: bytes) -> bytes:
     """
     Return a position between two neighbours, for LINSERT.
 
-    It lies near the newer neighbour.  That leaves room for a series of insertions at
-    one place, whose positions would else grow by a bit each.
+    The position lies near the newer neighbour.  That leaves room for a series of
+    insertions at one place, whose positions would otherwise grow by a bit each.
 
-    :param ending: the context and the tag.
+    :param ending: the causal context and the tag.
     """
     width = start = stop = 0
     while stop - start < 2:
@@ -69,7 +69,10 @@ def between(low: bytes, high: bytes, ending: bytes) -> bytes:
 
 
 def pack_context(history: History, writer: bytes) -> bytes:
-    """Return the context of an insertion: a horizon, some tags, and their number."""
+    """
+    Return the causal context of an insertion: a stamp as in ``History.horizon``, some
+    tags, and their number.
+    """
     others = [
         (at, w) for w, at in history.seen.items() if w != writer and is_process(w)
     ]
@@ -82,7 +85,7 @@ def pack_context(history: History, writer: bytes) -> bytes:
 def context_of(position: bytes) -> History | None:
     """Return what the writer of an inserted element had seen; None for a pushed one."""
     stamp, inserter = tag_of(position)
-    # Only a context makes the length odd.
+    # Only a causal context makes the length odd.
     if len(position) % 2 == 0:
         if len(position) == STAMP_BYTES + TAG_BYTES and outermost([position]) >= stamp:
             return None
