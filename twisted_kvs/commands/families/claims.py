@@ -65,9 +65,8 @@ def xpending(keyspace: Keyspace, args: Args) -> Reply:
         if len(replies) == count:
             break
         if (since_ms := max(now_ms - pending.delivered_ms, 0)) >= idle_ms:
-            replies.append(
-                [id_text(entry_id), pending.consumer, since_ms, pending.deliveries]
-            )
+            consumer, deliveries = pending.consumer, pending.deliveries
+            replies.append([id_text(entry_id), consumer, since_ms, deliveries])
     return replies
 
 

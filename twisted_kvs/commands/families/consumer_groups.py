@@ -112,10 +112,8 @@ def xgroup(keyspace: Keyspace, args: Args) -> Reply:
     if action == b"HELP":
         return [Status(line) for line in _HELP]
     key, name, *operands = words
-    has_options = len(_ARITIES[action]) > 1
-    creates, read = _options(
-        word, args.of(args.name, operands[1:] if has_options else [])
-    )
+    options = operands[1:] if len(_ARITIES[action]) > 1 else []
+    creates, read = _options(word, args.of(args.name, options))
     stream = keyspace.edit_sequence(stored_key(args.database, key), STREAM)
     if not (stream.items or creates):
         raise RedisError(
@@ -164,9 +162,8 @@ def _change(
 ) -> Reply:
     if action == b"SETID":
         named = {b"$": last_id(group.stream), b"-": 0, b"+": ID_MAX}
-        group.move(
-            named[operands[0]] if operands[0] in named else parse_id(operands[0]), read
-        )
+        raw = operands[0]
+        group.move(named[raw] if raw in named else parse_id(raw), read)
         return OK
     if action == b"DESTROY":
         group.destroy()

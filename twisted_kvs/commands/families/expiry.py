@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import NamedTuple
 
 from twisted_kvs.commands.args import INTEGERS, Args, integer
@@ -50,9 +49,7 @@ def expiry_of(
     return min(zero_us + ms * 1000, EXPIRES_MAX_US)
 
 
-def expiry_of_options(
-    keyspace: Keyspace, args: Args, options: Mapping[bytes, list[bytes]]
-) -> int:
+def expiry_in(keyspace: Keyspace, args: Args, options: dict[bytes, list[bytes]]) -> int:
     """Return the expiry time that EX, PX, EXAT or PXAT sets; 0 without any."""
     for name, unit in _UNITS.items():
         if name in options:

@@ -196,9 +196,8 @@ class _Search:
         chosen = meter.charging(results[:count], _PLACE_US)
         if self._target is None:
             return [self._described(*one) for one in chosen]
-        members = {
-            name: far if self._stores_distance else at for far, name, at in chosen
-        }
+        by_distance = self._stores_distance
+        members = {name: far if by_distance else at for far, name, at in chosen}
         self._keyspace.replace(self._target, Content(ZSET, spelled(members)))
         return len(members)
 
@@ -208,9 +207,8 @@ class _Search:
         area = Area(self._centre, lengths[0], lengths[-1], b"BYBOX" in self.options)
         ranking = self._keyspace.ranking(self._key)
         for cell in area.cells():
-            low, high = [
-                ranking.rank(sort_key_of(b"", x)) for x in (cell[0], cell.stop)
-            ]
+            low = ranking.rank(sort_key_of(b"", cell[0]))
+            high = ranking.rank(sort_key_of(b"", cell.stop))
             for first in range(low, high, _AT_ONCE):
                 entries = ranking.at(range(first, min(first + _AT_ONCE, high)))
                 meter.charge(_PLACE_US * len(entries))

@@ -106,9 +106,8 @@ def move(keyspace: Keyspace, args: Args) -> Reply:
         timeout_at(rest, -1)
     left, element = ends[0] == b"LEFT", None
     if offers(keyspace, source, LIST) and not keyspace.pops.must_queue(source):
-        element = next(
-            keyspace.edit_sequence(source, LIST).walk(reverse=not left), None
-        )
+        source_list = keyspace.edit_sequence(source, LIST)
+        element = next(source_list.walk(reverse=not left), None)
     if element is None:
         return _wait(keyspace, [source], None)
     keyspace.pops.check_may_pop()

@@ -87,11 +87,8 @@ def change(keyspace: Keyspace, libraries: list[Library]) -> None:
     all_libraries = catalog.libraries | {one.name: one for one in libraries}
     size = len(msgspec.msgpack.encode(all_libraries))
     count = sum([len(one.functions) for one in all_libraries.values()])
-    if any(one.code for one in libraries) and (
-        len(all_libraries) > LIBRARIES_MAX
-        or count > FUNCTIONS_MAX
-        or size > CATALOG_BYTES_MAX
-    ):
+    is_too_many = len(all_libraries) > LIBRARIES_MAX or count > FUNCTIONS_MAX
+    if any(one.code for one in libraries) and (is_too_many or size > CATALOG_BYTES_MAX):
         raise TooLarge(
             f"the limits are {LIBRARIES_MAX} libraries, with {FUNCTIONS_MAX} functions "
             f"and {CATALOG_BYTES_MAX} bytes together"
@@ -128,11 +125,8 @@ def import_(keyspace: Keyspace, args: Args) -> Reply:
     The reply is 1 if the library was stored.
     """
     library = msgspec.json.decode(args.take(), type=Library)
-    catalog, code, only_new = (
-        read_catalog(keyspace),
-        library.raw(library.code),
-        len(args),
-    )
+    catalog, code = read_catalog(keyspace), library.raw(library.code)
+    only_new = bool(args)
     if code and library_name(code).decode() != library.name:
         raise RedisError("ERR the first line of the code names another library")
     stores = not only_new if library.name in catalog.libraries else bool(code)

@@ -88,10 +88,8 @@ def _loaded(keyspace: Keyspace, name: bytes, source: bytes) -> Library:
     if not result:
         raise RedisError("ERR No functions registered")
     del result[FUNCTIONS_MAX + 1 :]  # That is enough to be refused.
-    functions = [
-        (x[b"function_name"], x.get(b"description"), x[b"flags"]) for x in result
-    ]
-    return Library.of(name, source, functions)
+    fields = [(x[b"function_name"], x.get(b"description"), x[b"flags"]) for x in result]
+    return Library.of(name, source, fields)
 
 
 def _list(catalog: Catalog, args: Args) -> Reply:

@@ -15,7 +15,7 @@ import heapq
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from functools import cached_property
-from itertools import groupby, islice, takewhile
+from itertools import chain, groupby, islice, takewhile
 from operator import attrgetter
 from typing import Generic, TypeVar
 
@@ -151,12 +151,8 @@ class ConsumerGroup:
 
     def destroy(self) -> None:
         """Remove the consumer group; ``RowSweeper`` removes its rows later."""
-        names = (
-            self._item_names(CURSOR)
-            + self._item_names(PENDING)
-            + self._item_names(RETURNED)
-        )
-        self._editable.draft.remove(names)
+        names = chain(*map(self._item_names, (CURSOR, PENDING, RETURNED)))
+        self._editable.draft.remove(list(names))
 
     # The cursor.
 
@@ -186,19 +182,14 @@ class ConsumerGroup:
 
     def lag(self) -> int:
         """Return how many entries the group has not been given."""
-        unread, future_id = (
-            self.stream.beyond(self.cursor.horizons),
-            self.cursor.future_id,
-        )
-        length = unread.estimated_length()
+        unread = self.stream.beyond(self.cursor.horizons)
+        length, future_id = unread.estimated_length(), self.cursor.future_id
         return length - unread.rank(after(id_at(future_id))) if future_id else length
 
     def undelivered(self) -> Iterator[Element]:
         """Yield the entries that the group has not been given, by their ids."""
-        unread, future_id = (
-            self.stream.beyond(self.cursor.horizons),
-            self.cursor.future_id,
-        )
+        unread = self.stream.beyond(self.cursor.horizons)
+        future_id = self.cursor.future_id
         walked = unread.walk(after(id_at(future_id)) if future_id else None)
         # The cursor must not pass an entry whose row is still on its way.
         has_all = self.stream.rows.context.state.has_all
@@ -206,24 +197,18 @@ class ConsumerGroup:
 
     def returned(self) -> Iterator[Element]:
         """Yield the pending entries that their consumers have not got."""
-        for entry_id in sorted(
-            [id_at(n[-ID_BYTES:]) for n in self._item_names(RETURNED)]
-        ):
+        ids = [id_at(name[-ID_BYTES:]) for name in self._item_names(RETURNED)]
+        for entry_id in sorted(ids):
             yield from between(self.stream, entry_id, entry_id)
 
     def undo_delivery(self, ids: Iterable[int], consumer: bytes) -> int:
         """Mark the entries that are still pending for redelivery; return how many."""
-        pending_ids = [
-            i for i in ids if (p := self.find_pending(i)) and p.consumer == consumer
-        ]
+        ids = [i for i in ids if (p := self.find_pending(i)) and p.consumer == consumer]
         # Beyond this size the head would be refused; a claim finds the other entries.
-        pending_ids = pending_ids[: max(_RETURNED_MAX - len(self.stream.items), 0)]
-        if pending_ids:
-            names = [
-                RETURNED + self._hash + one.to_bytes(ID_BYTES) for one in pending_ids
-            ]
+        if ids := ids[: max(_RETURNED_MAX - len(self.stream.items), 0)]:
+            names = [RETURNED + self._hash + one.to_bytes(ID_BYTES) for one in ids]
             self._editable.draft.put(dict.fromkeys(names, b""))
-        return len(pending_ids)
+        return len(ids)
 
     def advance(self, entries: list[Element]) -> None:
         """Count the first entries of ``undelivered`` as delivered."""
@@ -312,9 +297,8 @@ class ConsumerGroup:
         item, state = PENDING + self._hash + name, draft.state
         self._drop_row(name)
         # Small pages, as in the simulator, also mean a small head.
-        items_max = min(
-            HEAD_ITEMS_MAX, 4 * self.stream.rows.context.node.page_size.items
-        )
+        page_size = self.stream.rows.context.node.page_size
+        items_max = min(HEAD_ITEMS_MAX, 4 * page_size.items)
         has_room = len(state.items) < items_max and state.history.size < HEAD_BYTES_MAX
         if has_room or item in state.items:
             draft.put({item: msgspec.msgpack.encode(pending)})

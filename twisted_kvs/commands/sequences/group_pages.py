@@ -41,9 +41,8 @@ def read_group_chunk(stream: SequenceReader, cursor: bytes) -> Reply:
     groups = [one for one in ConsumerGroup.all_of(stream) if one.cursor.name >= name]
     if not groups:
         return [b"0", []]
-    chunk, bookmark = _chunk_at(
-        groups[0], end, bookmark if groups[0].cursor.name == name else b""
-    )
+    bookmark = bookmark if groups[0].cursor.name == name else b""
+    chunk, bookmark = _chunk_at(groups[0], end, bookmark)
     if not (following := groups if bookmark else groups[1:]):
         return [b"0", chunk]
     fields = [one.hex().encode() for one in (following[0].cursor.name, bookmark)]
@@ -54,10 +53,8 @@ def _chunk_at(group: ConsumerGroup, end: int, bookmark: bytes) -> tuple[Reply, b
     """Return the chunk at a bookmark, and the next bookmark, empty at the end."""
     consumers, pending, first = [], [], id_at(bookmark[1:])
     if bookmark[:1] != _PENDING:
-        consumers, first = (
-            [*islice(group.consumers_from(bookmark[1:]), PART_MAX + 1)],
-            0,
-        )
+        consumers = [*islice(group.consumers_from(bookmark[1:]), PART_MAX + 1)]
+        first = 0
     if len(consumers) > PART_MAX:
         bookmark = _CONSUMERS + hash_of(consumers.pop().name)
     else:

@@ -27,12 +27,11 @@ def defer_delete(state: State, stamp: int) -> list[bytes]:
     state.clear(stamp)
     apply_deferred(state)
     newest = set(sorted(history.seen, key=history.seen.__getitem__)[WRITERS_MAX:])
+    lanes = history.lanes.items()
     kept_history = History(
         seen={w: n for w, n in history.seen.items() if w not in newest},
         horizon=history.horizon,
-        lanes={
-            a: n for a, n in history.lanes.items() if writer_of_lane(a) not in newest
-        },
+        lanes={a: n for a, n in lanes if writer_of_lane(a) not in newest},
         born=history.born,
     )
     delete = State(state.kind, {}, {}, kept_history)
@@ -49,13 +48,9 @@ def apply_deferred(emptied: State) -> None:
     history = emptied.history
     if history.deferred:
         joined = _join_with_deletes(emptied, history.deferred).history
-        history.seen, history.horizon, history.lanes = (
-            joined.seen,
-            joined.horizon,
-            joined.lanes,
-        )
-        history.removed, history.leaving, history.sweep = joined.removed, {}, None
-        history.deferred = []
+        history.seen, history.horizon = joined.seen, joined.horizon
+        history.lanes, history.removed = joined.lanes, joined.removed
+        history.leaving, history.sweep, history.deferred = {}, None, []
 
 
 def overtaken(siblings: Sequence[Dated]) -> set[int]:

@@ -103,9 +103,7 @@ def _join(copies: Sequence[Cursor]) -> Cursor:
 
 def incarnations_of(items: Items) -> set[bytes]:
     """Return the creation ids of a stream's consumer groups."""
-    return {
-        creation_id for one in cursors_of(items) for creation_id in one.incarnations
-    }
+    return {one for cursor in cursors_of(items) for one in cursor.incarnations}
 
 
 def parse_group_row(text: str) -> bytes:

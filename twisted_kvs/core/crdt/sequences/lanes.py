@@ -105,16 +105,14 @@ def join_lanes(states: list[State]) -> dict[bytes, Lane]:
     Merge the lanes of a key's siblings: an element stays unless a sibling has seen it
     and lacks it.
     """
-    lanes_by_sibling = [
-        lanes_of(one.items) if one.kind.is_sequence else {} for one in states
-    ]
+    by_sibling = [lanes_of(one.items) if one.kind.is_sequence else {} for one in states]
     joined = {}
-    for name in sorted({name for lanes in lanes_by_sibling for name in lanes}):
-        edges = [lanes[name].edge for lanes in lanes_by_sibling if name in lanes]
+    for name in sorted({name for lanes in by_sibling for name in lanes}):
+        edges = [lanes[name].edge for lanes in by_sibling if name in lanes]
         last_push = max([edge[-TAG_BYTES:] for edge in edges])
         spared = [
             [*(lanes[name].runs if name in lanes else ()), one.history.unseen(name)]
-            for lanes, one in zip(lanes_by_sibling, states, strict=True)
+            for lanes, one in zip(by_sibling, states, strict=True)
             # Skip a sibling that garbage-collected the lane before the last push: it
             # would treat the new elements as removed (R34).
             if name in one.history.lanes or one.history.has_seen(last_push)
