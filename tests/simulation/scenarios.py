@@ -8,13 +8,13 @@ checkers judge them.
 from __future__ import annotations
 
 from twisted_kvs.core.causality import Name, leq
-from twisted_kvs.simulation.faults.injector import AMBUSH_S
+from twisted_kvs.simulation.faults.injector import STRIKE_WAIT_S
 from twisted_kvs.simulation.model.linearizability import LIFE_S, LUA
 from twisted_kvs.simulation.scenarios.crdt_compaction import PULLED_S
 from twisted_kvs.simulation.scenarios.replication import (
     COMPACTED_S,
-    HEARD_S,
     REPLACED_S,
+    REPLICATED_S,
     REPORTED_S,
 )
 from twisted_kvs.simulation.simulation import Simulation
@@ -39,11 +39,11 @@ def send_only_vectors(sim: Simulation, node: int, key: int) -> None:
     time.
     """
     name = sim.testbed.at(node)
-    at = sim.scenarios.least_replica(but=name)
+    at = sim.scenarios.compacting_replica(but=name)
     if at is None or name not in sim.cluster.nodes:
         return
     sim.clients.put(0, at, key)
-    sim.cluster.advance(HEARD_S)
+    sim.cluster.advance(REPLICATED_S)
     others = [other for other in sim.names if other != name]
     for other in others:
         sim.injector.block(name, other, "one way")
@@ -51,10 +51,10 @@ def send_only_vectors(sim: Simulation, node: int, key: int) -> None:
     sim.clients.put(1, node, key)
     sim.clients.until_answered(sim.clients.sessions[1])
     sim.scenarios.delete(at, key)
-    link = (name, sim.testbed.at(at))
-    sim.cluster.network.faults.cuts.discard(link)
-    _until_said(sim, link, "HelloAnswer")
-    sim.injector.block(*link, "one way")
+    direction = (name, sim.testbed.at(at))
+    sim.cluster.network.faults.cuts.discard(direction)
+    _until_said(sim, direction, "HelloAnswer")
+    sim.injector.block(*direction, "one way")
     sim.cluster.advance(_forgets_s(sim))
     sim.injector.heal()
 
@@ -66,11 +66,11 @@ def hear_of_missing_write(sim: Simulation, node: int, key: int) -> None:
     key which it cannot fetch: the client has made it at a cut-off node (H18).
     """
     name = sim.testbed.at(node)
-    at = sim.scenarios.least_replica(but=name)
+    at = sim.scenarios.compacting_replica(but=name)
     if at is None or name not in sim.cluster.nodes:
         return
     sim.clients.put(0, at, key)
-    sim.cluster.advance(HEARD_S)
+    sim.cluster.advance(REPLICATED_S)
     sim.scenarios.delete(at, key)
     sealer = sim.cluster.nodes.get(sim.testbed.at(at))
     if sealer is None:
@@ -93,17 +93,17 @@ def delete_during_commit(sim: Simulation, node: int, key: int) -> None:
 
     The others must not compact the delete before they have that write.
     """
-    index, at = _proxy(sim, node), sim.scenarios.least_replica()
+    index, at = _proxy(sim, node), sim.scenarios.compacting_replica()
     if index is None or at is None:
         return
     proxy = sim.cluster.nodes[sim.names[index]]
     sim.clients.put(0, at, key)
-    sim.cluster.advance(HEARD_S)
+    sim.cluster.advance(REPLICATED_S)
     sim.injector.partition(1 << index)
     sim.injector.slow(index, SLOW_DISK_MS)
     sim.clients.forget(1)
     sim.clients.put(1, index, key)
-    sim.cluster.advance(AMBUSH_S, until=lambda: not proxy.replica.idle)
+    sim.cluster.advance(STRIKE_WAIT_S, until=lambda: not proxy.replica.idle)
     sim.injector.heal()
     sim.scenarios.delete(at, key, heard_s=0.0)
     sim.cluster.advance(_forgets_s(sim))
@@ -197,7 +197,7 @@ def miss_seals(sim: Simulation, node: int, key: int) -> None:
     Many keys are deleted.  A node is cut off before they are sealed, and writes
     one of them again.  So it pulls the seals, beside a concurrent write (R9).
     """
-    at = sim.scenarios.least_replica(but=sim.testbed.at(node))
+    at = sim.scenarios.compacting_replica(but=sim.testbed.at(node))
     sealer = None if at is None else sim.cluster.nodes.get(sim.testbed.at(at))
     if at is None or sealer is None:
         return
@@ -219,7 +219,7 @@ def write_at_isolated_proxy(sim: Simulation, node: int, key: int) -> None:
     and writes one.  Just before, a client whose payload covers the replicas' value
     has written another key at that proxy (R13).
     """
-    index, at = _proxy(sim, node), sim.scenarios.least_replica()
+    index, at = _proxy(sim, node), sim.scenarios.compacting_replica()
     if index is None or at is None:
         return
     sim.clients.put(0, at, key)
@@ -343,7 +343,7 @@ def delete_during_long_step(sim: Simulation, node: int, key: int) -> None:
     testbed.monitor.renewals.sent(renewal)
     script = "EVAL", LUA["slow"], "0", str(FORGOTTEN_S)
     commands = ("MULTI",), renewal, script, ("EXEC",)
-    line = sim.redis_races.line(process)
+    line = sim.redis_races.connect(process)
     line.write(b"".join([encode_command(*words) for words in commands]))
     testbed.cluster.advance(0.5)
     clients.delete(0, node + 1, key)
@@ -403,11 +403,11 @@ def _delete_without(sim: Simulation, node: int, key: int) -> int | None:
     :returns: the index of that replica; None if there is none or ``node`` is down.
     """
     name = sim.testbed.at(node)
-    at = sim.scenarios.least_replica(but=name)
+    at = sim.scenarios.compacting_replica(but=name)
     if at is None or name not in sim.cluster.nodes:
         return None
     sim.clients.put(0, at, key)
-    sim.cluster.advance(HEARD_S)
+    sim.cluster.advance(REPLICATED_S)
     for other in sim.names:
         if other != name:
             sim.injector.block(name, other, "one way")
@@ -429,11 +429,13 @@ def _proxy(sim: Simulation, node: int) -> int | None:
     return sim.names.index(proxies[node % len(proxies)]) if proxies else None
 
 
-def _until_said(sim: Simulation, link: tuple[Name, Name], *kinds: str) -> None:
-    """Wait up to ``AMBUSH_S`` for a peer message of a given type on ``link``."""
+def _until_said(sim: Simulation, direction: tuple[Name, Name], *kinds: str) -> None:
+    """
+    Wait up to ``STRIKE_WAIT_S`` for a peer message of a given type on ``direction``.
+    """
     last_sent = sim.cluster.network.last_sent
-    last_sent.pop(link, None)
-    sim.cluster.advance(AMBUSH_S, until=lambda: last_sent.get(link) in kinds)
+    last_sent.pop(direction, None)
+    sim.cluster.advance(STRIKE_WAIT_S, until=lambda: last_sent.get(direction) in kinds)
 
 
 def _carry(sim: Simulation, node: int, other: int) -> None:

@@ -84,10 +84,10 @@ class DuplicateTests(SynchronousTestCase):
         for tenth in range(1, 300):
             cluster.clock.advance(0.1)
             if tenth <= 200:
-                timeline.note(cause, Name(node))
+                timeline.record(cause, Name(node))
             if tenth == 10 * cut_at:
-                timeline.note(Cause.CUT)
-            faults.look()
+                timeline.record(Cause.DISCONNECTED)
+            faults.on_time_step()
         calls = [
             QueueCall(act, QUEUE, [[b""]], node=at, ended=end, answered=True, jobs=[1])
             for act, at, end in ((Act.PUSH, a, 0), (Act.POP, a, 1), (Act.POP, b, 29))

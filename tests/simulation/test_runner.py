@@ -133,7 +133,7 @@ class DrawTests(SynchronousTestCase):
     def test_pairs_are_reported(self) -> None:
         """The row of a mode says how often it has met each earlier one."""
         one, totals = runner.Totals(), runner.Totals()
-        one.take(draw(0, ["plain", "queues"]), Simulation(nodes=1))
+        one.add(draw(0, ["plain", "queues"]), Simulation(nodes=1))
         totals.join(one)
         totals.join(one)
         head, _, merging, queues, *_ = map(str.split, mode_lines(totals))

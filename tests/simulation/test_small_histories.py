@@ -52,7 +52,8 @@ class AmbushTests(SynchronousTestCase):
 
     def test_a_rollback_in_the_step_of_an_early_answer(self) -> None:
         """The oracle learns of that write, although nothing else has shown it."""
-        for method in "_batch_made", "_committing", "_sends", "look", "note":
+        hooks = "_batch_made", "_committing", "_sends"
+        for method in *hooks, "on_time_step", "record_writes":
             self.patch(Monitor, method, lambda *_: None)
         simulation = Simulation(replace(BRISK, redis_commit_ms=500), nodes=1, k=1)
         [process] = simulation.cluster.processes

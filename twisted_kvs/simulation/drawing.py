@@ -27,8 +27,8 @@ from .modes import (
     QUEUES,
     QUIET_PERIOD,
     SITES,
+    Block,
     Mode,
-    Run,
     draw_modes,
     drawn,
 )
@@ -39,7 +39,7 @@ DESTRUCTIVE = "destructive"
 DESTRUCTIVE_SHARE = 0.2
 SHIFTING_SHARE, MAJORITY_SHARE = 0.2, 0.15
 EARLY_SHARE, COMMITS_MS = 1 / 3, (5, 50, 50, 500, 500)
-_BESIDE = "race", "script", "change_crdt", "work_queue", "work_stream", "produce"
+_OVERLAPPING = "race", "script", "change_crdt", "work_queue", "work_stream", "produce"
 """Redis clients of these operations may still be active during the next one."""
 _SHIFT = form("shift_partition", range(12), (*["alone"] * 4, "too", "pair", "bridge"))
 _GAP = form("advance", (3, 10, 50, 300))
@@ -90,7 +90,7 @@ def _with_mode(rng: Random, plan: Plan, mode: Mode, allowed: Collection[str]) ->
     history = [*[one.draw(rng) for one in mode.opening], *plan.history]
     count = rng.randint(0, max(mode.counts))
     for op in drawn(rng, _allowed(mode.workloads, allowed), count):
-        weights = [1 + 5 * (one[0] in _BESIDE) for one in history]
+        weights = [1 + 5 * (one[0] in _OVERLAPPING) for one in history]
         history.insert(rng.choices(range(len(history)), weights)[0] + 1, op)
     return replace(plan, modes=(*plan.modes, mode.name), history=tuple(history))
 
@@ -240,25 +240,25 @@ def every_form(allowed: Collection[str]) -> dict[str, Form]:
 def _short(
     rng: Random, modes: Sequence[Mode], faults: Sequence[str], allowed: Collection[str]
 ) -> list[Op]:
-    runs: list[Run] = []
+    blocks: list[Block] = []
     causes = _allowed((one for mode in modes for one in mode.causes), allowed)
     for fault in faults:
         if own := [one for one in causes if one.needs[0] == fault]:
-            runs.append(drawn(rng, own, 1))
+            blocks.append(drawn(rng, own, 1))
         else:
             aftermath = [one for mode in modes for one in mode.aftermath]
-            runs.append([f.draw(rng) for f in (FAULTS[fault].forms[0], *aftermath)])
+            blocks.append([f.draw(rng) for f in (FAULTS[fault].forms[0], *aftermath)])
     single: list[Op] = []
     if faults:
-        able = _of_faults(modes, faults, allowed)
-        single += drawn(rng, able, rng.randint(0, len(faults)))
+        forms = _of_faults(modes, faults, allowed)
+        single += drawn(rng, forms, rng.randint(0, len(faults)))
     for mode in modes:
         single += drawn(rng, _allowed(mode.workloads, allowed), rng.choice(mode.counts))
-        runs += mode.own_faults(rng, every_form(allowed))
-    runs += [[op] for op in single]
-    rng.shuffle(runs)
+        blocks += mode.own_faults(rng, every_form(allowed))
+    blocks += [[op] for op in single]
+    rng.shuffle(blocks)
     opening = [one.draw(rng) for mode in modes for one in mode.opening]
-    return opening + [op for run in runs for op in run]
+    return opening + [op for block in blocks for op in block]
 
 
 def _long(

@@ -24,7 +24,7 @@ from .fault_kinds import (
     form,
 )
 
-Run: TypeAlias = list[Op]
+Block: TypeAlias = list[Op]
 """Operations that stay together."""
 Forms: TypeAlias = Mapping[str, Form]
 """By name, the operations that a history may have."""
@@ -55,15 +55,15 @@ class Mode:
     """Cheap operations, of which a key gets many while partitions shift."""
     kinds: Sequence[int] = (4,)
     """How many kinds of faults a short history has; the least draw of its modes."""
-    own_faults: Callable[[Random, Forms], Iterable[Run]] = lambda rng, forms: ()
+    own_faults: Callable[[Random, Forms], Iterable[Block]] = lambda rng, forms: ()
     """Draws the faults that exist only in this mode."""
 
 
 def drawn(rng: Random, forms: Iterable[Form], count: int) -> list[Op]:
     """Draw ``count`` operations by the weights of their forms."""
-    able = list(forms)
-    weights = [one.weight for one in able]
-    return [one.draw(rng) for one in rng.choices(able, weights, k=count)]
+    choices = list(forms)
+    weights = [one.weight for one in choices]
+    return [one.draw(rng) for one in rng.choices(choices, weights, k=count)]
 
 
 def _absences(name: str, weight: int = 1) -> tuple[Form, ...]:
@@ -263,7 +263,7 @@ EVICTIONS = Mode(
 )
 
 
-def _site_faults(rng: Random, forms: Forms) -> Iterable[Run]:
+def _site_faults(rng: Random, forms: Forms) -> Iterable[Block]:
     if "partition" in forms and rng.random() < 0.35:
         yield [form("cut_site", NODE, (0, 200, 4000)).draw(rng)]
     if "partition" in forms and rng.random() < 0.2:
@@ -310,7 +310,7 @@ _GAPS_MS = (0, 0, 5, 60, 400, 1500, 4000)
 _ROTATE = form("rotate", NODE, KEY, (1, 2, 3), weight=4)
 
 
-def _splits_and_moves(rng: Random, forms: Forms) -> Iterable[Run]:
+def _splits_and_moves(rng: Random, forms: Forms) -> Iterable[Block]:
     moves = [form("move", NODE, NODE, weight=6), _ROTATE]
     if "partition" in forms and "view" in forms:
         moves.append(form("remove_and_move", NODE, YES_NO))
@@ -382,8 +382,8 @@ def draw_modes(rng: Random, given: Collection[str]) -> tuple[Mode, ...]:
     """
     chosen = [MODES[name] for name in given]
     if not any(mode in chosen for mode in _VALUES):
-        able = _VALUES if given else [one for one in MODES.values() if one.percent]
-        chosen += [mode for mode in able if rng.randrange(100) < mode.percent]
+        choices = _VALUES if given else [one for one in MODES.values() if one.percent]
+        chosen += [mode for mode in choices if rng.randrange(100) < mode.percent]
     if not any(mode in chosen for mode in _VALUES):
         chosen.append(PLAIN)
     return tuple(mode for mode in MODES.values() if mode in chosen)

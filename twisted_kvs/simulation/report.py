@@ -66,10 +66,10 @@ def mode_lines(totals: Totals) -> list[str]:
     names = list(MODES)
     heads = [f" {'+' + name:>7}" for name in names[:-1]]
     lines = [f"{'mode':<10}{'in histories':>12}{''.join(heads)}"]
-    for place, name in enumerate(names):
+    for index, name in enumerate(names):
         cells = [
             f"{totals.pairs[name, other]:>{len(head)},}"
-            for other, head in zip(names[:place], heads, strict=False)
+            for other, head in zip(names[:index], heads, strict=False)
         ]
         lines.append(f"{name:<10}{totals.modes[name]:>12,}{''.join(cells)}")
     return lines + [f"{n:<10}{totals.modes[n]:>12,}" for n in (CONTROL, SMALL_HISTORY)]
@@ -82,7 +82,7 @@ def too_lenient(totals: Totals, percent: float) -> list[str]:
     which send nearly all their commands into a fault.
     """
     met = {checker.partition(":")[0] for checker in _cases(totals)}
-    large = replace(totals, verdicts=totals.verdicts - totals.of_small)
+    large = replace(totals, verdicts=totals.verdicts - totals.small_verdicts)
     cases = _cases(large)
     idle = [
         f"{checker} has had no case in {totals.modes[name]:,} histories with --{name}"

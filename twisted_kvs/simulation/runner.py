@@ -47,7 +47,7 @@ LARGE_EVERY = 8
 """One in so many seeds has a large history: both kinds then take about as long."""
 COMPARISON_SHARE = 0.1
 """Of the large histories, if no mode is given; they take about a fifth of the time."""
-TELL_S = 5.0
+PROGRESS_EVERY_S = 5.0
 """The time between two progress lines."""
 TRACE_LINES_MAX = 100_000
 INTERRUPTED = 128 + signal.SIGINT
@@ -78,12 +78,12 @@ class Totals:
     events: Counter[str] = field(default_factory=Counter)
     verdicts: Counter[tuple[str, Event | None]] = field(default_factory=Counter)
     """The sum of ``Verdicts.counts``."""
-    of_small: Counter[tuple[str, Event | None]] = field(default_factory=Counter)
+    small_verdicts: Counter[tuple[str, Event | None]] = field(default_factory=Counter)
     """The part of that which small histories have added."""
     trace: int = 0
     """A hash of all messages; the same seeds must give the same one."""
 
-    def take(self, plan: Plan, simulation: Simulation) -> None:
+    def add(self, plan: Plan, simulation: Simulation) -> None:
         traffic = simulation.cluster.network.traffic
         self.histories += 1
         self.operations += simulation.operations
@@ -100,11 +100,11 @@ class Totals:
         self.pairs.update(permutations(plan.modes, 2))
         self.events.update(simulation.events)
         self.verdicts.update(counts := simulation.monitor.verdicts.counts)
-        self.of_small.update(counts if SMALL_HISTORY in plan.modes else ())
+        self.small_verdicts.update(counts if SMALL_HISTORY in plan.modes else ())
         self.trace ^= zlib.crc32(f"{plan.seed} {traffic.trace}".encode())
 
-    def take_comparison(self, plan: ComparisonPlan, comparison: Comparison) -> None:
-        cluster = comparison.subject.cluster
+    def add_comparison(self, plan: ComparisonPlan, comparison: Comparison) -> None:
+        cluster = comparison.tested.cluster
         self.histories += 1
         self.operations += len(plan.commands)
         self.messages += cluster.network.traffic.messages
@@ -127,7 +127,7 @@ class Totals:
         self.pairs.update(other.pairs)
         self.events.update(other.events)
         self.verdicts.update(other.verdicts)
-        self.of_small.update(other.of_small)
+        self.small_verdicts.update(other.small_verdicts)
         self.trace ^= other.trace
 
 
@@ -174,8 +174,8 @@ def run_all(order: Order, tell: Callable[[str], None]) -> Result:
 
     :param tell: called with lines of progress.
     """
-    _settle()
-    began = told = time.monotonic()
+    _prepare_process()
+    began = reported_at = time.monotonic()
     result = Result()
     with _interruptible(tell) as interrupted:
         for totals, broken in _outcomes(order):
@@ -183,8 +183,8 @@ def run_all(order: Order, tell: Callable[[str], None]) -> Result:
             result.broken += broken
             now = time.monotonic()
             result.seconds = now - began
-            if now - told >= TELL_S:
-                told = now
+            if now - reported_at >= PROGRESS_EVERY_S:
+                reported_at = now
                 rate = result.totals.histories / result.seconds
                 tell(f"{result.totals.histories:,} histories, {rate:.0f} a second")
             for one in broken:
@@ -254,7 +254,7 @@ def _outcomes(order: Order) -> Iterator[tuple[Totals, list[Broken]]]:
             yield run_seeds(seeds, order)
         return
     context = multiprocessing.get_context("spawn")
-    with ProcessPoolExecutor(order.jobs, context, initializer=begin) as pool:
+    with ProcessPoolExecutor(order.jobs, context, initializer=init_worker) as pool:
         batches = _batches(order)
         under_way: set[Future[tuple[Totals, list[Broken]]]] = set()
         try:
@@ -270,12 +270,12 @@ def _outcomes(order: Order) -> Iterator[tuple[Totals, list[Broken]]]:
             pool.shutdown(wait=True, cancel_futures=True)
 
 
-def begin() -> None:
+def init_worker() -> None:
     """Initialize a worker process: it ignores Ctrl-C, and ends when its parent ends."""
     # Ctrl-C reaches all processes of the terminal; the first one decides when to stop.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, _terminate)
-    _settle()
+    _prepare_process()
     parent = multiprocessing.parent_process()
     assert parent is not None
 
@@ -286,7 +286,7 @@ def begin() -> None:
     threading.Thread(target=end, daemon=True).start()
 
 
-def _settle() -> None:
+def _prepare_process() -> None:
     """Discard log events, and exempt the existing objects from garbage collection."""
     # Until logging begins, Twisted keeps each event, and so its node and open files.
     globalLogBeginner.beginLoggingTo([], redirectStandardIO=False)
@@ -313,22 +313,22 @@ def run_seeds(seeds: Iterable[int], order: Order) -> tuple[Totals, list[Broken]]
         plan = plan_of(seed, order)
         try:
             if isinstance(plan, Plan):
-                totals.take(plan, run(plan))
+                totals.add(plan, run(plan))
             else:
-                totals.take_comparison(plan, compare(plan))
+                totals.add_comparison(plan, compare(plan))
         except Exception as error:
-            broken.append(Broken(plan, _kind(error), _words(error)))
+            broken.append(Broken(plan, _checker_of(error), _message_of(error)))
             if not order.keeps_going:
                 break
     gc.collect()
     return totals, broken
 
 
-def _kind(error: Exception) -> str:
+def _checker_of(error: Exception) -> str:
     return error.checker if isinstance(error, Violation) else type(error).__name__
 
 
-def _words(error: Exception) -> str:
+def _message_of(error: Exception) -> str:
     if isinstance(error, AssertionError):
         return str(error)
     return "".join(traceback.format_exception(error))
@@ -353,5 +353,5 @@ def explain(broken: Broken) -> tuple[Broken, list[str]]:
         else:
             compare(plan := shrink_comparison(plan), observe)
     except Exception as error:
-        what = _words(error)
+        what = _message_of(error)
     return Broken(plan, broken.checker, what), trace

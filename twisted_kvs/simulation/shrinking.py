@@ -97,19 +97,19 @@ def _simpler(plan: Plan) -> Iterator[Callable[[Plan], Plan]]:
     for nodes in range(2, plan.nodes):
         yield partial(_smaller, nodes=nodes)
     forms = {one.name: one for one in SMALL_FORMS} | every_form((*FAULTS, DESTRUCTIVE))
-    for place, (name, *arguments) in enumerate(plan.history):
+    for index, (name, *arguments) in enumerate(plan.history):
         known = forms.get(str(name))
         simplest = [values[0] for values in known.arguments] if known else []
         for which in range(min(len(arguments), len(simplest))):
-            yield partial(_with, place=place, which=which + 1, to=simplest[which])
+            yield partial(_with, index=index, which=which + 1, to=simplest[which])
 
 
 def _smaller(plan: Plan, *, nodes: int) -> Plan:
     return replace(plan, nodes=min(nodes, plan.nodes), k=min(plan.k, nodes))
 
 
-def _with(plan: Plan, *, place: int, which: int, to: object) -> Plan:
-    op = list(plan.history[place])
+def _with(plan: Plan, *, index: int, which: int, to: object) -> Plan:
+    op = list(plan.history[index])
     op[which] = to
-    history = (*plan.history[:place], tuple(op), *plan.history[place + 1 :])
+    history = (*plan.history[:index], tuple(op), *plan.history[index + 1 :])
     return replace(plan, history=history)

@@ -46,7 +46,7 @@ _AT_NODE = (
     *["crash", "restart", "stop"] * 2,
     *("slow-disk", "stall", "pause", "lost-disk", "removal"),
 )
-_AT_LINKS = ("partition", "deaf", "mute") * 16
+_AT_NETWORK = ("partition", "deaf", "mute") * 16
 _MILD, _MILD_SHARE = ("full-disk", "stop", "slow-disk"), 0.25
 """These excuse the least, so some histories have no others."""
 _SHAPES = (2, 2), (2, 2), (3, 3), (3, 3), (3, 2)
@@ -69,7 +69,7 @@ class Feature(NamedTuple):
     commits: int = 3
     """About how many commits a command causes; it sends twice as many messages.  A
     command with more than three has several clients, so an episode has only one."""
-    episodes: int = 6
+    rounds_max: int = 6
     """The most in a history; fewer if the commands take long."""
     weight: int = 1
     knobs: Knobs = ()
@@ -104,29 +104,31 @@ _JOBS = *_at_all("work_queue"), *_at_node("produce", "clear_queue")
 FEATURES: Mapping[str, Feature] = {
     "plain values": Feature(PLAIN, _HTTP, weight=5),
     "large values": Feature(
-        PLAIN, (_PADDED, *_http("get", "delete")), episodes=3, knobs=LARGE_VALUES
+        PLAIN, (_PADDED, *_http("get", "delete")), rounds_max=3, knobs=LARGE_VALUES
     ),
     "strings and TTLs": _races(PLAIN, "strings", weight=4),
     "bitmaps": _races(PLAIN, "bits"),
     "scripts": _races(PLAIN, "scripts"),
-    "long steps": Feature(PLAIN, _STEPS, commits=12, episodes=2),
-    "functions": Feature(PLAIN, _at_node("use_functions"), episodes=4),
-    "CRDTs": Feature(MERGING, _at_node("change_crdt"), episodes=4, weight=4),
+    "long steps": Feature(PLAIN, _STEPS, commits=12, rounds_max=2),
+    "functions": Feature(PLAIN, _at_node("use_functions"), rounds_max=4),
+    "CRDTs": Feature(MERGING, _at_node("change_crdt"), rounds_max=4, weight=4),
     "counters in order": _races(MERGING, "counters"),
     "sets in order": _races(MERGING, "sets"),
     "HyperLogLogs and ids": Feature(
-        MERGING, _at_all("count_distinct", "take_ids"), commits=6, episodes=3
+        MERGING, _at_all("count_distinct", "take_ids"), commits=6, rounds_max=3
     ),
-    "job queues": Feature(QUEUES, _JOBS, commits=8, episodes=3, weight=2),
-    "lists": Feature(QUEUES, _at_node("edit_list", "read_then_trim"), 8, episodes=2),
-    "streams": Feature(QUEUES, _at_node("work_stream"), commits=12, episodes=1),
+    "job queues": Feature(QUEUES, _JOBS, commits=8, rounds_max=3, weight=2),
+    "lists": Feature(QUEUES, _at_node("edit_list", "read_then_trim"), 8, rounds_max=2),
+    "streams": Feature(QUEUES, _at_node("work_stream"), commits=12, rounds_max=1),
     "evicted values": Feature(EVICTIONS, (_EVICT, *_http("put", "put", "get"))),
     "evicted CRDTs": Feature(
-        EVICTIONS, (_EVICT, *_at_node("change_crdt") * 6), episodes=3
+        EVICTIONS, (_EVICT, *_at_node("change_crdt") * 6), rounds_max=3
     ),
-    "sites": Feature(SITES, (*_HTTP, *_races(SITES, "counters").commands), episodes=3),
-    "majority keys": Feature(MAJORITY, (form("advance", (20, 200)),), 8, episodes=2),
-    "early answers": Feature(EARLY, _at_all("witness"), commits=4, episodes=2),
+    "sites": Feature(
+        SITES, (*_HTTP, *_races(SITES, "counters").commands), rounds_max=3
+    ),
+    "majority keys": Feature(MAJORITY, (form("advance", (20, 200)),), 8, rounds_max=2),
+    "early answers": Feature(EARLY, _at_all("witness"), commits=4, rounds_max=2),
 }
 SMALL_FORMS = [one for feature in FEATURES.values() for one in feature.commands]
 
@@ -142,8 +144,8 @@ def draw_small(
     """
     rng = Random(f"small {seed}")
     given = set(modes) - {EARLY.name}
-    able = [one for one in FEATURES.values() if not given or one.mode.name in given]
-    [feature] = rng.choices(able, [one.weight for one in able])
+    features = [one for one in FEATURES.values() if not given or one.mode.name in given]
+    [feature] = rng.choices(features, [one.weight for one in features])
     mode, (nodes, k) = feature.mode, rng.choice(_SHAPES)
     is_early = rng.random() < EARLY_SHARE and not modes
     is_early |= mode is EARLY or EARLY.name in modes
@@ -156,8 +158,8 @@ def draw_small(
     history += [("watch", reader, rng.choice(NODE), True) for reader in CLIENT]
     history += [one.draw(rng) for one in mode.opening if mode is MAJORITY]
     history += *_commands(rng, feature), ("advance", 50)
-    for _ in range(rng.randint((feature.episodes + 1) // 2, feature.episodes)):
-        history += _episode(rng, feature, strikes, rng.choice(events))
+    for _ in range(rng.randint((feature.rounds_max + 1) // 2, feature.rounds_max)):
+        history += _round(rng, feature, strikes, rng.choice(events))
     plan = Plan(
         seed=seed,
         modes=(SMALL_HISTORY, *[mode.name] * (mode is MAJORITY)),
@@ -182,7 +184,7 @@ def _draw_strikes(
     at_node = (*_AT_NODE, *["power-cut"] * 4 * is_early)
     is_mild = rng.random() < _MILD_SHARE
     strikes: list[str] = []
-    for hows in (_MILD, _MILD) if is_mild else (at_node, (*at_node, *_AT_LINKS)):
+    for hows in (_MILD, _MILD) if is_mild else (at_node, (*at_node, *_AT_NETWORK)):
         left = [how for how in hows if STRIKES[how] in allowed and how not in strikes]
         strikes += [rng.choice(left)] if left else []
     return strikes
@@ -193,17 +195,17 @@ def _commands(rng: Random, feature: Feature) -> list[Op]:
     return drawn(rng, feature.commands, count)
 
 
-def _episode(rng: Random, feature: Feature, strikes: list[str], event: str) -> list[Op]:
+def _round(rng: Random, feature: Feature, strikes: list[str], event: str) -> list[Op]:
     most = {"commit": feature.commits, "message": 2 * feature.commits}.get(event, 2)
     # The first commits and messages matter most, and some commands have few.
     nth, offset = rng.randint(1, rng.randint(1, most)), rng.choice((0, 0, 0, 1, 2))
-    episode: list[Op] = []
+    ops: list[Op] = []
     for how in rng.sample(strikes, min(len(strikes), rng.choice((1, 2, 2)))):
         lasts_ms = rng.choice(_STALLS_MS if how == "stall" else _LASTS_MS)
-        episode.append(("ambush", event, nth, how, lasts_ms, offset))
+        ops.append(("ambush", event, nth, how, lasts_ms, offset))
         nth += rng.choice((0, 0, 1, 2)) * (event != "journal")
-    episode += _commands(rng, feature)
+    ops += _commands(rng, feature)
     if feature.commits <= 3 and rng.random() < 0.5:
-        episode += _GAP.draw(rng), *_commands(rng, feature)
-    episode += _RECOVER.draw(rng), _WATCH.draw(rng)
-    return episode + [("deliver_late",)] * (rng.random() < 0.2)
+        ops += _GAP.draw(rng), *_commands(rng, feature)
+    ops += _RECOVER.draw(rng), _WATCH.draw(rng)
+    return ops + [("deliver_late",)] * (rng.random() < 0.2)

@@ -31,7 +31,7 @@ from .world.sites import Sites
 
 DISK_S = (0.0002, 0.003)
 """Shortest and longest time of a commit in a healthy cluster."""
-LOOK_S = 0.25
+POLL_S = 0.25
 """Seconds between two looks at a cluster that is to settle."""
 OPERATIONS: dict[str, Callable[..., Any]] = {}
 """The methods marked ``@operation``, by name."""

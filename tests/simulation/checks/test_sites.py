@@ -21,7 +21,7 @@ class LocalReplyTests(SynchronousTestCase):
     def assert_only_first_may_wait(self) -> None:
         checks, (first, second) = self.simulation.monitor.sites, self.simulation.names
         sent = self.simulation.cluster.clock.seconds() - 0.2
-        checks.look()
+        checks.on_time_step()
         checks.check_local(first, "GET", sent=sent, plain=True)
         with self.assertRaises(Violation):
             checks.check_local(second, "GET", sent=sent, plain=True)

@@ -38,7 +38,7 @@ class ComparisonTests(SynchronousTestCase):
     def test_only_the_subject_collects(self) -> None:
         """The control keeps its tombstones, and no reply needs an excuse."""
         done = compare(DELETE)
-        for one, kept in (done.subject, False), (done.control, True):
+        for one, kept in (done.tested, False), (done.control, True):
             for name in one.cluster.nodes:
                 self.assertEqual(one.cluster.disks[name].usage.tombstones > 0, kept)
         self.assertEqual({event for _, event in done.verdicts}, {None})
@@ -69,7 +69,7 @@ class ComparisonTests(SynchronousTestCase):
         )
         done = compare(ComparisonPlan(seed=1, profile=Profile.EVICTION, steps=steps))
         read = Command(0, "LRANGE", key, "0 -1")
-        self.assertEqual(done.subject.ask([read])[read], [f"{c}~" for c in "abcdef"])
+        self.assertEqual(done.tested.ask([read])[read], [f"{c}~" for c in "abcdef"])
 
     def test_some_histories_are_comparisons(self) -> None:
         """The flag makes all of them so, and another flag none."""

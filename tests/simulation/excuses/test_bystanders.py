@@ -92,6 +92,6 @@ class BystanderTests(ClusterCase):
         self.injector.pause(2, 500)
         for _ in range(10):
             self.cluster.advance(0.1)
-            log.look()
+            log.on_time_step()
         found = [log.find_for([name], NO_ANSWER, 0, 3) for name in self.names]
         self.assertEqual(found, [None, None, Cause.PAUSE])

@@ -80,7 +80,7 @@ class RefusalTests(ExcuseCase):
         with self.caught("answers", "unknown"):
             check()
         self.injector.cut(0, 2)
-        self.assertIs(check(), Cause.NEW_CUT)
+        self.assertIs(check(), Cause.CONNECTIVITY_CHANGE)
 
     def test_a_failed_commit_of_a_primary_that_stops(self) -> None:
         """Its result may be unknown; the stop of another node does not excuse that."""
@@ -94,10 +94,10 @@ class RefusalTests(ExcuseCase):
             what="SET",
         )
         self.injector.full(0, True)
-        monitor.timeline.note(Cause.STOP, self.names[2])
+        monitor.timeline.record(Cause.STOP, self.names[2])
         with self.caught("answers", "unknown"):
             check()
-        monitor.timeline.note(Cause.STOP, self.names[0])
+        monitor.timeline.record(Cause.STOP, self.names[0])
         self.assertIs(check(), Cause.FULL_DISK)
 
     def test_the_removal_of_another_node(self) -> None:
@@ -329,7 +329,9 @@ class TableTests(SynchronousTestCase):
 
     def test_small_histories_do_not_count(self) -> None:
         """Without their excused cases, this checker has judged enough."""
-        totals = replace(self.totals, of_small=Counter({("order", Event.PARTITION): 5}))
+        totals = replace(
+            self.totals, small_verdicts=Counter({("order", Event.PARTITION): 5})
+        )
         self.assertEqual(too_lenient(totals, 50), [])
 
 
@@ -346,12 +348,12 @@ class DistanceTests(ExcuseCase):
     def test_a_start_that_leaves_the_primary_alone(self) -> None:
         """A conditional write may get 504 far from the primary, but not near it."""
         for name in self.names[1:3]:
-            self.timeline.note(Cause.START, name)
+            self.timeline.record(Cause.START, name)
         check = partial(
             self.simulation.monitor.refusals.check,
             result=Unanswered("too late"),
             sent=self.timeline.now,
-            needs=Requires.DECISION | Requires.HASTE,
+            needs=Requires.DECISION | Requires.NEAR_PRIMARY,
             what="PUT",
         )
         self.assertIs(check(self.names[2]), Cause.START)
@@ -364,6 +366,6 @@ class DistanceTests(ExcuseCase):
             reply_limit_s, self.timeline, sent=self.timeline.now, plain=True
         )
         self.assertAlmostEqual(limit_s(self.names[2]), 1.9)
-        self.timeline.note(Cause.LOST_MESSAGE)
+        self.timeline.record(Cause.LOST_MESSAGE)
         self.assertAlmostEqual(limit_s(self.names[2]), 3.4)
         self.assertAlmostEqual(limit_s(self.names[0]), 1.9)

@@ -172,7 +172,7 @@ class OutdatedValueTests(ExcuseCase):
         """Here no member waits for the last writes of the removed one."""
         self.patch(Members, "leaving", lambda *_: [])
         # That checker would notice it first.
-        self.patch(StabilityChecks, "look", lambda _: None)
+        self.patch(StabilityChecks, "on_time_step", lambda _: None)
         with self.caught("merging", "shows w1+2^0"):
             self.count_while_removed("SET key number", away_s=15)
 

@@ -47,7 +47,7 @@ class JoiningTests(SynchronousTestCase):
 def _message(text: str, origin: int, sent: int, reply: object = 1) -> Message:
     """Return a message of a client of its own, whose PUBLISH takes two ticks."""
     call = RaceCall((("PUBLISH", "news", text),), False, reply, sent, sent + 2)
-    return Message(text, call, origin, client=ord(text), place=0)
+    return Message(text, call, origin, client=ord(text), number=0)
 
 
 class OrderTests(SynchronousTestCase):

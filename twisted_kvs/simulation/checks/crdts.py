@@ -45,15 +45,15 @@ from twisted_kvs.simulation.model.crdt_spec import (
     Effect,
     ModelVersion,
     Ttl,
-    demand_overtaken,
+    demand_left_out,
     ends_whole,
     is_plain,
     not_evicted,
     numbers_of,
-    replaced_cells,
+    replaced_items,
 )
 from twisted_kvs.simulation.model.crdt_ttl import (
-    Before,
+    BeforeCommands,
     allowed_ttls,
     has_expired,
     joined_siblings,
@@ -72,9 +72,9 @@ from twisted_kvs.simulation.violation import checking
 from twisted_kvs.simulation.world.cluster import Process
 from twisted_kvs.simulation.world.redis_calls import renews
 
+from .applied_batch import AppliedBatch
 from .facts import Facts
-from .made import Made
-from .pages import PageChecks, is_in, paging_of, trees_in, versions_of
+from .pages import PageChecks, is_in_pages, paging_of, trees_in, versions_of
 
 KEYS = COUNTER, HASH, SET, ZSET = "m.counter", "m.hash", "m.set", "m.zset"
 """One key of each type, which is compared with the model."""
@@ -97,10 +97,10 @@ class CrdtChecks:
         facts.oracle.merging.update(KEYS, RACED_KEYS, RACED_SETS, [DISTINCT])
         self._entries: dict[Dot, ModelVersion] = {}
         self._stable: dict[Process, VersionVector] = {}
-        self._settled: set[ModelVersion] = set()
+        self._ever_stable: set[ModelVersion] = set()
         """The versions that any node has taken for stable.  Their history may be
         dropped, so a later write of a node that lacks them may not join exactly."""
-        self._ahead: set[Actor] = set()
+        self._raised_actors: set[Actor] = set()
         """The actors that have written to a CRDT with many writers, which may have
         raised their timestamps to another node's clock (R34)."""
         self._judged: set[tuple[object, ...]] = set()
@@ -108,87 +108,101 @@ class CrdtChecks:
         """The versions that each command has made, to check that an increment counted
         as often as its reply allows."""
 
-    def made(self, made: Made, dot: Dot, run: list[Words], *, by_redis: bool) -> None:
+    def minted(
+        self, applied: AppliedBatch, dot: Dot, commands: list[Words], *, by_redis: bool
+    ) -> None:
         """
         Model a new version, and check its timestamp and TTL.
 
-        :param run: the commands that have made the version.
+        :param commands: the commands that have made the version.
         :param by_redis: False if they stand for another kind of write.
         """
         write = self._oracle.writes[dot]
-        process, siblings = made.process, made.before[write.key]
-        now, stamps = made.wall_us, [old.ts for old in siblings]
+        process, siblings = applied.process, applied.before[write.key]
+        now, stamps = applied.wall_us, [old.ts for old in siblings]
         # The renewal of a key that is read changes nothing, not even the TTL (R45).
-        sent, run = run, [words for words in run if words[0] != "KVS.KEEP"]
-        kept = (sent != run or any(map(renews, run))) and write.ts in stamps
+        sent, commands = (
+            commands,
+            [words for words in commands if words[0] != "KVS.KEEP"],
+        )
+        kept = (sent != commands or any(map(renews, commands))) and write.ts in stamps
         kept = kept or dot in self._oracle.evictions
         raised = is_plain(write) and write.ts - 1 in stamps
-        assert kept or raised or write.ts == made.ts, f"{write} was made at {made.ts}"
+        assert kept or raised or write.ts == applied.ts, (
+            f"{write} was made at {applied.ts}"
+        )
         if self._has_many_writers(self._oracle.by_key[write.key]):
-            self._ahead.update(both_actors(write.actor))
+            self._raised_actors.update(both_actors(write.actor))
         if write.key not in KEYS:
             return
-        entry = self._new_entry(process, write, now)
-        taken, entry.left_out = self._joined(siblings)
-        for old in taken:
-            entry.take(old)
-        had, known = set(entry.added), self._known(write.key, made.vv, but=write)
+        model = self._new_model(process, write, now)
+        included, model.left_out = self._joined(siblings)
+        for old in included:
+            model.include(old)
+        had, known = set(model.added), self._known(write.key, applied.vv, but=write)
         bounds = self.bounds(known, siblings)
-        entry.added |= self._revived(known, siblings)[1] & bounds.may
-        entry.unsure |= (entry.added & bounds.may) - bounds.must
-        lacked, paging = self._lacked(known, siblings), paging_of(visible(siblings))
+        model.added |= self._revived(known, siblings)[1] & bounds.may
+        model.unsure |= (model.added & bounds.may) - bounds.must
+        lacked, paging = (
+            self._in_missing_pages(known, siblings),
+            paging_of(visible(siblings)),
+        )
         # A command cannot replace what is in a page that its node lacks.
-        entry.unsure |= {
-            e for e in lacked if e.cell in replaced_cells(run)
-        } & entry.live
+        model.unsure |= {
+            e for e in lacked if e.item in replaced_items(commands)
+        } & model.live
         bounds = Bounds(bounds.must - lacked, bounds.may | lacked)
         ttls = self._demand_ttl(siblings, known, bounds)
         if has_expired(ttls, now):
-            entry.remove()
-            entry.uncounted |= entry.added if paging else set()
+            model.remove()
+            model.uncounted |= model.added if paging else set()
             bounds, paging = Bounds(set(), set()), None
-        for words in run:
+        for words in commands:
             if paging and words[0] == "DEL":
-                entry.uncounted |= lacked if by_redis else entry.added
-            for old in entry.evicted if words[0] == "DEL" else ():
-                entry.uncounted |= old.added if is_paged(old.write.value) else set()
-            entry.run(words)
+                model.uncounted |= lacked if by_redis else model.added
+            for old in model.evicted if words[0] == "DEL" else ():
+                model.uncounted |= old.added if is_paged(old.write.value) else set()
+            model.run(words)
             self.executions.setdefault(words, []).append((process, write))
-        if ends_whole(run):
+        if ends_whole(commands):
             # SET and DEL also replace what the client knows and the node lacks.
             for other in self._known(write.key, write.past, but=write):
                 if other not in known:
-                    entry.unsure |= self._excuse(other.added - had, Event.PARTITION)
-                    entry.undone |= other.removed - entry.removed
-        joined = joined_siblings(taken)
+                    model.unsure |= self._excuse(other.added - had, Event.PARTITION)
+                    model.undone |= other.removed - model.removed
+        joined = joined_siblings(included)
         if all(is_plain(one.write) for one in joined):
             # A plain value does not record whether it ever had a TTL.
             ttls = {ttl if ttl.expires else NO_TTL for ttl in ttls}
-        entry.ttls_seen = entry.ttls_seen.union(*[one.ttls_seen for one in joined])
-        keeps_head = not made.had_all or bool(paging and paging.is_partial)
-        before = Before(ttls, bounds, keeps_head and is_paged(write.value))
-        self._take_ttl(entry, ttls_after(run, before, write, now))
-        self._add(entry)
+        model.ttls_seen = model.ttls_seen.union(*[one.ttls_seen for one in joined])
+        keeps_head = not applied.had_all or bool(paging and paging.is_partial)
+        before = BeforeCommands(ttls, bounds, keeps_head and is_paged(write.value))
+        self._check_new_ttl(model, ttls_after(commands, before, write, now))
+        self._add(model)
         self._events["merged"] += len(siblings) > 1
 
-    def _new_entry(self, process: Process, write: Write, now: int) -> ModelVersion:
-        entry = ModelVersion(write, latest_us=self._cluster.latest_us[process.name])
-        entry.is_behind = now < self._oracle.latest_us() - TIE_US
-        if write.actor in self._ahead:
-            entry.latest_us = self._oracle.latest_us()
+    def _new_model(self, process: Process, write: Write, now: int) -> ModelVersion:
+        model = ModelVersion(write, latest_us=self._cluster.latest_us[process.name])
+        model.is_behind = now < self._oracle.latest_us() - TIE_US
+        if write.actor in self._raised_actors:
+            model.latest_us = self._oracle.latest_us()
         if write.key == COUNTER and write.expires != EMPTIED and not is_plain(write):
-            entry.has_strict_ttl = True
-        return entry
+            model.has_strict_ttl = True
+        return model
 
     def answered(
-        self, made: Made, key: str, answered: Sequence[tuple[Words, object]]
+        self, applied: AppliedBatch, key: str, answered: Sequence[tuple[Words, object]]
     ) -> None:
         """Check the replies to commands against what they have found."""
-        read, siblings, vv = made.found, made.found(key), made.vv
-        shown = visible(siblings, wall_us=made.wall_us)
+        read, siblings, vv = (
+            applied.siblings_before,
+            applied.siblings_before(key),
+            applied.vv,
+        )
+        shown = visible(siblings, wall_us=applied.wall_us)
         before = numbers_of(self._pages.whole(shown, read))
         # The key exists, although the node may see none of its items.
-        is_open = not before and self._lacked(self._known(key, vv), siblings)
+        is_open = not before and self._in_missing_pages(self._known(key, vv), siblings)
         if self._verdicts.judges(
             "merging: replies", Event.PARTITION if is_open else None
         ):
@@ -196,34 +210,34 @@ class CrdtChecks:
 
     def evicted(self, dot: Dot, before: Antichain) -> None:
         """Model an eviction: it has seen no effect, and so removes none (R45)."""
-        entry = self._entry(dot)
-        entry.is_eviction = True
+        model = self._model_of(dot)
+        model.is_eviction = True
         for old in self._joined(before)[0] if has_crdt(before) else ():
-            entry.evicted |= {old, *old.evicted}
+            model.evicted |= {old, *old.evicted}
 
     def _joined(
         self, siblings: Sequence[Version | Write]
     ) -> tuple[list[ModelVersion], set[ModelVersion]]:
         """Return the siblings that a join takes, and the versions it leaves out."""
-        entries = [self._entry(one.dot) for one in siblings]
-        if len(entries) < 2 or not any(one.evicted for one in entries):
-            return entries, set()
-        dots = lost_to_eviction(versions_of(one.write for one in entries))
-        demand_overtaken(entries, lost := list(map(self._entry, dots)))
-        taken = [one for one in entries if one not in lost]
-        return taken, {old for one in lost for old in (one, *one.sources)}
+        models = [self._model_of(one.dot) for one in siblings]
+        if len(models) < 2 or not any(one.evicted for one in models):
+            return models, set()
+        dots = lost_to_eviction(versions_of(one.write for one in models))
+        demand_left_out(models, lost := list(map(self._model_of, dots)))
+        included = [one for one in models if one not in lost]
+        return included, {old for one in lost for old in (one, *one.sources)}
 
-    def _take_ttl(self, entry: ModelVersion, allowed: set[Ttl]) -> None:
+    def _check_new_ttl(self, model: ModelVersion, allowed: set[Ttl]) -> None:
         """Check that a new version has an allowed TTL, and record those that match."""
-        write = entry.write
+        write = model.write
         if write.value is None or write.expires == EMPTIED:
             return
-        entry.ttls = {ttl for ttl in allowed if ttl.expires == write.expires}
-        assert entry.ttls, f"{write} must have a TTL of {allowed}"
+        model.ttls = {ttl for ttl in allowed if ttl.expires == write.expires}
+        assert model.ttls, f"{write} must have a TTL of {allowed}"
         if is_plain(write):
-            entry.ttls, entry.ttls_seen = {plain_ttl(write)}, set()
-        if len(entry.ttls) == 1:
-            entry.ttls_seen |= entry.ttls
+            model.ttls, model.ttls_seen = {plain_ttl(write)}, set()
+        if len(model.ttls) == 1:
+            model.ttls_seen |= model.ttls
 
     def _demand_ttl(
         self, siblings: Antichain, known: Sequence[ModelVersion], bounds: Bounds
@@ -251,10 +265,10 @@ class CrdtChecks:
     ) -> set[Ttl]:
         joins = known if len(siblings) > 1 else ()
         ignored = {one.write for one in joins if self._may_be_ignored(one, known)}
-        entries, _ = self._joined(siblings)
+        models, _ = self._joined(siblings)
         may_fold = self._has_many_writers(one.write for one in joins)
-        lingering = self._lingering(entries)
-        return allowed_ttls(entries, bounds, ignored, lingering, may_fold=may_fold)
+        lingering = self._lingering(models)
+        return allowed_ttls(models, bounds, ignored, lingering, may_fold=may_fold)
 
     def _lingering(self, siblings: Sequence[ModelVersion]) -> list[ModelVersion]:
         """
@@ -297,24 +311,24 @@ class CrdtChecks:
                     writers.add((both_actors(write.actor), "second"))
         return len(writers) > self._cluster.settings.writers_kept
 
-    def _add(self, entry: ModelVersion) -> None:
-        entry.passed_us = self._oracle.latest_us()
-        entry.missed |= {e for e in self._settled if e.write.key == entry.write.key}
-        self._entries[entry.write.dot] = entry
+    def _add(self, model: ModelVersion) -> None:
+        model.passed_us = self._oracle.latest_us()
+        model.missed |= {e for e in self._ever_stable if e.write.key == model.write.key}
+        self._entries[model.write.dot] = model
 
-    def _entry(self, dot: Dot) -> ModelVersion:
+    def _model_of(self, dot: Dot) -> ModelVersion:
         """Return a version's entry; make it now if no command has, as for a seal."""
         if dot not in self._entries:
             write = self._oracle.writes[dot]
-            entry = ModelVersion(write)
+            model = ModelVersion(write)
             if write.ts < 0:
                 sealed = self._oracle.live(write.key, earlier_than(write))
-                _, entry.left_out = self._joined(sealed)
+                _, model.left_out = self._joined(sealed)
                 expired = self._expired_under(write)
-                entry.unsure |= self._excuse(expired, Event.PARTITION)
+                model.unsure |= self._excuse(expired, Event.PARTITION)
             elif is_plain(write) and write.value is not None:
-                entry.ttls = entry.ttls_seen = {plain_ttl(write)}
-            self._add(entry)
+                model.ttls = model.ttls_seen = {plain_ttl(write)}
+            self._add(model)
         return self._entries[dot]
 
     def _expired_under(self, seal: Write) -> set[Effect]:
@@ -325,9 +339,9 @@ class CrdtChecks:
         ttls = self._allowed_ttls(live, known, self.bounds(known, live))
         return {
             effect
-            for entry in [self._entry(one.dot) for one in live]
-            if has_expired(ttls | entry.ttls, now_us)
-            for effect in entry.live
+            for model in [self._model_of(one.dot) for one in live]
+            if has_expired(ttls | model.ttls, now_us)
+            for effect in model.live
         }
 
     def _known(
@@ -335,7 +349,7 @@ class CrdtChecks:
     ) -> list[ModelVersion]:
         writes = self._oracle.by_key.get(key, ())
         return [
-            self._entry(w.dot) for w in writes if covered(w, vector) and w is not but
+            self._model_of(w.dot) for w in writes if covered(w, vector) and w is not but
         ]
 
     def bounds(
@@ -347,20 +361,20 @@ class CrdtChecks:
         :param known: the versions of the key that the node's version vector covers.
         """
         # A version may come after a compacted removal that has not arrived yet.
-        past = joined(*[entry.write.past for entry in known])
+        past = joined(*[model.write.past for model in known])
         named = self._known(known[0].write.key, past) if known else []
         missing = [other for other in named if other not in known]
         evictions = [one for one in (*known, *missing) if one.is_eviction]
         gone, revived = self._revived(known, siblings)
         known, missing = not_evicted(known, evictions), not_evicted(missing, evictions)
-        taken, left_out = self._joined(siblings)
+        included, left_out = self._joined(siblings)
         left_out = left_out.union(*[one.left_out for one in (*known, *missing)])
-        known = [one for one in known if one in taken or one not in left_out]
+        known = [one for one in known if one in included or one not in left_out]
         live, removed, unsure = set[Effect](), set[Effect](), set[Effect]()
-        for entry in known:
-            live |= entry.added
-            removed |= entry.removed
-            unsure |= entry.unsure
+        for model in known:
+            live |= model.added
+            removed |= model.removed
+            unsure |= model.unsure
         unsure |= self._excuse(gone | (revived - live), Event.PARTITION)
         live |= revived
         for other in missing:
@@ -368,7 +382,10 @@ class CrdtChecks:
         for event, (lost, back) in (
             (Event.CLOCK_ERROR, self._outranked(known)),
             (Event.CLOCK_ERROR, self._too_late(known, [*known, *missing])),
-            (Event.PARTITION, (self._ended(siblings), self._undone(known, siblings))),
+            (
+                Event.PARTITION,
+                (self._expired_effects(siblings), self._undone(known, siblings)),
+            ),
         ):
             unsure |= self._excuse(lost | back, event)
             removed -= back
@@ -382,13 +399,13 @@ class CrdtChecks:
         Return the increments in pages that may count again: their removal has kept no
         totals, and their process has gone on with the cell unaware of it.
         """
-        left = {e for entry in known for e in entry.uncounted if e.counts} - live
+        left = {e for model in known for e in model.uncounted if e.counts} - live
         back, going_on = set[Effect](), [e for e in live if e.counts]
         while left and going_on:
             later = going_on.pop()
             actors = both_actors(later.origin.actor)
-            if (entry := self._entries.get(later.origin.dot)) is not None:
-                found = {e for e in left & entry.live if e.cell == later.cell}
+            if (model := self._entries.get(later.origin.dot)) is not None:
+                found = {e for e in left & model.live if e.item == later.item}
                 found = {e for e in found if e.origin.actor in actors}
                 back, left, going_on = back | found, left - found, [*going_on, *found]
         return back
@@ -410,27 +427,27 @@ class CrdtChecks:
                     gone, added = gone | one.removed | one.unsure, added | one.added
         return gone, added
 
-    def _lacked(
+    def _in_missing_pages(
         self, known: Sequence[ModelVersion], siblings: Sequence[Version | Write]
     ) -> set[Effect]:
         """
         Return the effects of the cells in pages that a node lacks, although it has a
         later head.  Until those arrive, each of the effects may count or not.
         """
-        heads = [self._entry(one.dot) for one in siblings if is_paged(one.value)]
+        heads = [self._model_of(one.dot) for one in siblings if is_paged(one.value)]
         missing = {source for one in heads for source in one.sources}.difference(known)
-        places = [p for one in missing for p in self._pages.written_with(one.write)]
-        effects = {e for one in (*known, *missing) if places for e in one.added}
-        lacked = {effect for effect in effects if is_in(effect.cell, places)}
+        addresses = [p for one in missing for p in self._pages.written_with(one.write)]
+        effects = {e for one in (*known, *missing) if addresses for e in one.added}
+        lacked = {effect for effect in effects if is_in_pages(effect.item, addresses)}
         return self._excuse(lacked, Event.PARTITION)
 
-    def _ended(self, siblings: Sequence[Version | Write]) -> set[Effect]:
+    def _expired_effects(self, siblings: Sequence[Version | Write]) -> set[Effect]:
         """Return the effects of each sibling that had expired when another was made."""
-        entries = [self._entry(one.dot) for one in siblings]
+        models = [self._model_of(one.dot) for one in siblings]
         return {
             effect
-            for one in entries
-            if any(has_expired(one.ttls, e.passed_us) for e in entries if e is not one)
+            for one in models
+            if any(has_expired(one.ttls, e.passed_us) for e in models if e is not one)
             for effect in one.live
         }
 
@@ -444,12 +461,12 @@ class CrdtChecks:
         had not received it: then one sibling still contains them, and none records
         their removal.
         """
-        undone = {effect for entry in known for effect in entry.undone}
+        undone = {effect for model in known for effect in model.undone}
         if not undone:
             return undone
-        entries = [self._entry(one.dot) for one in siblings]
-        contained = {effect for entry in entries for effect in entry.live}
-        return (undone & contained).difference(*[entry.removed for entry in entries])
+        models = [self._model_of(one.dot) for one in siblings]
+        contained = {effect for model in models for effect in model.live}
+        return (undone & contained).difference(*[model.removed for model in models])
 
     def _outranked(
         self, known: Sequence[ModelVersion]
@@ -459,17 +476,17 @@ class CrdtChecks:
         they may show again (R5).
         """
         lost, back = set[Effect](), set[Effect]()
-        seen = {old for entry in known for old in (entry, *entry.sources)}
-        plain = [entry for entry in seen if is_plain(entry.write)]
-        values = {e for entry in known for e in entry.added if is_plain(e.origin)}
-        for entry in plain:
-            for effect in values - entry.live:
-                if effect.origin.ts <= entry.write.ts:
+        seen = {old for model in known for old in (model, *model.sources)}
+        plain = [model for model in seen if is_plain(model.write)]
+        values = {e for model in known for e in model.added if is_plain(e.origin)}
+        for model in plain:
+            for effect in values - model.live:
+                if effect.origin.ts <= model.write.ts:
                     lost.add(effect)
-                elif effect in entry.removed and any(
+                elif effect in model.removed and any(
                     effect in other.live
                     and other.write is not effect.origin
-                    and not after(entry.write, other.write)
+                    and not after(model.write, other.write)
                     for other in known
                 ):
                     back.add(effect)
@@ -485,23 +502,23 @@ class CrdtChecks:
         :param named: the versions in ``known``, and those in their pasts.
         """
         lost, back = set[Effect](), set[Effect]()
-        for entry in known:
-            if self._may_be_ignored(entry, named):
-                lost |= {e for e in entry.added if e.origin is entry.write}
-                missed = entry.missed.intersection(known)
-                back |= {e for o in missed for e in o.live & entry.removed}
+        for model in known:
+            if self._may_be_ignored(model, named):
+                lost |= {e for e in model.added if e.origin is model.write}
+                missed = model.missed.intersection(known)
+                back |= {e for o in missed for e in o.live & model.removed}
         return lost, back
 
     def _may_be_ignored(
-        self, entry: ModelVersion, named: Sequence[ModelVersion]
+        self, model: ModelVersion, named: Sequence[ModelVersion]
     ) -> bool:
         """That takes many writers, and a node whose clock was set back (R34)."""
-        name = actor_name(entry.write.actor)
-        if not (entry.is_behind and name in self._cluster.set_back):
+        name = actor_name(model.write.actor)
+        if not (model.is_behind and name in self._cluster.set_back):
             return False
-        return self._has_many_writers(o.write for o in entry.missed.intersection(named))
+        return self._has_many_writers(o.write for o in model.missed.intersection(named))
 
-    def look(self, changed: Iterable[Replica]) -> None:
+    def on_time_step(self, changed: Iterable[Replica]) -> None:
         """Check the CRDTs of the replicas that have changed in this step."""
         if not self._entries:
             return
@@ -509,21 +526,21 @@ class CrdtChecks:
             stable = process.node.replica.editor.stable
             if stable != self._stable.get(process):
                 self._stable[process] = stable
-                self._settle(process, stable)
+                self._record_stable(process, stable)
         with checking("merging"):
             for replica in changed:
                 for key in KEYS:
                     self._judge(replica, key)
 
-    def _settle(self, process: Process, stable: VersionVector) -> None:
+    def _record_stable(self, process: Process, stable: VersionVector) -> None:
         """Record the versions that are stable at a node, and those that it lacks."""
         state = process.node.replica.applied
         for key in KEYS if stable else ():
-            settled = self._known(key, stable)
-            self._settled.update(settled)
+            versions = self._known(key, stable)
+            self._ever_stable.update(versions)
             for write in self._oracle.by_key.get(key, ()):
                 if not covered(write, state.vv):
-                    self._entry(write.dot).missed.update(settled)
+                    self._model_of(write.dot).missed.update(versions)
 
     def _judge(self, replica: Replica, key: str) -> None:
         state, siblings = replica.applied, replica.antichains.applied(key)
@@ -534,7 +551,7 @@ class CrdtChecks:
             return
         self._judged.add(seen)
         shown, bounds = visible(siblings), self.bounds(known, siblings)
-        lacked = self._lacked(known, siblings)
+        lacked = self._in_missing_pages(known, siblings)
         bounds = Bounds(bounds.must - lacked, bounds.may | lacked)
         self._events["head without its pages"] += bool(lacked)
         # The bounds hold also if they leave some effects open.

@@ -27,9 +27,9 @@ class Message:
     """The boot id of the process at which it is published; subscribers must agree on
     the order of one process's messages."""
     client: int
-    place: int
+    number: int
     """Its number among the messages of its client."""
-    note: str | None = None
+    key: str | None = None
     """The key, if any, that its client has set to its text before publishing.
     Subscribers must see that write."""
     is_awaited: bool = False
@@ -51,7 +51,7 @@ class Message:
     def is_before(self, other: Message) -> bool:
         """Return whether every subscriber must get this message before ``other``."""
         if self.client == other.client:
-            return self.place < other.place
+            return self.number < other.number
         is_ordered = self.is_awaited or self.origin == other.origin
         return is_ordered and self.call.answered < other.call.sent
 

@@ -19,9 +19,9 @@ from twisted_kvs.simulation.model.linearizability import Words
 from twisted_kvs.simulation.violation import Violation, checking
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
 
+from .applied_batch import AppliedBatch
 from .crdts import HASH, KEYS, RACED_KEYS, SET, ZSET, CrdtChecks
 from .invariants import minted
-from .made import Made
 from .renewals import RenewalChecks
 
 
@@ -36,11 +36,11 @@ class Executions:
     _merges: CrdtChecks
     _renewals: RenewalChecks
 
-    def minted(self, made: Made) -> None:
-        process = made.process
+    def minted(self, applied: AppliedBatch) -> None:
+        process = applied.process
         written = [
             (key, one)
-            for one in made.batch.accepted
+            for one in applied.batch.accepted
             for key, _, _ in one.values
             if one.request.options.steps or key in KEYS or key in RACED_KEYS
             if not is_internal(key)
@@ -52,24 +52,24 @@ class Executions:
             for version in process.node.replica.uncommitted():
                 self._mint(version)
             for key, accepted in written if self._is_strict() else ():
-                self._check(made, key, accepted)
+                self._check(applied, key, accepted)
         except Violation as violation:
             # Not raised here: the node would answer its client with it.
             self._cluster.deaths.append(violation)
 
-    def _check(self, made: Made, key: str, accepted: Accepted) -> None:
-        before, siblings = made.before[key], made.left(key)
+    def _check(self, applied: AppliedBatch, key: str, accepted: Accepted) -> None:
+        before, siblings = applied.before[key], applied.siblings_after(key)
         answered, by_redis = commands_of(accepted, key), bool(accepted.replies)
-        run = [words for words, _ in answered if words[0] not in READS]
+        commands = [words for words, _ in answered if words[0] not in READS]
         [write] = [minted(v) for v in siblings if all(v.dot != o.dot for o in before)]
         with checking("renewals"):
-            self._renewals.executed(write, run, siblings, wall_us=made.wall_us)
+            self._renewals.executed(write, commands, siblings, wall_us=applied.wall_us)
         if key in KEYS or key in RACED_KEYS:
             with checking("merging"):
-                self._merges.made(made, write.dot, run, by_redis=by_redis)
+                self._merges.minted(applied, write.dot, commands, by_redis=by_redis)
         if key in {HASH, SET, ZSET} and by_redis:
             with checking("merging"):
-                self._merges.answered(made, key, answered)
+                self._merges.answered(applied, key, answered)
 
 
 def commands_of(accepted: Accepted, key: str) -> list[tuple[Words, object]]:
@@ -80,8 +80,8 @@ def commands_of(accepted: Accepted, key: str) -> list[tuple[Words, object]]:
     request = accepted.request
     if accepted.replies is None:
         value = next(write.value for write in request.writes if write.key == key)
-        run = ("SET", key, value.strip(b'"').decode()) if value else ("DEL", key)
-        return [(run, None)]
+        commands = ("SET", key, value.strip(b'"').decode()) if value else ("DEL", key)
+        return [(commands, None)]
     outcomes = map(unpack_reply, accepted.replies)
     return [
         ((name.decode().upper(), *[word.decode("latin-1") for word in words]), reply)

@@ -16,7 +16,7 @@ from twisted_kvs.core.causality import Dot
 from twisted_kvs.core.versions import Version
 from twisted_kvs.simulation.model.oracle import Oracle, after, covered
 
-from .sessions import Asking
+from .sessions import PendingRequest
 
 
 def is_hidden(oracle: Oracle, version: Version) -> bool:
@@ -31,12 +31,14 @@ def is_hidden(oracle: Oracle, version: Version) -> bool:
     )
 
 
-def check_hidden(oracle: Oracle, asking: Asking, winners: Sequence[Dot]) -> list[Dot]:
+def check_hidden(
+    oracle: Oracle, request: PendingRequest, winners: Sequence[Dot]
+) -> list[Dot]:
     """Check the hidden versions of a bulk load, and return their dots."""
     made: list[Dot] = []
     for won in map(oracle.writes.__getitem__, winners):
         siblings = [won]
-        for wanted in (asking.options.hidden or {}).get(won.key, ()):
+        for wanted in (request.options.hidden or {}).get(won.key, ()):
             # If the request was executed twice, there are later ones, too.
             found = [
                 write

@@ -28,7 +28,7 @@ from twisted_kvs.simulation.world.cluster import Process
 
 from .facts import Facts
 
-BEAT_S = 1.0
+FORGET_SLACK_S = 1.0
 """How much too early a node may forget a request's id: two rounds of gossip."""
 
 
@@ -47,28 +47,30 @@ class IdempotencyChecks:
         self._events, self._verdicts = facts.events, facts.verdicts
         self._ids: dict[bytes, str] = {}
         """The id of each value's request; empty if the client gave none."""
-        self._blind: set[bytes] = set()
+        self._retried_without_id: set[bytes] = set()
         """The values that were retried without an id, and so may be written twice."""
         self._first: dict[str | bytes, _Execution] = {}
         """By request id, and by written value."""
-        self._stamps: dict[bytes, set[int]] = {}
+        self._timestamps: dict[bytes, set[int]] = {}
         """The timestamps of each value; a new one may show that it ran twice."""
         self._minted: dict[int, list[Version]] = {}
         """By boot id: the versions made in this step, until they are checked."""
         self._known: dict[int, VersionVector] = {}
         """By boot id: the version vector after the last step."""
-        self._grown: dict[int, list[tuple[float, VersionVector]]] = {}
+        self._vv_history: dict[int, list[tuple[float, VersionVector]]] = {}
         """By boot id: each version vector with its time, to tell when the process
         learned of an execution."""
 
-    def sent(self, writes: tuple[Write, ...], name: str) -> None:
-        """Record that a client sends or retries a request, whose id is ``name``."""
+    def sent(self, writes: tuple[Write, ...], request_id: str) -> None:
+        """
+        Record that a client sends or retries a request, whose id is ``request_id``.
+        """
         for write in writes:
             if write.value is None:
                 continue
-            if write.value in self._ids and not name:
-                self._blind.add(write.value)
-            self._ids[write.value] = name
+            if write.value in self._ids and not request_id:
+                self._retried_without_id.add(write.value)
+            self._ids[write.value] = request_id
 
     def sent_command(self, words: Sequence[str]) -> None:
         """Record that a Redis client sends or retries a SET or MSET, without an id."""
@@ -84,13 +86,13 @@ class IdempotencyChecks:
         """Return a process's version vector at the end of the last step."""
         return self._known.get(process.boot_id, EMPTY)
 
-    def look(self, process: Process) -> None:
+    def on_time_step(self, process: Process) -> None:
         """Check the writes that a process has made in this step."""
         now, replica = self._cluster.clock.seconds(), process.node.replica
         versions = self._minted.pop(process.boot_id, ())
-        grown = self._grown.setdefault(process.boot_id, [])
-        if not grown or grown[-1][1] is not replica.applied_vv:
-            grown.append((now, replica.applied_vv))
+        vv_history = self._vv_history.setdefault(process.boot_id, [])
+        if not vv_history or vv_history[-1][1] is not replica.applied_vv:
+            vv_history.append((now, replica.applied_vv))
         if not versions:
             self._known[process.boot_id] = replica.applied_vv
             return
@@ -101,15 +103,19 @@ class IdempotencyChecks:
         heard = meet(self.known(process), replica.applied_vv)
         for version in versions:
             value = version.value
-            if value is None or value not in self._ids or value in self._blind:
+            if (
+                value is None
+                or value not in self._ids
+                or value in self._retried_without_id
+            ):
                 continue
             execution = _Execution(version.dot, now)
             first = self._first.setdefault(value, execution)
-            stamps = self._stamps.setdefault(value, set())
+            timestamps = self._timestamps.setdefault(value, set())
             # The same timestamp means a new TTL (R31).
             renews = version.dot in self._renewals
-            is_new = version.ts not in stamps and not renews
-            if stamps and is_new:
+            is_new = version.ts not in timestamps and not renews
+            if timestamps and is_new:
                 self._events["executed twice"] += 1
                 knew = covers(heard, first.dot) and self._remembers(
                     process, self._ids[value], first
@@ -122,67 +128,72 @@ class IdempotencyChecks:
                     f"{process.name} has written {value!r} as {version.dot}, and had "
                     f"heard of {first.dot}"
                 )
-            stamps.add(version.ts)
+            timestamps.add(version.ts)
         self._known[process.boot_id] = replica.applied_vv
 
-    def _may_repeat(self, name: str, first: _Execution) -> bool:
+    def _may_repeat(self, request_id: str, first: _Execution) -> bool:
         """
         Return whether a request may arrive twice: it has an id, so its client may
         retry, or a fault may have made a proxy or the network repeat it.
         """
         causes = (*STALE, Cause.DUPLICATE)
-        return bool(name or self._timeline.find(causes, since=first.at - SETTLED_S))
+        return bool(
+            request_id or self._timeline.find(causes, since=first.at - SETTLED_S)
+        )
 
     def _judges(self, remembered: bool) -> bool:
         excuse = None if remembered else Event.REPEATED_REQUEST
         return self._verdicts.judges("repeats", excuse)
 
-    def _remembers(self, process: Process, name: str, first: _Execution) -> bool:
+    def _remembers(self, process: Process, request_id: str, first: _Execution) -> bool:
         """
         Return whether a process must recognize a retry: the id has not expired, and the
         process has received the first write in a way that carries the id.
         """
         age_s = self._cluster.clock.seconds() - first.at
-        if age_s >= (CLIENTS_S if name else FORWARDED_S) - BEAT_S:
+        if age_s >= (CLIENTS_S if request_id else FORWARDED_S) - FORGET_SLACK_S:
             return False
         got_at = math.inf
-        for at, vv in reversed(self._grown.get(process.boot_id, ())):
+        for at, vv in reversed(self._vv_history.get(process.boot_id, ())):
             if not covers(vv, first.dot):
                 break
             got_at = at
         # Its source may be a process that has the write only from its disk.
-        starts = (grown[0] for grown in self._grown.values())
+        starts = (vv_history[0] for vv_history in self._vv_history.values())
         forgetful = any(at <= got_at and covers(vv, first.dot) for at, vv in starts)
         return got_at < math.inf and not forgetful
 
-    def not_executed_again(self, process: Process, name: str) -> None:
+    def not_executed_again(self, process: Process, request_id: str) -> None:
         """Count a retry that was rightly answered with its first result."""
-        if first := self._first.get(name):
+        if first := self._first.get(request_id):
             self._judges(
-                self._remembers(process, name, first) or self._all_remember(name, first)
+                self._remembers(process, request_id, first)
+                or self._all_remember(request_id, first)
             )
 
-    def _all_remember(self, name: str, first: _Execution) -> bool:
+    def _all_remember(self, request_id: str, first: _Execution) -> bool:
         return all(
             covers(self.known(process), first.dot)
-            and self._remembers(process, name, first)
+            and self._remembers(process, request_id, first)
             for process in self._cluster.processes
             if process.node.members.is_replica
         )
 
-    def check_nothing_deleted(self, name: str) -> None:
+    def check_nothing_deleted(self, request_id: str) -> None:
         """
         Check that a DELETE that got 404 had not deleted the key in an earlier try; a
         retry must get the first result while the replicas remember it.
 
-        :param name: the request's id.
+        :param request_id: the request's id.
         """
-        first = self._first.get(name)
+        first = self._first.get(request_id)
         if first is None:
             return
         # A second copy of the message may have found a value that came later.
-        packed = msgspec.msgpack.encode(name)
-        doubled = any(packed in message for message in self._cluster.network.doubled)
-        assert not self._judges(not doubled and self._all_remember(name, first)), (
-            f"{name} is answered with 404, and has deleted something: {first.dot}"
+        packed = msgspec.msgpack.encode(request_id)
+        duplicated_requests = any(
+            packed in message for message in self._cluster.network.duplicated_requests
         )
+        assert not self._judges(
+            not duplicated_requests and self._all_remember(request_id, first)
+        ), f"{request_id} is answered with 404, and has deleted something: {first.dot}"

@@ -66,15 +66,15 @@ class Invariants:
     def __init__(self, oracle: Oracle) -> None:
         """:param oracle: must be told of every write in the step that makes it."""
         self.oracle = oracle
-        self._last: dict[
+        self._last_state: dict[
             Replica, tuple[VersionVector, VersionVector, VersionVector, Frontier]
         ] = {}
         """Each replica's state at its last check, to skip an unchanged one."""
         self._checked: set[tuple[object, ...]] = set()
         """The inputs with which ``_check_state`` has run."""
-        self._shown: dict[tuple[object, ...], frozenset[Dot]] = {}
+        self._live_by_inputs: dict[tuple[object, ...], frozenset[Dot]] = {}
         """A cache of ``_check_key``, by all its inputs."""
-        self._seen: dict[tuple[object, ...], frozenset[Dot]] = {}
+        self._live_by_vv: dict[tuple[object, ...], frozenset[Dot]] = {}
         """The live versions first seen with each VV, cuts and foreign keys."""
         self._closed: set[tuple[frozenset[Dot], frozenset[str]]] = set()
 
@@ -88,7 +88,7 @@ class Invariants:
         # Identity tells whether something has changed: vectors and frontiers are
         # replaced, never modified, and live versions change only together with VV or
         # with a commit.
-        last = self._last.get(replica)
+        last = self._last_state.get(replica)
         if last is not None:
             vv, clock, floor, durable = last
             if (
@@ -98,7 +98,7 @@ class Invariants:
                 and floor is replica._floor
             ):
                 return False
-        self._last[replica] = (
+        self._last_state[replica] = (
             replica._vv,
             replica._clock,
             replica._floor,
@@ -152,15 +152,17 @@ class Invariants:
             writes = self.oracle.by_key[key]
             # All that the check of a key depends on.  Most keys are in a state that was
             # checked before, here or at another replica.
-            there = [get(write.actor, 0) >= write.counter for write in writes]
-            looked_at = (key, siblings, floor, cuts, foreign, *there)
-            shown = self._shown.get(looked_at)
+            is_covered = [get(write.actor, 0) >= write.counter for write in writes]
+            inputs = (key, siblings, floor, cuts, foreign, *is_covered)
+            shown = self._live_by_inputs.get(inputs)
             if shown is None:
                 for version in siblings:
                     self._check_value(version, foreign)
-                shown = self._shown[looked_at] = self._check_key(key, siblings, state)
+                shown = self._live_by_inputs[inputs] = self._check_key(
+                    key, siblings, state
+                )
             live |= shown
-        known = self._seen.setdefault((vv, cuts, foreign), frozenset(live))
+        known = self._live_by_vv.setdefault((vv, cuts, foreign), frozenset(live))
         assert known == live, f"equal VV {state.vv}, but different live versions"
 
     def _check_key(

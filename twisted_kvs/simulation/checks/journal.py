@@ -39,7 +39,7 @@ COMMITS_S = 0.1
 """Two commits of a disk that does not count as slow: one under way, and the next."""
 
 
-class _Promise(NamedTuple):
+class _EarlyAnswer(NamedTuple):
     vv: VersionVector
     at: float
     """By the clock of its process."""
@@ -55,8 +55,8 @@ class JournalChecks:
         self._timeline, self._verdicts = facts.timeline, facts.verdicts
         self._events = facts.events
         self.window_s = facts.cluster.settings.redis_commit_ms / 1000
-        self._promises: dict[Name, list[_Promise]] = {}
-        self._stored: VersionVector = {}
+        self._early_answers: dict[Name, list[_EarlyAnswer]] = {}
+        self._ever_on_disk: VersionVector = {}
         """All that was ever on a disk."""
         self.lost: set[Dot] = set()
         """The promised writes that a power cut or a lost disk has taken."""
@@ -76,7 +76,7 @@ class JournalChecks:
 
         def observed() -> Fallback | None:
             if (fallback := promise()) is None:
-                self._promised(process)
+                self._answered_early(process)
             return fallback
 
         vars(early)["promise"] = observed
@@ -99,32 +99,32 @@ class JournalChecks:
             # Not raised here: the node would take it for an error of its own.
             self._cluster.deaths.append(Violation("journal", what))
 
-    def _owed(self, name: Name) -> list[_Promise]:
-        owed = self._promises.setdefault(name, [])
-        while owed and leq(owed[0].vv, vv_on(self._cluster.disks[name])):
-            del owed[0]
-        return owed
+    def _uncommitted(self, name: Name) -> list[_EarlyAnswer]:
+        answers = self._early_answers.setdefault(name, [])
+        while answers and leq(answers[0].vv, vv_on(self._cluster.disks[name])):
+            del answers[0]
+        return answers
 
     def promised(self, name: Name) -> VersionVector:
         """Return the last promise of a node; empty if it is durable."""
-        return owed[-1].vv if (owed := self._owed(name)) else {}
+        return answers[-1].vv if (answers := self._uncommitted(name)) else {}
 
-    def _promised(self, process: Process) -> None:
+    def _answered_early(self, process: Process) -> None:
         name, vv = process.name, process.node.replica.applied.vv
         if self._cluster.disks.get(name) is process.disk and vv != self.promised(name):
-            owed, now = self._owed(name), process.clock.seconds()
-            owed.append(_Promise(vv, now, process.disk.journal.size))
-            what = f"{name} risks the writes of {now - owed[0].at:.3f} s"
-            self._demand("window", now - owed[0].at <= self.window_s, what)
+            answers, now = self._uncommitted(name), process.clock.seconds()
+            answers.append(_EarlyAnswer(vv, now, process.disk.journal.size))
+            what = f"{name} risks the writes of {now - answers[0].at:.3f} s"
+            self._demand("window", now - answers[0].at <= self.window_s, what)
 
     def committing(self, name: Name, commit: Commit) -> None:
         """Check a commit that begins."""
-        self._note_disks()
+        self._record_disks()
         if promised := self.promised(name):
             what = f"{name} commits {commit.state.vv}, and has promised {promised}"
             self._demand("kept", leq(promised, commit.state.vv), what)
 
-    def look(self) -> None:
+    def on_time_step(self) -> None:
         """Check the state of each process; call this after every step."""
         for process in self._cluster.processes if self.window_s else ():
             name, vv = process.name, process.node.replica.applied_vv
@@ -136,23 +136,25 @@ class JournalChecks:
                     self.check_payloads(past)
             if self.lost and self.has_lost(vv):
                 self._demand("kept", False, f"{name} has read beyond a damaged record")
-            if owed := self._owed(name):
-                what = f"{name} has only {vv}, and has promised {owed[-1].vv}"
-                self._demand("kept", leq(owed[-1].vv, vv), what)
+            if answers := self._uncommitted(name):
+                what = f"{name} has only {vv}, and has promised {answers[-1].vv}"
+                self._demand("kept", leq(answers[-1].vv, vv), what)
                 if process.disk.full:
-                    self._timeline.note(Cause.FULL_OWING, name)
-                age_s = process.clock.seconds() - owed[0].at
+                    self._timeline.record(Cause.FULL_BEFORE_COMMIT, name)
+                age_s = process.clock.seconds() - answers[0].at
                 if age_s > self.window_s + COMMITS_S and not self._timeline.find(
-                    LATE_COMMIT, since=owed[0].at - SETTLED_S, node=name
+                    LATE_COMMIT, since=answers[0].at - SETTLED_S, node=name
                 ):
                     self._demand("window", False, f"{name} commits late: {age_s:.3f} s")
 
     def lose(self, name: Name, kept_bytes: int = 0) -> None:
         """Record that only the beginning of a node's journal is left."""
-        self._note_disks()
+        self._record_disks()
         promised = self.promised(name)
-        self._promises[name] = [p for p in self._owed(name) if p.end <= kept_bytes]
-        kept = joined(self._stored, self.promised(name))
+        self._early_answers[name] = [
+            p for p in self._uncommitted(name) if p.end <= kept_bytes
+        ]
+        kept = joined(self._ever_on_disk, self.promised(name))
         for dot in self._oracle.writes:
             if covers(promised, dot) and not covers(kept, dot):
                 self.lost.add(dot)
@@ -180,18 +182,18 @@ class JournalChecks:
         states = [vv for text, vv in self._requests.get(key, ()) if names(text)]
         return Cause.LOST_JOURNAL if any(map(self.has_lost, states)) else None
 
-    def _note_disks(self) -> None:
+    def _record_disks(self) -> None:
         for disk in self._cluster.disks.values() if self.window_s else ():
-            if not leq(vv_on(disk), self._stored):
-                self._stored = joined(self._stored, vv_on(disk))
+            if not leq(vv_on(disk), self._ever_on_disk):
+                self._ever_on_disk = joined(self._ever_on_disk, vv_on(disk))
 
     def check_payloads(self, message: object) -> None:
         """Check a causal payload, or all those in a message."""
         for vector in _vectors(message) if self.window_s else ():
-            if not leq(vector, self._stored):
-                self._note_disks()
+            if not leq(vector, self._ever_on_disk):
+                self._record_disks()
                 for dot in vector.items():
-                    holds = covers(self._stored, dot) or has_marker(dict([dot]))
+                    holds = covers(self._ever_on_disk, dot) or has_marker(dict([dot]))
                     what = f"a {type(message).__name__} names {dot}, which no disk has"
                     self._demand("payloads", holds, what)
 

@@ -35,29 +35,29 @@ class MajoritySides:
         self._cluster, self._oracle = facts.cluster, facts.oracle
         self._timeline, self._verdicts = facts.timeline, facts.verdicts
         self.written_at: dict[Write, float] = {}
-        self._seen = 0
-        self._shape: object = None
+        self._checked_count = 0
+        self._topology: object = None
         """The cuts and the views of the running nodes, from which the sides follow."""
-        self._outvoted_since: dict[Name, float] = {}
-        self._able_since: dict[Name, float] = {}
+        self._minority_since: dict[Name, float] = {}
+        self._healthy_since: dict[Name, float] = {}
 
-    def look(self) -> None:
+    def on_time_step(self) -> None:
         """Check the new writes; call this after every step."""
         cluster, now = self._cluster, self._timeline.now
         views = {name: node.members.view for name, node in cluster.nodes.items()}
-        if (shape := (set(cluster.network.faults.cuts), views)) != self._shape:
-            self._shape, self._able_since = shape, {}
-            self._outvoted_since = {
-                name: self._outvoted_since.get(name, now)
+        if (topology := (set(cluster.network.faults.cuts), views)) != self._topology:
+            self._topology, self._healthy_since = topology, {}
+            self._minority_since = {
+                name: self._minority_since.get(name, now)
                 for name in views
                 if not self._has_majority(name)
             }
         writes = self._oracle.writes.values()
-        for write in islice(reversed(writes), len(writes) - self._seen):
+        for write in islice(reversed(writes), len(writes) - self._checked_count):
             if write.key.startswith(PREFIX):
                 self.written_at[write] = now
                 self._check_write(write)
-        self._seen = len(writes)
+        self._checked_count = len(writes)
 
     def _side(self, name: Name) -> list[Name]:
         """List the running nodes to which any chain of links leads from a node."""
@@ -81,23 +81,24 @@ class MajoritySides:
         if not evicts and (write.ts < 0 or write.key in self._oracle.merging):
             return
         name, now = actor_name(write.actor), self._timeline.now
-        outvoted_s = now - self._outvoted_since.get(name, now)
+        minority_s = now - self._minority_since.get(name, now)
         # A frozen clock prolongs the votes.
         excuse = self._timeline.find([Cause.PAUSE], since=now - SETTLED_S, node=name)
         judges = self._verdicts.judges(f"{CHECKER}: one side", excuse)
-        if judges and outvoted_s > SETTLED_S:
+        if judges and minority_s > SETTLED_S:
             what = f"{name} {'evicts' if evicts else 'writes'} {write.key}"
-            raise Violation(CHECKER, f"{what}, {outvoted_s:.1f} s without a majority")
+            raise Violation(CHECKER, f"{what}, {minority_s:.1f} s without a majority")
 
-    def note_able(self) -> None:
+    def record_healthy_majority(self) -> None:
         """Record which nodes are at an able side; too slow for every step."""
-        self._able_since = {
-            name: self._able_since.get(name, self._timeline.now)
+        self._healthy_since = {
+            name: self._healthy_since.get(name, self._timeline.now)
             for name in self._cluster.nodes
-            if name not in self._outvoted_since and self._is_able(self._side(name))
+            if name not in self._minority_since
+            and self._is_healthy_majority(self._side(name))
         }
 
-    def _is_able(self, side: list[Name]) -> bool:
+    def _is_healthy_majority(self, side: list[Name]) -> bool:
         cluster = self._cluster
         inside = [one for one in cluster.processes if one.name in side]
         replicas = list(filter(self._timeline.has_all_data, inside))
@@ -114,7 +115,7 @@ class MajoritySides:
         """Check that a command which has just ended got no error at an able side."""
         assert call.node is not None
         since, find = call.sent - SETTLED_S, self._timeline.find
-        if self._able_since.get(call.node, call.sent) > since:
+        if self._healthy_since.get(call.node, call.sent) > since:
             return
         if any(find(NO_VOTE, since=since, node=n) for n in self._side(call.node)):
             return

@@ -36,7 +36,7 @@ from .invariants import ReadKey
 
 _CHECKED = "m.", SCORED
 """Begin the keys that are read after each step; other tests have large values."""
-Place: TypeAlias = tuple[bytes, str]
+PageAddress: TypeAlias = tuple[bytes, str]
 """The tree and the path of a page."""
 
 
@@ -61,9 +61,9 @@ def trees_in(versions: Iterable[Version | Write | None]) -> set[bytes]:
     return {tree for value in heads for tree in trees_of(State.of(value).items)}
 
 
-def is_in(name: str, places: Iterable[Place]) -> bool:
+def is_in_pages(name: str, addresses: Iterable[PageAddress]) -> bool:
     """Return whether a name belongs into one of some pages."""
-    return path_of(name.encode()).startswith(tuple(path for _, path in places))
+    return path_of(name.encode()).startswith(tuple(path for _, path in addresses))
 
 
 def _items(pages: PageTree) -> Items:
@@ -76,7 +76,7 @@ class PageChecks:
     def __init__(self, facts: Facts) -> None:
         self._cluster, self._oracle = facts.cluster, facts.oracle
         self._verdicts, self._events = facts.verdicts, facts.events
-        self.rows: dict[str, dict[str, Place]] = {}
+        self.rows: dict[str, dict[str, PageAddress]] = {}
         """For each key that has had pages: their rows."""
         self._names: dict[str, set[bytes]] = {}
         """For each checked key, all names that its pages have had."""
@@ -94,12 +94,12 @@ class PageChecks:
             self._names.setdefault(key, set()).update(State.of(version.value[1:]).items)
         self._events["page written"] += 1
 
-    def written_with(self, head: Write) -> list[Place]:
+    def written_with(self, head: Write) -> list[PageAddress]:
         """Return the pages that the batch of a head has written or sealed."""
         last = head.past.get(head.actor, 0)
         return [
-            place
-            for row, place in self.rows.get(head.key, {}).items()
+            address
+            for row, address in self.rows.get(head.key, {}).items()
             for one in self._oracle.by_key[row]
             if one.actor == head.actor
             and one.past.get(one.actor) == last >= max(one.counter, head.counter)
@@ -125,7 +125,7 @@ class PageChecks:
         """Return the dots of all pages of a key, which tell one state from another."""
         return tuple(one.dot for row in self.rows.get(key, ()) for one in read(row))
 
-    def look(self, changed: Sequence[Process]) -> None:
+    def on_time_step(self, changed: Sequence[Process]) -> None:
         """Check the lookups and summaries of the nodes that have changed."""
         with checking("pages"):
             for process in changed if self._names else ():
@@ -161,10 +161,10 @@ class PageChecks:
                 assert self._opened.items(page).get(name) == found, (
                     f"{process.name} reads {name!r} of {key} from one page of several"
                 )
-        kept = process.node.replica.antichains.summaries.find(key)
-        if kept and set(kept.shape[0]).intersection(pages.trees):
+        cached = process.node.replica.antichains.summaries.find(key)
+        if cached and set(cached.shape[0]).intersection(pages.trees):
             # A copy, and through the node's own index, as its next command would.
-            summary, pages = deepcopy(kept), PageTree(key, pages.head, read, rows)
+            summary, pages = deepcopy(cached), PageTree(key, pages.head, read, rows)
             try:
                 summary.follow(pages, rows.commit() if rows.commit else object())
                 summary.refresh(pages, inf)

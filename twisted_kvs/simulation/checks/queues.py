@@ -22,7 +22,7 @@ from twisted_kvs.simulation.excuses.promises import (
     HANDOVER,
     NO_ANSWER,
     NO_ORDER,
-    NO_TURN,
+    NO_WAITING_ORDER,
     REQUEUED_S,
     SETTLED_S,
     SILENT_S,
@@ -37,8 +37,8 @@ QUEUED_S, QUEUED_TRIPS = 0.1, 3
 """The time and round trips in which a blocking pop must have its place in line."""
 SERVED_S, SERVED_TRIPS = 0.3, 5
 """The same for its reply, once an element is there or its timeout has passed."""
-_REPEATS = (*NO_ANSWER, *TWO_WINNERS, Cause.FULL_OWING, Cause.DUPLICATE)
-_UNDOES = (*NO_TURN, *DELAYS, *HANDOVER, *_REPEATS)
+_REPEATS = (*NO_ANSWER, *TWO_WINNERS, Cause.FULL_BEFORE_COMMIT, Cause.DUPLICATE)
+_UNDOES = (*NO_WAITING_ORDER, *DELAYS, *HANDOVER, *_REPEATS)
 _REFUSES = (*TWO_WINNERS, Cause.KILL, Cause.FULL_DISK, Cause.NEW_REPLICAS)
 _ABSENT = Cause.DOWN, Cause.REMOVED
 _TAKES_COPIES = Cause.DEATH, Cause.LOST_DISK
@@ -67,12 +67,18 @@ class QueueChecks:
         self._confirmed_s = CONFIRMED_S + SERVED_TRIPS * round_trip_s
         self._confirmed_s += log.journal.window_s
         self._handover_s = REQUEUED_S + 2 * SERVED_TRIPS * round_trip_s
-        self._pushes = {n: call for call in self._of(Act.PUSH) for n in call.jobs}
+        self._pushes = {
+            n: call for call in self._calls_with(Act.PUSH) for n in call.jobs
+        }
         self._pops: dict[int, list[QueueCall]] = {}
         """The calls that have popped each element, in the order of their replies."""
         busy = {n for c in calls if c.commands[0][0] == b"BLMOVE" for n in c.jobs}
-        busy -= {c.jobs[0] for c in self._of(Act.FINISH) if self._has_removed(c)}
-        for call in sorted(self._of(Act.POP, Act.TAKE), key=lambda one: one.ended):
+        busy -= {
+            c.jobs[0] for c in self._calls_with(Act.FINISH) if self._has_removed(c)
+        }
+        for call in sorted(
+            self._calls_with(Act.POP, Act.TAKE), key=lambda one: one.ended
+        ):
             for number in call.jobs:
                 # A moved element rightly stays until its client has removed it.  One
                 # that no client knows of is lost.
@@ -89,21 +95,21 @@ class QueueChecks:
         self._check_listed_order()
         self._check_popped_order()
         blocking = [call for call in self._calls if call.timeout_s]
-        self._check_turns(blocking)
+        self._check_waiting_order(blocking)
         for call in blocking:
             self._check_not_stuck(call)
             self._check_timeout(call)
-        for call in self._of(Act.PUSH, Act.POP, Act.TAKE):
+        for call in self._calls_with(Act.PUSH, Act.POP, Act.TAKE):
             self._check_no_error(call)
 
-    def _of(self, *acts: Act) -> list[QueueCall]:
+    def _calls_with(self, *acts: Act) -> list[QueueCall]:
         return [call for call in self._calls if call.act in acts]
 
     def _demand(
-        self, part: str, holds: object, excuse: Cause | None, *told: object
+        self, part: str, holds: object, excuse: Cause | None, *details: object
     ) -> None:
         if self._verdicts.judges(f"queues: {part}", excuse) and not holds:
-            raise Violation("queues", f"{part}: " + "\n  ".join(map(str, told)))
+            raise Violation("queues", f"{part}: " + "\n  ".join(map(str, details)))
 
     def _find(
         self,
@@ -120,19 +126,23 @@ class QueueChecks:
         unordered = self._find([call], NO_ORDER, call.sent - SETTLED_S, call.ended)
         return call.answered and not (call.missed and unordered)
 
-    def _repeated(self, call: QueueCall) -> Cause | None:
+    def _excuse_for_repeat(self, call: QueueCall) -> Cause | None:
         """Return a fault that may have made a call run twice, or late."""
         return self._find([call], _REPEATS, call.sent - SETTLED_S, call.ended)
 
-    def _disturbed(self, start: float, end: float, *calls: QueueCall) -> Cause | None:
+    def _excuse_for_delay(
+        self, start: float, end: float, *calls: QueueCall
+    ) -> Cause | None:
         """Return a fault that may have delayed blocked clients, or reordered them."""
         delay = self._find(calls, DELAYS, start - self._handover_s, end)
-        return self._requeued(start, end, *calls) or delay
+        return self._excuse_for_requeue(start, end, *calls) or delay
 
-    def _requeued(self, start: float, end: float, *calls: QueueCall) -> Cause | None:
+    def _excuse_for_requeue(
+        self, start: float, end: float, *calls: QueueCall
+    ) -> Cause | None:
         """Return a fault that may have cost blocked clients their place in line."""
         find, lately = self._faults.find, start - self._handover_s
-        found = [self._find(calls, NO_TURN, start - SETTLED_S, end)]
+        found = [self._find(calls, NO_WAITING_ORDER, start - SETTLED_S, end)]
         found += [self._find(calls, HANDOVER, lately, end)]
         found += [find(_OUTSIDE, lately, end, call.node) for call in calls]
         return next(filter(None, found), None)
@@ -140,16 +150,16 @@ class QueueChecks:
     def _check_kept(self) -> None:
         """Check that each acknowledged element was popped, deleted or evicted."""
         cleared = dict(self._evicted_at)
-        for call in self._of(Act.CLEAR, Act.TAKE):
-            unsure = not call.answered or self._repeated(call)
+        for call in self._calls_with(Act.CLEAR, Act.TAKE):
+            unsure = not call.answered or self._excuse_for_repeat(call)
             if unsure or call.act is Act.CLEAR:
                 until = call.ended + (SETTLED_S if unsure else 0)
                 cleared[call.key] = max(until, cleared.get(call.key, 0))
         for number, push in self._pushes.items():
             if push.answered and push.sent > cleared.get(push.key, 0):
-                told = f"element {number} is lost", push
+                details = f"element {number} is lost", push
                 holds = number in self._pops or self._was_moved_and_evicted(number)
-                self._demand("none lost", holds, self._log.loss(number), *told)
+                self._demand("none lost", holds, self._log.loss(number), *details)
 
     def _was_moved_and_evicted(self, number: int) -> bool:
         """Return whether a move without a reply may have put it in an evicted list."""
@@ -168,10 +178,10 @@ class QueueChecks:
             push = self._pushes[number]
             is_refused = push.error and not push.error.startswith("UNKNOWN")
             holds = len(pops) == 1 and not is_refused
-            told = f"element {number} was handed out too often", push, *pops
-            self._demand("once", holds, self._doubled(number), *told)
+            details = f"element {number} was handed out too often", push, *pops
+            self._demand("once", holds, self._excuse_for_second_pop(number), *details)
 
-    def _doubled(self, number: int) -> Cause | None:
+    def _excuse_for_second_pop(self, number: int) -> Cause | None:
         """Return an excuse for an element that was popped twice."""
         return next(filter(None, self._faults_of(number)), None)
 
@@ -179,19 +189,21 @@ class QueueChecks:
         find, pops = self._faults.find, self._pops.get(number, [])
         yield self._log.loss(number)
         if self._log.pushed[number] > 1:
-            yield self._repeated(self._pushes[number])
+            yield self._excuse_for_repeat(self._pushes[number])
         primaries = self._log.primaries.get(number, [])
         nodes = {*primaries, *[pop.node for pop in pops[:1]]}
         for pop in pops[:1]:
-            yield from self._splits(pop.sent, pop.ended, nodes, primaries[1:])
+            yield from self._faults_hiding_pop(
+                pop.sent, pop.ended, nodes, primaries[1:]
+            )
             until = self._stored_by(pop.ended, nodes)
             yield find((Cause.KILL,), pop.ended, until, pop.node)
         # Both sides of a partition may undo a pop that no client has got.
         for at in self._log.put_back.get(number, ()):
             if not pops or at < pops[0].ended:
-                yield from self._splits(at, at, nodes, primaries[1:])
+                yield from self._faults_hiding_pop(at, at, nodes, primaries[1:])
 
-    def _splits(
+    def _faults_hiding_pop(
         self, sent: float, at: float, nodes: set[Name | None], later: list[Name]
     ) -> Iterator[Cause | None]:
         """
@@ -207,7 +219,9 @@ class QueueChecks:
         named = list(filter(None, nodes))
         yield faults.find_for(named, TWO_WINNERS, at - SETTLED_S, until)
         # The pop was answered early, and then its commit failed.
-        yield from (faults.find([Cause.FULL_OWING], sent, until, n) for n in named)
+        yield from (
+            faults.find([Cause.FULL_BEFORE_COMMIT], sent, until, n) for n in named
+        )
         for node in later:
             since, until = at, self._stored_by(at, nodes)
             while (back := faults.end_of(_ABSENT, since, until, node)) > since:
@@ -230,7 +244,7 @@ class QueueChecks:
 
     def _check_put_back(self) -> None:
         """Check that an element is put back only if a pop got no reply."""
-        unanswered = [call for call in self._of(Act.POP) if not call.answered]
+        unanswered = [call for call in self._calls_with(Act.POP) if not call.answered]
         for number, (at, *_) in self._log.put_back.items():
             push = self._pushes[number]
             holds = any(
@@ -239,10 +253,10 @@ class QueueChecks:
                 and push.sent < one.ended + self._served_s
                 for one in unanswered
             )
-            pops = [one for one in self._of(Act.POP) if one.key == push.key]
+            pops = [one for one in self._calls_with(Act.POP) if one.key == push.key]
             excuse = self._find([push, *pops], _UNDOES, push.sent - SETTLED_S, at)
-            told = f"element {number} was put back at {at:.3f} s", push
-            self._demand("order", holds, excuse, *told)
+            details = f"element {number} was put back at {at:.3f} s", push
+            self._demand("order", holds, excuse, *details)
 
     def _by_producer(self, jobs: Sequence[int]) -> list[list[int]]:
         """Group the acknowledged jobs that were not put back by their connection."""
@@ -255,48 +269,56 @@ class QueueChecks:
 
     def _check_listed_order(self) -> None:
         """Check that each reply lists the elements of one producer in its order."""
-        for call in self._of(Act.READ, Act.POP, Act.TAKE):
+        for call in self._calls_with(Act.READ, Act.POP, Act.TAKE):
             listed = call.jobs if call.left else call.jobs[::-1]
-            for own in self._by_producer(listed if call.key != MOVED else ()):
-                for one, other in pairwise(own):
+            for jobs in self._by_producer(listed if call.key != MOVED else ()):
+                for one, other in pairwise(jobs):
                     first, last = (self._pushes[n] for n in sorted((one, other)))
-                    excuse = self._misplaced(first) or self._misplaced(last)
+                    excuse = self._excuse_for_position(
+                        first
+                    ) or self._excuse_for_position(last)
                     holds = one > other if last.left else one < other
-                    told = f"element {one} is left of {other}", first, last, call
-                    self._demand("order", holds, excuse, *told)
+                    details = f"element {one} is left of {other}", first, last, call
+                    self._demand("order", holds, excuse, *details)
 
-    def _misplaced(self, push: QueueCall) -> Cause | None:
+    def _excuse_for_position(self, push: QueueCall) -> Cause | None:
         """
         Return a fault that may have repeated or delayed a push.  It counts only if the
         push did run twice, or a wall clock was wrong.
         """
         has_skew = self._faults.find((Cause.WRONG_CLOCK,), 0, push.ended)
         ran_again = self._log.pushed[push.jobs[0]] > 1
-        return self._repeated(push) if has_skew or ran_again else None
+        return self._excuse_for_repeat(push) if has_skew or ran_again else None
 
     def _check_popped_order(self) -> None:
         """Check that no element is popped before its producer's previous one."""
-        for own in self._by_producer(sorted(self._pops)):
-            for one, other in pairwise(own):
+        for jobs in self._by_producer(sorted(self._pops)):
+            for one, other in pairwise(jobs):
                 first, last = self._pushes[one], self._pushes[other]
                 early, late = self._pops[one][0], self._pops[other][0]
                 if late.left != last.left:
                     since = first.sent - SETTLED_S
                     excuse = self._find([first, last], NO_ORDER, since, last.ended)
-                    excuse = excuse or self._doubled(one)
-                    told = f"element {other} overtook {one}", first, last, late, early
-                    self._demand("order", early.sent <= late.ended, excuse, *told)
+                    excuse = excuse or self._excuse_for_second_pop(one)
+                    details = (
+                        f"element {other} overtook {one}",
+                        first,
+                        last,
+                        late,
+                        early,
+                    )
+                    self._demand("order", early.sent <= late.ended, excuse, *details)
 
-    def _check_turns(self, blocking: list[QueueCall]) -> None:
+    def _check_waiting_order(self, blocking: list[QueueCall]) -> None:
         """Check that no blocked client overtakes an earlier one of the same key."""
         queued = {one: self._done_by(one.sent, self._queued_s) for one in blocking}
         for one, other in combinations(blocking, 2):
             is_behind = queued[one] < other.sent < one.ended
             if is_behind and one.key == other.key and other.jobs:
                 until = self._done_by(other.ended, self._served_s)
-                excuse = self._requeued(other.ended, until, one)
-                told = "a blocked client was overtaken", one, other
-                self._demand("waiting", one.ended <= until, excuse, *told)
+                excuse = self._excuse_for_requeue(other.ended, until, one)
+                details = "a blocked client was overtaken", one, other
+                self._demand("waiting", one.ended <= until, excuse, *details)
 
     def _done_by(self, start: float, seconds: float) -> float:
         """Return when work of ``seconds`` must have ended, allowing for delays."""
@@ -307,7 +329,7 @@ class QueueChecks:
 
     def _check_not_stuck(self, call: QueueCall) -> None:
         """Check that a client did not stay blocked while its list had an element."""
-        excuse = self._disturbed(call.ended, call.ended, call)
+        excuse = self._excuse_for_delay(call.ended, call.ended, call)
         self._verdicts.judges("queues: waiting", excuse)
         for number, (pop, *_) in self._pops.items():
             push = self._pushes[number]
@@ -321,9 +343,9 @@ class QueueChecks:
             end = min(call.ended, pop.ended)
             since = end - self._served_s
             waited = push.answered and push.key == call.key and start < since
-            if waited and not self._disturbed(since, end, call, push, pop):
-                told = f"a client waited beside element {number}", call, push, pop
-                self._demand("waiting", False, None, *told)
+            if waited and not self._excuse_for_delay(since, end, call, push, pop):
+                details = f"a client waited beside element {number}", call, push, pop
+                self._demand("waiting", False, None, *details)
 
     def _check_timeout(self, call: QueueCall) -> None:
         """Check that a blocking command timed out neither early nor late."""
@@ -332,7 +354,7 @@ class QueueChecks:
             raise Violation("queues", f"waiting: the timeout came early: {call}")
         if call.ended >= due:
             holds = call.ended < due + 2 * self._served_s
-            excuse = self._disturbed(due, call.ended, call)
+            excuse = self._excuse_for_delay(due, call.ended, call)
             self._demand("waiting", holds, excuse, "the timeout came late", call)
 
     def _check_no_error(self, call: QueueCall) -> None:

@@ -47,7 +47,7 @@ class Requires(Flag):
     data."""
     MORE_GROUPS = auto()
     """Its payload is from a machine with more groups, so its node may refuse it."""
-    HASTE = auto()
+    NEAR_PRIMARY = auto()
     """It is a conditional HTTP write, whose second may be too short for a far
     primary."""
     CRDT = DISK | ANSWER
@@ -107,7 +107,9 @@ class RefusalChecks:
         allowed = self._allowed(node, sent, needs)
         if isinstance(result, RefusedCommand) and "cannot be committed" in str(result):
             # It needs early writes on disk, and their primary may be any node (R55).
-            full = self._timeline.find((Cause.FULL_OWING,), since=sent - DISK_RETRY_S)
+            full = self._timeline.find(
+                (Cause.FULL_BEFORE_COMMIT,), since=sent - DISK_RETRY_S
+            )
             allowed[ErrorKind.FULL] = allowed[ErrorKind.FULL] or full
         if isinstance(result, Overloaded) and not allowed[ErrorKind.TRY_AGAIN]:
             # Only over HTTP: a Redis client waits for a busy node.
@@ -147,7 +149,7 @@ class RefusalChecks:
             paused = find((Cause.PAUSE,), since=sent, node=node)
             again = again or find((Cause.STALL,), since=sent, node=node)
             # A write that is in the journal outlasts its failed commit (R55).
-            unknown = slow or paused or find((Cause.FULL_OWING,), since=sent)
+            unknown = slow or paused or find((Cause.FULL_BEFORE_COMMIT,), since=sent)
         if Requires.ANSWER in needs:
             unknown = unknown or find(NO_ANSWER, since=sent - SILENT_S)
         if Requires.REPLICA in needs:
@@ -155,7 +157,7 @@ class RefusalChecks:
         if Requires.DISK in needs and self._timeline.now - sent >= WAITS_S:
             unknown = unknown or find(NO_REPLICA, since=sent - SETTLED_S)
         if (
-            Requires.HASTE in needs
+            Requires.NEAR_PRIMARY in needs
             and self._timeline.far_s
             and not self._timeline.is_near_steady_primary(node, since=sent - SETTLED_S)
         ):
@@ -167,7 +169,7 @@ class RefusalChecks:
             # The last try was refused, but a silent replica may have written.
             unknown = unknown or find(NO_ANSWER, since=sent - SILENT_S)
             # A primary that stops cannot tell if its successor has its failed commit.
-            for stops in self._timeline.touched(Cause.STOP, since=sent):
+            for stops in self._timeline.affected_nodes(Cause.STOP, since=sent):
                 unknown = unknown or find((Cause.FULL_DISK,), since=sent, node=stops)
         return {
             ErrorKind.REMOVED: removed,

@@ -30,8 +30,8 @@ from twisted_kvs.simulation.model.oracle import (
     Oracle,
     Write,
     covered,
+    is_same_value,
     joined,
-    twins,
 )
 from twisted_kvs.simulation.violation import Violation
 from twisted_kvs.simulation.world.cluster import STEP_S
@@ -65,7 +65,12 @@ class RenewalChecks:
         self._asked.add((words[1], FOREVER if "PERSIST" in words else int(words[-1])))
 
     def executed(
-        self, write: Write, run: Sequence[Words], siblings: Antichain, *, wall_us: int
+        self,
+        write: Write,
+        commands: Sequence[Words],
+        siblings: Antichain,
+        *,
+        wall_us: int,
     ) -> None:
         """
         Check that a node shows the value and the TTL that commands have just set.
@@ -73,8 +78,8 @@ class RenewalChecks:
         :param write: the version that the commands have made.
         :param siblings: the versions that its key has now.
         """
-        self._executed.update(run)
-        changes = [words for words in run if words[0] not in _READS]
+        self._executed.update(commands)
+        changes = [words for words in commands if words[0] not in _READS]
         has_value = write.value is not None and write.expires != EMPTIED
         shown = visible(siblings)
         if changes and _is_simple_renewal(changes[-1]) and has_value:
@@ -111,18 +116,20 @@ class RenewalChecks:
         """
         oracle = self._oracle
         writes = oracle.by_key.get(write.key, [])
-        here = [one for one in writes if covered(one, vv)]
-        renewal, is_first = write, not any(twins(one, write) for one in here)
-        if is_first and any(_must_outrank(write, one) for one in here):
+        at_node = [one for one in writes if covered(one, vv)]
+        renewal, is_first = write, not any(is_same_value(one, write) for one in at_node)
+        if is_first and any(_must_outrank(write, one) for one in at_node):
             self.raised.add(write.dot)
             renewal = replace(write, ts=write.ts - 1)
-        had = [one for one in here if twins(one, renewal)]
+        same_value = [one for one in at_node if is_same_value(one, renewal)]
         # A write that is sent again may get the same microsecond.
         is_new = abs(now_us - write.ts) <= STEP_S * 1e6
-        is_same = all(one.expires == write.expires for one in had)
-        if had and is_new and is_same:
+        is_same = all(one.expires == write.expires for one in same_value)
+        if same_value and is_new and is_same:
             self.unchanged.add(write.dot)
-        if not had or (is_new and (is_same or _is_replaced(had, here))):
+        if not same_value or (
+            is_new and (is_same or _is_replaced(same_value, at_node))
+        ):
             self._demand_no_renewal(write, writes)
             return
         oracle.renewals.add(write.dot)
@@ -131,9 +138,9 @@ class RenewalChecks:
             assert covered(one, vv) or not covered(one, write.past), (
                 f"the renewal {write} replaces {one}, which its node lacks"
             )
-        pasts = [joined(write.past, oracle.upto([one.dot])) for one in had]
+        pasts = [joined(write.past, oracle.upto([one.dot])) for one in same_value]
         shown = [oracle.winner(write.key, past) for past in pasts]
-        assert any(one and twins(one, renewal) for one in shown), (
+        assert any(one and is_same_value(one, renewal) for one in shown), (
             f"the renewal {write} replaces {shown[-1] or 'a delete'}"
         )
 
@@ -142,12 +149,12 @@ class RenewalChecks:
         Check that a write with a new timestamp is no renewal: that must keep the
         timestamp of its value, or it could undo a later write.
         """
-        life = _life(write)
-        lives = {_life(one) for one in earlier if one.value == write.value}
-        if write.value is None or not lives or (write.key, life) not in self._asked:
+        ttl_s = _ttl_s(write)
+        ttls_s = {_ttl_s(one) for one in earlier if one.value == write.value}
+        if write.value is None or not ttls_s or (write.key, ttl_s) not in self._asked:
             return
         # A request that writes and renews a value may be executed twice.
-        assert life in lives, f"{write} is a renewal with a new timestamp"
+        assert ttl_s in ttls_s, f"{write} is a renewal with a new timestamp"
 
     def demand_no_return(
         self, replicas: Iterable[Node], judges: Callable[[str], bool]
@@ -169,10 +176,13 @@ class RenewalChecks:
                     assert write.ts <= shown.ts, f"{shown} has undone {write}"
 
 
-def _is_replaced(had: Sequence[Write], here: Sequence[Write]) -> bool:
-    """Return whether one of a node's writes ``here`` replaces all of ``had``."""
+def _is_replaced(same_value: Sequence[Write], at_node: Sequence[Write]) -> bool:
+    """
+    Return whether one of a node's writes ``at_node`` replaces all of ``same_value``.
+    """
     return any(
-        one not in had and all(covered(old, one.past) for old in had) for one in here
+        one not in same_value and all(covered(old, one.past) for old in same_value)
+        for one in at_node
     )
 
 
@@ -198,7 +208,7 @@ def _expiry(renewal: Words, wall_us: int) -> int:
     return wall_us + int(renewal[-1]) * (1000 if renewal[0] == "PEXPIRE" else 10**6)
 
 
-def _life(write: Write) -> int:
+def _ttl_s(write: Write) -> int:
     """Return the TTL in seconds that a write's client has asked for, or ``FOREVER``."""
     if not write.expires:
         return FOREVER

@@ -19,7 +19,7 @@ class SeedJoinChecks:
         self._cluster = cluster
         self._added: set[Name] = set()
 
-    def look(self) -> None:
+    def on_time_step(self) -> None:
         """Record the nodes that have joined by now, and check their views."""
         seeds = self._cluster.seeds
         for process in self._cluster.processes if seeds else ():
@@ -37,7 +37,7 @@ class SeedJoinChecks:
 
     def minted(self, name: Name) -> None:
         """Check that a node which has just made a write has no seeds, or has joined."""
-        self.look()
+        self.on_time_step()
         with checking("membership"):
             waits = name in self._cluster.seeds and name not in self._added
             assert not waits, f"{name} writes, but no view has named it"

@@ -52,7 +52,7 @@ class Session:
     """All writes that the client has made or read, with their pasts."""
     etags: dict[str, str] = field(default_factory=dict)
     """The ETag of each key as it was last read."""
-    asking: Asking | None = None
+    asking: PendingRequest | None = None
     repeatable: tuple[Operation, tuple[RequestedWrite, ...], RequestOptions] | None = (
         None
     )
@@ -60,7 +60,7 @@ class Session:
 
 
 @dataclass(slots=True, eq=False)
-class Asking:
+class PendingRequest:
     """An HTTP request that awaits its answer."""
 
     session: Session
@@ -111,17 +111,17 @@ class ReadChecks:
         self.acknowledged: dict[Dot, float] = {}
         """When each write was acknowledged, to check how stale later reads are."""
 
-    def check(self, asking: Asking, answer: Answer, *, stale: bool) -> None:
+    def check(self, request: PendingRequest, answer: Answer, *, stale: bool) -> None:
         """Check an answer, and add what it shows to what the client knows."""
-        session = asking.session
-        found = self._found(asking, answer)
+        session = request.session
+        found = self._fields_by_key(request, answer)
         merged = {key: found[key] for key in found if key in self._oracle.merging}
         shown = {
             key: self._writes(fields, session.payload) if fields else []
             for key, fields in found.items()
             if key not in merged
         }
-        joins = [self._joined(asking, *one, stale=stale) for one in merged.items()]
+        joins = [self._joined(request, *one, stale=stale) for one in merged.items()]
         for dots in shown.values():
             wrote = self.tokens.get(dots[0]) if len(dots) == 1 else None
             with checking("sessions"):
@@ -129,23 +129,31 @@ class ReadChecks:
                 assert later or (wrote and before(wrote, session.payload)), (
                     "a read's payload must not be before that of the write it shows"
                 )
-        if self._answers_itself(asking):
-            self._check_siblings(asking, found)
-        sure = {key: dots for key, dots in shown.items() if self._is_one_write(dots)}
-        if asking.options.max_staleness_s is not None:
+        if self._answers_itself(request):
+            self._check_siblings(request, found)
+        unambiguous = {
+            key: dots for key, dots in shown.items() if self._is_one_write(dots)
+        }
+        if request.options.max_staleness_s is not None:
             late_s = float(dict(answer.headers)["KVS-Staleness"])
-            self._check_recent(asking, sure, late_s)
+            self._check_recent(request, unambiguous, late_s)
         for key in found:
-            twice = Event.REPEATED_REQUEST if key in shown and key not in sure else None
-            self._verdicts.judges("sessions", asking.may_be_stale if stale else twice)
+            twice = (
+                Event.REPEATED_REQUEST
+                if key in shown and key not in unambiguous
+                else None
+            )
+            self._verdicts.judges("sessions", request.may_be_stale if stale else twice)
         if stale:
             return
-        if asking.operation is Operation.DELETE:
-            self._check_nothing_left(asking)
+        if request.operation is Operation.DELETE:
+            self._check_nothing_left(request)
         # All keys of a list are shown at one moment.
-        knows = joined(session.knows, *joins, *map(self._common_past, sure.values()))
+        knows = joined(
+            session.knows, *joins, *map(self._common_past, unambiguous.values())
+        )
         with checking("sessions"):
-            for key, dots in sure.items():
+            for key, dots in unambiguous.items():
                 self._demand_one(key, knows, dots)
         session.knows = knows
 
@@ -166,37 +174,39 @@ class ReadChecks:
                 return
         self._oracle.demand_shown(key, knows, dots[-1] if dots else None)
 
-    def _answers_itself(self, asking: Asking) -> bool:
+    def _answers_itself(self, request: PendingRequest) -> bool:
         """Return whether the asked node has answered a read without forwarding it."""
-        return asking.forwards == self._cluster.network.forwards[asking.node.me]
+        return request.forwards == self._cluster.network.forwards[request.node.me]
 
-    def _check_nothing_left(self, asking: Asking) -> None:
+    def _check_nothing_left(self, request: PendingRequest) -> None:
         """Check that the payload of a delete's 404 leaves the key no value (R9)."""
         oracle = self._oracle
-        left = oracle.winner(asking.key, asking.session.payload.vector)
+        left = oracle.winner(request.key, request.session.payload.vector)
         # Payloads name no seal of a bulk seal, which may replace an expired value, too.
         seals = [
-            w for w in oracle.by_key.get(asking.key, ()) if w.dot in oracle.unstored
+            w for w in oracle.by_key.get(request.key, ()) if w.dot in oracle.unstored
         ]
         if left and not (oracle.may_hide(left) and any(after(w, left) for w in seals)):
             raise Violation(
                 "sessions", f"a delete has found nothing, and leaves {left}"
             )
 
-    def _check_siblings(self, asking: Asking, keys: Mapping[str, object]) -> None:
+    def _check_siblings(
+        self, request: PendingRequest, keys: Mapping[str, object]
+    ) -> None:
         """Check that a read's payload covers all siblings that its node has (H3)."""
-        known, payload = asking.node.replica.durable.vv, asking.session.payload
-        if asking.operation is Operation.KEYS and self._timeline.now > asking.sent:
+        known, payload = request.node.replica.durable.vv, request.session.payload
+        if request.operation is Operation.KEYS and self._timeline.now > request.sent:
             # A page may be listed first, and then wait for writes that it depends on.
-            known = asking.had
+            known = request.had
         with checking("sessions"):
             for write in (w for key in keys for w in self._oracle.named(key, known)):
                 assert covered(write, payload.vector), (
-                    f"the payload of a read at {asking.node.me} lacks {write}"
+                    f"the payload of a read at {request.node.me} lacks {write}"
                 )
 
     def _check_recent(
-        self, asking: Asking, shown: Mapping[str, Sequence[Dot]], late_s: float
+        self, request: PendingRequest, shown: Mapping[str, Sequence[Dot]], late_s: float
     ) -> None:
         """
         Check that an answer is not more stale than its ``KVS-Staleness`` says (R25).
@@ -204,16 +214,16 @@ class ReadChecks:
         Only writes of members count, unless the disk of their node was lost since.
         """
         self._events["read with a limit"] += 1
-        until = self._earliest(asking, self._cluster.clock.seconds() - late_s)
+        until = self._earliest(request, self._cluster.clock.seconds() - late_s)
         alone = self._timeline.find(
-            (Cause.NOT_ADDED,), since=asking.sent, node=asking.node.me
+            (Cause.NOT_ADDED,), since=request.sent, node=request.node.me
         )
         excuses = {
             dot: alone or self._unasked(dot, until)
             for dot, at in self.acknowledged.items()
             if at < until
         }
-        due = [dict([dot]) for dot, excuse in excuses.items() if excuse is None]
+        required = [dict([dot]) for dot, excuse in excuses.items() if excuse is None]
         for key in shown:
             # An answer is most likely to miss the last write.
             writes = [w for w in self._oracle.by_key.get(key, ()) if w.dot in excuses]
@@ -222,7 +232,7 @@ class ReadChecks:
             )
         with checking("staleness"):
             for key, dots in shown.items():
-                self._demand_one(key, joined(*due), dots)
+                self._demand_one(key, joined(*required), dots)
 
     def _unasked(self, dot: Dot, until: float) -> Cause | None:
         """
@@ -232,7 +242,7 @@ class ReadChecks:
         causes = Cause.LOST_DISK, Cause.REMOVED
         return self._timeline.find(causes, since=until, node=actor_name(dot[0]))
 
-    def _earliest(self, asking: Asking, said: float) -> float:
+    def _earliest(self, request: PendingRequest, claimed_at: float) -> float:
         """
         Return the earliest true time that an answer's claim of freshness can mean.
 
@@ -241,46 +251,50 @@ class ReadChecks:
         """
         processes = self._cluster.processes
         for process in processes:
-            if process.node is asking.node:
-                said -= self._hidden_s(process, said)
-        if self._answers_itself(asking):
-            return said
-        others = [process for process in processes if process.node is not asking.node]
-        return said - max((self._hidden_s(one, said) for one in others), default=0.0)
+            if process.node is request.node:
+                claimed_at -= self._unnoticed_pause_s(process, claimed_at)
+        if self._answers_itself(request):
+            return claimed_at
+        others = [process for process in processes if process.node is not request.node]
+        return claimed_at - max(
+            (self._unnoticed_pause_s(one, claimed_at) for one in others), default=0.0
+        )
 
-    def _hidden_s(self, process: Process, since: float) -> float:
+    def _unnoticed_pause_s(self, process: Process, since: float) -> float:
         """
         Return the seconds of a virtual machine's pause that neither the monotonic clock
         nor the wall clock of its process shows (R25).
 
         A wall clock that was set back hides as much of a pause of its machine.
         """
-        stood_s = process.clock.stood_s(since)
+        frozen_s = process.clock.frozen_s(since)
         steps = self._cluster.set_back.get(process.name, ())
-        return min(stood_s, sum(by_s for at, by_s in steps if at >= since - stood_s))
+        return min(frozen_s, sum(by_s for at, by_s in steps if at >= since - frozen_s))
 
-    def _found(self, asking: Asking, answer: Answer) -> dict[str, Fields]:
+    def _fields_by_key(
+        self, request: PendingRequest, answer: Answer
+    ) -> dict[str, Fields]:
         """Return the fields of each key that an answer covers."""
         fields = msgspec.json.decode(answer.body, type=Fields)
-        if asking.operation is not Operation.KEYS:
+        if request.operation is not Operation.KEYS:
             assert answer.status in {200, 404}, answer
-            return {asking.key: fields if answer.status == 200 else {}}
+            return {request.key: fields if answer.status == 200 else {}}
         found = {
             msgspec.json.decode(one["key"], type=str): one
             for one in msgspec.json.decode(fields["keys"], type=list[Fields])
         }
-        first = asking.options.selection.after
-        own = filterfalse(asking.process.foreign.__contains__, self._oracle.by_key)
+        first = request.options.selection.after
+        own = filterfalse(request.process.foreign.__contains__, self._oracle.by_key)
         keys = [key for key in own if key > first and not is_internal(key)]
         if msgspec.json.decode(fields["next"]) is not None:
-            assert len(found) == asking.options.selection.limit, answer
+            assert len(found) == request.options.selection.limit, answer
             keys = [key for key in keys if key <= max(found)]
         assert list(found) == sorted(found.keys() & set(keys)), answer
         self._events["listed"] += 1
         return {key: found.get(key, {}) for key in keys}
 
     def _joined(
-        self, asking: Asking, key: str, fields: Fields, *, stale: bool
+        self, request: PendingRequest, key: str, fields: Fields, *, stale: bool
     ) -> VersionVector:
         """
         Check the value of a CRDT in an answer; return what the client knows from it.
@@ -288,9 +302,9 @@ class ReadChecks:
         It must be the join of just the siblings that the payload covers; so it has all
         that the session knows. ``crdts.py`` checks that the join is right.
         """
-        named = asking.session.payload.vector
+        named = request.session.payload.vector
         if fields:
-            self._check_named(self._oracle.by_key[key], fields, asking.session.payload)
+            self._check_named(self._oracle.by_key[key], fields, request.session.payload)
         if stale:
             return {}
         live = self._oracle.live(key, named)

@@ -39,15 +39,21 @@ from twisted_kvs.simulation.model.oracle import (
 from twisted_kvs.simulation.world.cluster import Process
 from twisted_kvs.simulation.world.disk import SimulatedDisk
 
+from .applied_batch import AppliedBatch
 from .crdts import CrdtChecks
 from .facts import Facts
-from .made import Made
 
-_APART = (Cause.REMOVED, Cause.NOT_ADDED)
+_NOT_MEMBER = (Cause.REMOVED, Cause.NOT_ADDED)
 """A new replica is no member, so the other nodes do not wait for it."""
 _GONE = (Cause.LOST_DISK, Cause.DOWN, Cause.REMOVED)
 """The replicas that had a write may be gone."""
-_UNREACHED = (Cause.CUT, Cause.LOST_MESSAGE, Cause.STALL, Cause.PAUSE, Cause.SPLIT)
+_UNREACHED = (
+    Cause.DISCONNECTED,
+    Cause.LOST_MESSAGE,
+    Cause.STALL,
+    Cause.PAUSE,
+    Cause.SPLIT,
+)
 """A new replica may not reach the remaining ones."""
 
 
@@ -69,7 +75,7 @@ class StabilityChecks:
         self._seen: dict[int, tuple[VersionVector | None, ...]] = {}
         """By boot id: the version vector and the peers' reports at the last check.
         Nodes replace these and never modify them, so they are compared by identity."""
-        self._settled: VersionVector = {}
+        self._at_all_replicas: VersionVector = {}
         """What all serving replicas have had at the same moment."""
         self._owed: dict[int, VersionVector] = {}
         """By boot id: what a new replica must get before it serves."""
@@ -86,7 +92,7 @@ class StabilityChecks:
         excuse a new replica for lacking writes."""
         self._views: dict[int, View] = {}
         """By boot id: the view at the last check."""
-        self._owed_by: dict[View, VersionVector] = {}
+        self._owed_by_view: dict[View, VersionVector] = {}
         """What all replicas had when each view was made, and so its new replicas
         owe."""
 
@@ -131,9 +137,9 @@ class StabilityChecks:
                     f"{seal} hides {won}, which has not expired by {passed_us}"
                 )
 
-    def demand_held_back(self, made: Made) -> None:
+    def demand_held_back(self, applied: AppliedBatch) -> None:
         """Check that a long step's node has reported no write that it has missed."""
-        writer = made.process
+        writer = applied.process
         had = writer.node.replica.applied.vv
         reports = [writer.node.compactor.stable] + [
             other.node.replica_set.of(writer.name).report or {}
@@ -141,19 +147,21 @@ class StabilityChecks:
             if writer.name in other.node.members.peers
             if other.node.members.peer(writer.name).boot_id == writer.boot_id
         ]
-        for write in [w for key in made.long for w in self._oracle.by_key[key]]:
-            if write.ts >= 0 and covered(write, had) and not covered(write, made.vv):
+        for write in [
+            w for key in applied.long_versions for w in self._oracle.by_key[key]
+        ]:
+            if write.ts >= 0 and covered(write, had) and not covered(write, applied.vv):
                 assert not any(covered(write, one) for one in reports), (
                     f"{writer.name} has reported {write}, and now writes beside it"
                 )
 
-    def look(self) -> None:
+    def on_time_step(self) -> None:
         """Check that no write is stable at a replica that lacks an earlier one."""
         for process in self._cluster.processes:
             if process.node.replica.holds_all:
-                self._look_at(process)
+                self._check_stable(process)
 
-    def _look_at(self, process: Process) -> None:
+    def _check_stable(self, process: Process) -> None:
         node = process.node
         mine = node.replica.durable.vv
         reports = [node.replica_set.of(peer).report for peer in node.members.peers]
@@ -184,7 +192,7 @@ class StabilityChecks:
                 )
             self._verdicts.judges("stability", excuse)
 
-    def look_who_serves(self) -> None:
+    def check_new_serving(self) -> None:
         """
         Check that a replica which begins to serve has caught up.
 
@@ -192,10 +200,10 @@ class StabilityChecks:
         change promotes a node at the moment of the change, even if the node hears of it
         later.
         """
-        low: VersionVector | None = None
-        by_view, now = self._note_views(), self._cluster.clock.seconds()
+        common: VersionVector | None = None
+        by_view, now = self._owed_after_view_change(), self._cluster.clock.seconds()
         # Until it is added, a node is a store of its own.
-        alone = self._timeline.touched(Cause.NOT_ADDED, since=now)
+        alone = self._timeline.affected_nodes(Cause.NOT_ADDED, since=now)
         for process in self._cluster.processes:
             node = process.node
             # Use the role at the last gossip round: the present one changes with the
@@ -209,25 +217,25 @@ class StabilityChecks:
                 continue
             if process.boot_id not in self._owed:
                 self._promoted_at[process.boot_id] = now
-                due = by_view.get(process.boot_id)
-                self._owed[process.boot_id] = due = (
-                    self._common() if due is None else due
+                required = by_view.get(process.boot_id)
+                self._owed[process.boot_id] = required = (
+                    self._common() if required is None else required
                 )
-                self._first_owed.setdefault(process.name, (process.boot_id, due))
+                self._first_owed.setdefault(process.name, (process.boot_id, required))
             if node.standing.level is not Standing.SERVING:
                 self._serving.discard(process.boot_id)
                 continue
             vv = node.replica.durable.vv
-            if process.name not in alone and (low is None or not leq(low, vv)):
-                low = vv if low is None else meet(low, vv)
+            if process.name not in alone and (common is None or not leq(common, vv)):
+                common = vv if common is None else meet(common, vv)
             if process.boot_id not in self._serving:
                 self._serving.add(process.boot_id)
                 self._check_caught_up(process)
             self._served[process.disk] = vv
-        if low is not None:
+        if common is not None:
             self._last_served_at = now
-            if not leq(low, self._settled):
-                self._settled = joined(self._settled, low)
+            if not leq(common, self._at_all_replicas):
+                self._at_all_replicas = joined(self._at_all_replicas, common)
 
     def _has_only_restarted(self, process: Process) -> bool:
         """
@@ -248,16 +256,16 @@ class StabilityChecks:
         owed, vv = self._owed[process.boot_id], process.node.replica.durable.vv
         if process.node.members.view:
             # Later replicas may catch up with this one.
-            self._settled = meet(self._settled, vv)
+            self._at_all_replicas = meet(self._at_all_replicas, vv)
         if not owed:
             return
-        due, excuse = owed, self._excuse_for_missing(process, owed)
+        required, excuse = owed, self._excuse_for_missing(process, owed)
         if excuse and (own := self._served.get(process.disk)):
             # A replica that has only restarted is itself one of "all replicas".
-            due, excuse = meet(owed, own), None
-        if due and self._verdicts.judges("stability: catching up", excuse):
-            assert leq(due, vv), (
-                f"{process.name} serves with {vv}, but all replicas had {due}"
+            required, excuse = meet(owed, own), None
+        if required and self._verdicts.judges("stability: catching up", excuse):
+            assert leq(required, vv), (
+                f"{process.name} serves with {vv}, but all replicas had {required}"
             )
         if not leq(owed, vv):
             self._owed = {one: meet(its, vv) for one, its in self._owed.items()}
@@ -268,8 +276,8 @@ class StabilityChecks:
         """Return the excuse, if any, for a new replica that serves without ``owed``."""
         since = self._promoted_at[process.boot_id] - SETTLED_S
         find = self._timeline.find
-        excuse = find(_APART, since=since, node=process.name)
-        alone = self._timeline.touched(Cause.NOT_ADDED, since=self._timeline.now)
+        excuse = find(_NOT_MEMBER, since=since, node=process.name)
+        alone = self._timeline.affected_nodes(Cause.NOT_ADDED, since=self._timeline.now)
         has_source = any(
             one is not process
             and one.name not in alone
@@ -301,9 +309,9 @@ class StabilityChecks:
             for one in self._cluster.processes
             if one.boot_id in self._owed
         ]
-        return reduce(meet, least, self._settled)
+        return reduce(meet, least, self._at_all_replicas)
 
-    def _note_views(self) -> dict[int, VersionVector]:
+    def _owed_after_view_change(self) -> dict[int, VersionVector]:
         """
         Return by boot id what each process with a new view owes, if it is promoted.
         """
@@ -312,9 +320,9 @@ class StabilityChecks:
             view = process.node.members.view
             if self._views.get(process.boot_id) is view:
                 continue
-            if view not in self._owed_by:
-                self._owed_by[view] = self._common()
+            if view not in self._owed_by_view:
+                self._owed_by_view[view] = self._common()
             if self._views.setdefault(process.boot_id, view) is not view:
                 self._views[process.boot_id] = view
-                owed[process.boot_id] = self._owed_by[view]
+                owed[process.boot_id] = self._owed_by_view[view]
         return owed

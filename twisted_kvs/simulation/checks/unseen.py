@@ -17,7 +17,7 @@ from twisted_kvs.core.versions import Version
 from twisted_kvs.node import Node
 from twisted_kvs.simulation.model.oracle import Oracle, covered, joined
 
-from .sessions import Asking
+from .sessions import PendingRequest
 
 
 class UnseenChecks:
@@ -38,15 +38,15 @@ class UnseenChecks:
             had = joined(had, self._oracle.upto([before]))
         self._had[version.dot] = had
 
-    def check(self, asking: Asking, dots: Sequence[Dot]) -> None:
+    def check(self, request: PendingRequest, dots: Sequence[Dot]) -> None:
         """Check the writes of an HTTP request."""
         # A process takes another incarnation if one of its commits fails.
         if dots[0] not in self._had:
             return
-        vv = asking.node.replica.applied.vv
+        vv = request.node.replica.applied.vv
         seen = joined(self._had[dots[0]], vv)
         # The node may have dropped its data since the request arrived.
-        had = meet(asking.had, vv)
+        had = meet(request.had, vv)
         writes = [self._oracle.writes[dot] for dot in dots]
         others = [
             other
@@ -55,14 +55,14 @@ class UnseenChecks:
             if other not in writes
         ]
         there = [other.past for other in others if covered(other, seen)]
-        known = joined(asking.given.vector, seen, *there)
+        known = joined(request.given.vector, seen, *there)
         for write in writes:
             for other in others:
                 if other.key != write.key or other.dot in self._oracle.unstored:
                     continue
                 replaced = covered(other, write.past)
                 assert replaced or not covered(other, had), (
-                    f"{write} does not replace {other}, which {asking.node.me} had"
+                    f"{write} does not replace {other}, which {request.node.me} had"
                 )
                 assert not replaced or covered(other, known), (
                     f"{write} replaces {other}, which its node could not show"

@@ -96,11 +96,11 @@ class Comparison:
         control = whole if plan.profile is Profile.PAGES else settings
         if plan.seed % 3 == 0:
             settings = replace(settings, redis_commit_ms=COMMIT_MS)
-        self.subject = DrivenCluster(plan, settings)
+        self.tested = DrivenCluster(plan, settings)
         self.control = DrivenCluster(plan, replace(control, compacts=False))
-        self._both = self.subject, self.control
+        self._both = self.tested, self.control
         if observe:
-            self.subject.cluster.network.observe = observe
+            self.tested.cluster.network.observe = observe
         self.verdicts: Counter[tuple[str, Event | None]] = Counter()
         self._now, self._has_ended = 0.0, False
         self._log: list[tuple[str, str]] = []
@@ -109,7 +109,7 @@ class Comparison:
         """The keys so far, each with the event that has ended its comparison."""
         self._expiring = {one.key for one in plan.commands if "@" in one.arguments}
         self._forgotten = ForgottenEvictions()
-        self._beside: dict[tuple[str, str], set[str]] = {}
+        self._shown_with: dict[tuple[str, str], set[str]] = {}
         """For each key and item: the items that its writer showed with it."""
 
     def run(self) -> None:
@@ -124,7 +124,7 @@ class Comparison:
         # Caches can hide what compaction has done to a store.
         self._enter(Phase(restarts=REPLICAS))
 
-    def _note(self, key: str, text: object) -> None:
+    def _log_line(self, key: str, text: object) -> None:
         self._log.append((key, f"{self._now:7.2f} {text}"))
         if self._observe:
             self._observe(self._log[-1][1])
@@ -151,12 +151,12 @@ class Comparison:
     def _is_late(self) -> bool:
         return any(one.now > self._now + PROMPT_S for one in self._both)
 
-    def _lateness(self, key: str) -> Event | None:
+    def _excuse_for_expiry(self, key: str) -> Event | None:
         """Return an excuse if a key may have expired while its command waited."""
         return Event.OVERLOAD if key in self._expiring and self._is_late else None
 
     def _enter(self, phase: Phase) -> None:
-        self._note("", phase)
+        self._log_line("", phase)
         for one in self._both:
             one.enter(phase)
             one.settle()
@@ -171,7 +171,7 @@ class Comparison:
         writes = list[Command]()
         for command in step.commands:
             if not self._keys.setdefault(command.key):
-                self._note(command.key, f"  {command}")
+                self._log_line(command.key, f"  {command}")
                 if command.name == "EVICT":
                     self._evict(command)
                 else:
@@ -180,14 +180,14 @@ class Comparison:
         reads = [read for one in writes for read in reads_of(one.at, one.key)]
         got, wanted = [one.ask(writes + reads) for one in self._both]
         for at, name, key, _ in writes:
-            self._keys[key] = self._lateness(key)
+            self._keys[key] = self._excuse_for_expiry(key)
             if name == "SET" and self._plan.profile is Profile.FORGETTING:
                 self._forgotten.written(self._plan.site(at), key, self._now)
         self._judge(got, wanted)
         for _, name, key, _ in writes:
             # Once nothing is left of a key, SET writes no CRDT (R32), and DEL writes no
             # tombstone (R9).  That matters only against a concurrent write.
-            differs = self.subject.written.get(key) != self.control.written.get(key)
+            differs = self.tested.written.get(key) != self.control.written.get(key)
             if differs and key in missing and name in {"SET", "DEL"}:
                 self._keys[key] = Event.PARTITION
         self._settle(step.pause_s)
@@ -201,13 +201,13 @@ class Comparison:
         # The control never learns that a value with two trees is stable, and keeps it.
         if (
             self.control.evict(at, key)
-            and not self.subject.evict(at, key)
-            and self.subject.value(at, key)
+            and not self.tested.evict(at, key)
+            and self.tested.value(at, key)
         ):
             self._keys[key] = Event.PARTITION
 
     def _read_all(self) -> None:
-        nodes = self.subject.running
+        nodes = self.tested.running
         reads = [r for at in nodes for key in self._keys for r in reads_of(at, key)]
         got, wanted = [one.ask(reads) for one in self._both]
         self._judge(got, wanted)
@@ -220,7 +220,7 @@ class Comparison:
             key, other = command.key, wanted[command]
             if GROWING in key and isinstance(reply, list):
                 self._check_whole(command, reply)
-            excuse = self._keys[key] or self._lateness(key)
+            excuse = self._keys[key] or self._excuse_for_expiry(key)
             # A value may be gone for good, but an outdated one only shows for a while.
             is_final = self._has_ended and reply not in (None, _MISSING)
             if self._forgotten.may_be_outdated(key) and not is_final:
@@ -233,16 +233,19 @@ class Comparison:
         self._judges("whole keys", None)
         shown = set(items)
         for item in items:
-            if lost := self._beside.setdefault((read.key, item), shown) - shown:
+            if lost := self._shown_with.setdefault((read.key, item), shown) - shown:
                 what = f"{read} gives {item} without {sorted(lost)}"
                 self._fail(read.key, what)
 
     def _check_listing(self, at: int, got: _Replies) -> None:
-        paged = {key for key in self._keys if is_paged(self.subject.value(at, key))}
-        listed, size = self.subject.listing(at)
+        paged = {key for key in self._keys if is_paged(self.tested.value(at, key))}
+        listed, size = self.tested.listing(at)
         unsure = 0
         for key in self._keys:
-            exists, excuse = got[reads_of(at, key)[0]] != _MISSING, self._lateness(key)
+            exists, excuse = (
+                got[reads_of(at, key)[0]] != _MISSING,
+                self._excuse_for_expiry(key),
+            )
             # A head without items is listed until it is swept (R47).
             if self._forgotten.may_be_outdated(key) or (key in paged and not exists):
                 excuse, unsure = Event.PARTITION, unsure + 1

@@ -25,24 +25,26 @@ class ForgottenEvictions:
         self._phase = Phase()
         self._met_at = {(a, b): -math.inf for a in REPLICAS for b in REPLICAS}
         """Since when two replicas are on one side, if they are."""
-        self._know: dict[str, set[int]] = defaultdict(set)
-        self._missed: dict[str, set[int]] = defaultdict(set)
+        self._knows_eviction: dict[str, set[int]] = defaultdict(set)
+        self._missed_write: dict[str, set[int]] = defaultdict(set)
 
     def entered(self, phase: Phase, now: float) -> None:
         self._phase = phase
         pairs = [(a, b) for side in phase.sides for a in side for b in side]
         self._met_at = {pair: self._met_at.get(pair, now) for pair in pairs}
-        for key, replicas in self._know.items():
+        for key, replicas in self._knows_eviction.items():
             for at in sorted(replicas):
                 self.evicted(at, key)
 
     def evicted(self, at: int, key: str) -> None:
-        self._know[key].update(*[side for side in self._phase.sides if at in side])
+        self._knows_eviction[key].update(
+            *[side for side in self._phase.sides if at in side]
+        )
 
     def written(self, at: int, key: str, now: float) -> None:
         for other in REPLICAS:
             if other != at and now < self._met_at.get((at, other), now) + REPORT_S:
-                self._missed[key].add(other)
+                self._missed_write[key].add(other)
 
     def may_be_outdated(self, key: str) -> bool:
-        return not self._know[key].isdisjoint(self._missed[key])
+        return not self._knows_eviction[key].isdisjoint(self._missed_write[key])

@@ -269,11 +269,11 @@ def _draw_phases(
             yield from (Phase(pair), Phase(_APART))
         return
     # A value with pages needs two replicas that share its tree.
-    able = _PAIRS if profile is Profile.PAGES else _SIDES
+    choices = _PAIRS if profile is Profile.PAGES else _SIDES
     sides, down = Phase().sides, None
     for number in range(PHASES - 1):
         if "partition" in faults and (not number or rng.random() < shifts):
-            sides = rng.choice([s for s in able if s != sides])
+            sides = rng.choice([s for s in choices if s != sides])
         if down is None and rng.random() < crashes:
             down = rng.choice(REPLICAS)
         elif rng.random() < 0.2:
@@ -293,7 +293,7 @@ def _draw_steps(
         age_s = 0.0
         for pause_s in 0, rng.choice((0, FAILOVER_S)), 0, rng.choice((0, 3)):
             n, commands = next(numbers), []
-            for turn, key in enumerate(keys, n):
+            for offset, key in enumerate(keys, n):
                 if index not in key.phases or rng.random() >= key.share:
                     continue
                 old = [f"{c}{n - i}" for i in rng.sample(range(1, 6), 2) for c in "abc"]
@@ -302,7 +302,7 @@ def _draw_steps(
                 )
                 # In turns, so that nearly every side writes in every phase.
                 at = (
-                    nodes[turn % len(nodes)]
+                    nodes[offset % len(nodes)]
                     if GROWING in key.name
                     else rng.choice(nodes)
                 )

@@ -64,15 +64,15 @@ class Destruction:
         if not (version.is_seal or leq(missed, process.node.replica.applied.vv)):
             timeline.destroy(Cause.OLD_COPY)
 
-    def look(self) -> None:
+    def on_time_step(self) -> None:
         """Notice writes that only a node has for which compaction does not wait."""
         cluster, timeline, now = self._cluster, self._timeline, self._timeline.now
         if self._removed_at:
             # Within a step, the timeline has not noted yet that the removals last.
-            timeline.look()
-        removed = timeline.touched(Cause.REMOVED, since=now)
+            timeline.record_active_faults()
+        removed = timeline.affected_nodes(Cause.REMOVED, since=now)
         self._removed_at = {name: self._removed_at.get(name, now) for name in removed}
-        for name in (*removed, *timeline.touched(Cause.NOT_ADDED, since=0.0)):
+        for name in (*removed, *timeline.affected_nodes(Cause.NOT_ADDED, since=0.0)):
             node = cluster.nodes.get(name)
             out_s = now - self._removed_at.get(name, math.inf)
             has_left = out_s >= cluster.settings.leaving_s

@@ -22,7 +22,7 @@ class FaultLog:
         self._ends = [0.0]
         self._causes: list[list[tuple[Cause, Name | None]]] = [[]]
 
-    def look(self) -> None:
+    def on_time_step(self) -> None:
         """Log the period that has just ended, if any; call this after every step."""
         if (now := self._timeline.now) >= self._ends[-1] + PERIOD_S:
             self._causes.append(self._timeline.all_since(self._ends[-1]))
@@ -57,7 +57,7 @@ class FaultLog:
         """Do the same, but find none if only bystanders to these nodes were sick."""
         first = bisect_left(self._ends, min(start, end - TAKEOVER_S))
         faults = chain(*self._causes[first : bisect_left(self._ends, end) + 1])
-        is_spared = self._timeline.are_spared(clients, faults)
+        is_spared = self._timeline.are_unaffected(clients, faults)
         return None if is_spared else self.find(causes, start, end)
 
     def after(

@@ -28,7 +28,7 @@ DISK_RETRY_S = 1.5
 retries a full disk once a second."""
 
 PARTITIONED = (
-    Cause.CUT,
+    Cause.DISCONNECTED,
     Cause.LOST_MESSAGE,
     Cause.STALL,
     Cause.DEATH,
@@ -49,7 +49,7 @@ NO_ORDER = (
     *TWO_WINNERS,
     Cause.KILL,
     Cause.NEW_REPLICAS,
-    Cause.FULL_OWING,
+    Cause.FULL_BEFORE_COMMIT,
     # Commands that need no decision wait 0.6 s for a takeover, and 0.4 s for a silent
     # primary.
     Cause.SLOW_TAKEOVER,
@@ -70,7 +70,7 @@ LATE_COMMIT = (Cause.KILL, Cause.FULL_DISK, Cause.SLOW_DISK, Cause.PAUSE, Cause.
 """The faults of a node after which it may commit such writes later than promised."""
 
 NO_ANSWER = (
-    Cause.NEW_CUT,
+    Cause.CONNECTIVITY_CHANGE,
     Cause.LOST_MESSAGE,
     Cause.KILL,
     Cause.SPLIT,
@@ -113,12 +113,16 @@ APART = tuple(
 """The faults after which the members may not all reach each other in time, as majority
 keys need it for a change of the view (R53)."""
 
-NO_VOTE = (*(c for c in STALE if c is not Cause.CUT), Cause.NEW_CUT, Cause.BUSY)
+NO_VOTE = (
+    *(c for c in STALE if c is not Cause.DISCONNECTED),
+    Cause.CONNECTIVITY_CHANGE,
+    Cause.BUSY,
+)
 """The faults within a side that has the majority, after which it may refuse majority
 keys."""
 
 BELIEVED_DEAD = (
-    Cause.CUT,
+    Cause.DISCONNECTED,
     Cause.LOST_MESSAGE,
     Cause.PAUSE,
     Cause.SLOW_NETWORK,
@@ -145,5 +149,5 @@ clients, in their order (R44)."""
 DELAYS = (Cause.PAUSE, Cause.SLOW_NETWORK, Cause.SLOW_DISK, Cause.BUSY)
 """The faults that only slow down pops, their replies and their confirmations."""
 
-NO_TURN = tuple(cause for cause in NO_REPLICA if cause not in DELAYS)
+NO_WAITING_ORDER = tuple(cause for cause in NO_REPLICA if cause not in DELAYS)
 """The faults after which blocked clients may be served out of their order."""

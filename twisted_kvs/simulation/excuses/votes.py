@@ -33,7 +33,7 @@ class _Gap:
 
 
 class VoteGaps:
-    """Keeps the last gap of each cause; call ``look`` after every step."""
+    """Keeps the last gap of each cause; call ``on_time_step`` after every step."""
 
     def __init__(self, cluster: SimulatedCluster, timeline: Timeline) -> None:
         self._cluster, self._timeline = cluster, timeline
@@ -44,19 +44,19 @@ class VoteGaps:
         """The views since the last change was complete."""
         self._differed_at = -math.inf
 
-    def look(self) -> None:
+    def on_time_step(self) -> None:
         timeline, now = self._timeline, self._timeline.now
-        for name in timeline.touched(Cause.LOST_DISK, since=0.0):
+        for name in timeline.affected_nodes(Cause.LOST_DISK, since=0.0):
             lost_at = timeline.last_at(Cause.LOST_DISK, name)
             if lost_at > self._gaps.get(Cause.LOST_DISK, _Gap(-math.inf)).ended:
                 self._gaps[Cause.LOST_DISK] = _Gap(lost_at)
-        self._look_at_views()
+        self._record_view_gaps()
         for gap in self._gaps.values():
             is_due = gap.ended + CONVERGE_S < now < gap.converged
             if is_due and not timeline.find(STALE, since=now - CONVERGE_S):
                 gap.converged = now
 
-    def _look_at_views(self) -> None:
+    def _record_view_gaps(self) -> None:
         find, now = self._timeline.find, self._timeline.now
         for name, node in self._cluster.nodes.items():
             self._orders[name] = () if node.members.removed else node.members.view.order

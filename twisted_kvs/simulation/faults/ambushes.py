@@ -25,20 +25,29 @@ _AWAITED_S = 0.3
 @dataclass(eq=False, slots=True)
 class _Ambush:
     event: str
-    left: int
+    countdown: int
     how: str
     milliseconds: int
     offset: int
 
 
 class Ambushes:
-    """Strikes at the n-th commit or message; call ``look`` after every step."""
+    """Strikes at the n-th commit or message; call ``on_time_step`` after every step."""
 
     def __init__(
-        self, testbed: Testbed, injector: FaultInjector, is_well: Callable[[], bool]
+        self,
+        testbed: Testbed,
+        injector: FaultInjector,
+        has_recovered: Callable[[], bool],
     ) -> None:
-        """:param is_well: returns whether all nodes agree, and have all writes."""
-        self._testbed, self._injector, self._is_well = testbed, injector, is_well
+        """
+        :param has_recovered: returns whether all nodes agree, and have all writes.
+        """
+        self._testbed, self._injector, self._has_recovered = (
+            testbed,
+            injector,
+            has_recovered,
+        )
         self._cluster, self._network = testbed.cluster, testbed.cluster.network
         self._waiting: list[_Ambush] = []
         self._commits: dict[Process, object] = {}
@@ -58,7 +67,7 @@ class Ambushes:
         :param how: a key of ``small_histories.STRIKES``.
         :param offset: 0: it strikes the node that commits or sends; 1: the next node.
         """
-        self._news()
+        self._new_events()
         self._waiting.append(_Ambush(event, nth, how, milliseconds, offset))
 
     @operation
@@ -69,30 +78,30 @@ class Ambushes:
             cluster.advance(_AWAITED_S, until=lambda: not self._waiting)
         self.call_off()
         cluster.advance(self._over_at - cluster.clock.seconds())
-        cluster.advance(milliseconds / 1000, until=self._is_well)
+        cluster.advance(milliseconds / 1000, until=self._has_recovered)
 
     def call_off(self) -> None:
         """Forget the ambushes that have not struck."""
         self._waiting.clear()
 
-    def look(self) -> None:
+    def on_time_step(self) -> None:
         """Let the ambushes strike whose commit or message has come in this step."""
         if not self._waiting:
             return
-        news = self._news()
-        due = [
-            (one, news[one.event][one.left - 1])
+        events = self._new_events()
+        striking = [
+            (one, events[one.event][one.countdown - 1])
             for one in self._waiting
-            if one.left <= len(news[one.event])
+            if one.countdown <= len(events[one.event])
         ]
         for one in self._waiting:
-            one.left -= len(news[one.event])
-        self._waiting = [one for one in self._waiting if one.left > 0]
+            one.countdown -= len(events[one.event])
+        self._waiting = [one for one in self._waiting if one.countdown > 0]
         # A stop takes time, in which the other ambushes go on.
-        for one, name in sorted(due, key=lambda pair: pair[0].how == "stop"):
+        for one, name in sorted(striking, key=lambda pair: pair[0].how == "stop"):
             self._strike(one, self._testbed.names.index(name) + one.offset)
 
-    def _news(self) -> dict[str, list[Name]]:
+    def _new_events(self) -> dict[str, list[Name]]:
         """Return the node of each event since the last call."""
         commits, journals = self._commits, self._journals
         self._commits = {one: one.disk.waiting for one in self._cluster.processes}
@@ -175,7 +184,7 @@ class Ambushes:
         """The requests that jammed links have held back arrive."""
         late, self._network.late = self._network.late, []
         for arrive in late:
-            self._testbed.timeline.note(Cause.STALL)
+            self._testbed.timeline.record(Cause.STALL)
             self._testbed.events["delivered late"] += 1
             arrive()
 
@@ -183,8 +192,8 @@ class Ambushes:
     def cut_power(self, node: int, draw: int) -> None:
         """A process is killed, and its journal is shortened or torn."""
         name, rng, monitor = self._testbed.at(node), Random(draw), self._testbed.monitor
-        monitor.note()
-        monitor.promises.look()  # While the journal is whole.
+        monitor.record_writes()
+        monitor.promises.on_time_step()  # While the journal is whole.
         self._injector.end(node)
         if (disk := self._cluster.disks.get(name)) and disk.journal.size:
             kept_bytes = rng.randrange(disk.journal.size)

@@ -55,7 +55,7 @@ UNDIVIDED = frozenset({"rejoin_with_empty_disk", "remove_all_replicas"})
 as many groups for them, or they cannot reach each other."""
 
 
-class _Due(NamedTuple):
+class _Scheduled(NamedTuple):
     at: float
     name: Name
     groups: int
@@ -71,10 +71,10 @@ class GroupSplits:
         self._cluster = testbed.cluster
         self._wanted = 1
         """The number of groups that all machines have after the last split."""
-        self._due: list[_Due] = []
+        self._scheduled: list[_Scheduled] = []
         self._awaited: list[tuple[str, int, int]] = []
         """The arguments of each ``split_at_state`` that still waits."""
-        self._held = False
+        self._is_postponed = False
 
     @operation
     def split_one(self, node: int, groups: int) -> None:
@@ -98,9 +98,11 @@ class GroupSplits:
         self._wanted, now = max(self._wanted, groups), self._cluster.clock.seconds()
         for offset in range(len(self._testbed.names)):
             at = now + offset * gap_ms / 1000
-            self._due.append(_Due(at, self._testbed.at(node + offset), groups))
-        self._due.sort()
-        self.look()
+            self._scheduled.append(
+                _Scheduled(at, self._testbed.at(node + offset), groups)
+            )
+        self._scheduled.sort()
+        self.on_time_step()
 
     @operation
     def split_at_state(self, moment: str, groups: int, gap_ms: int) -> None:
@@ -110,9 +112,9 @@ class GroupSplits:
         self._wanted = max(self._wanted, groups)
         self._awaited.append((moment, groups, gap_ms))
 
-    def look(self) -> None:
+    def on_time_step(self) -> None:
         """Carry out the splits that are due; call this after every step."""
-        if self._held:
+        if self._is_postponed:
             return
         names = self._testbed.names
         for awaited in tuple(self._awaited):
@@ -121,26 +123,28 @@ class GroupSplits:
             if found is not None and awaited in self._awaited:
                 self._awaited.remove(awaited)
                 self.split_all(names.index(found.name), groups, gap_ms)
-        while self._due and self._due[0].at <= self._cluster.clock.seconds():
-            _, name, groups = self._due.pop(0)
+        while (
+            self._scheduled and self._scheduled[0].at <= self._cluster.clock.seconds()
+        ):
+            _, name, groups = self._scheduled.pop(0)
             if self._clients.observe is not None:
                 self._clients.observe(f"  {name} is started with {groups} groups")
             self.split_one(names.index(name), groups)
 
     @contextmanager
-    def beside(self, operation: str) -> Iterator[None]:
+    def during(self, operation: str) -> Iterator[None]:
         """Postpone splits during an operation, if it does not expect a restart."""
         if operation in UNDIVIDED:
-            self._level(max(self._cluster.groups.values(), default=1))
-        self._held = operation in UNDISTURBED or operation in UNDIVIDED
+            self._split_up_to(max(self._cluster.groups.values(), default=1))
+        self._is_postponed = operation in UNDISTURBED or operation in UNDIVIDED
         yield
-        self._held = False
+        self._is_postponed = False
 
     def finish(self) -> None:
         """Split the remaining machines."""
-        self._due, self._awaited = [], []
-        self._level(self._wanted)
+        self._scheduled, self._awaited = [], []
+        self._split_up_to(self._wanted)
 
-    def _level(self, groups: int) -> None:
+    def _split_up_to(self, groups: int) -> None:
         for node in range(len(self._testbed.names)):
             self.split_one(node, groups)

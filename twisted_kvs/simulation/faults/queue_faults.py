@@ -82,7 +82,7 @@ class QueueFaults:
         """Block the primary with CPU work, as a slow script does."""
         process = self._testbed.main(self._testbed.at(self._testbed.primary()))
         if process is not None and process.paused_at is None:
-            self._testbed.timeline.note(Cause.BUSY)
+            self._testbed.timeline.record(Cause.BUSY)
             self._testbed.events["held by work"] += 1
             self._cluster.work(process, milliseconds / 1000)
             self._cluster.advance(milliseconds / 1000 + 0.002)

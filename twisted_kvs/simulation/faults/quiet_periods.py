@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from twisted_kvs.simulation.excuses.promises import NO_REPLICA, SETTLED_S
-from twisted_kvs.simulation.testbed import LOOK_S, Testbed, operation
+from twisted_kvs.simulation.testbed import POLL_S, Testbed, operation
 
 from .injector import FaultInjector
 
@@ -28,7 +28,7 @@ class QuietPeriods:
     def settle(self) -> None:
         """Wait until Redis commands must have an order; give up if a fault lasts."""
         cluster, find = self._testbed.cluster, self._testbed.timeline.find
-        for _ in range(round(2 * SETTLED_S / LOOK_S)):
+        for _ in range(round(2 * SETTLED_S / POLL_S)):
             if not find(NO_REPLICA, since=cluster.clock.seconds() - SETTLED_S):
                 return
-            cluster.advance(LOOK_S)
+            cluster.advance(POLL_S)

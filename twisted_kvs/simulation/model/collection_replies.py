@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from twisted_kvs.commands.replies import Shaped
 
-from .crdt_spec import Numbers, cell_of, number_in, only_removes
+from .crdt_spec import Numbers, item_of, number_in, only_removes
 from .linearizability import Words
 
 _SCANS = frozenset({"HSCAN", "SSCAN", "ZSCAN"})
@@ -30,7 +30,7 @@ def listed(name: str, reply: object) -> list[tuple[str, int]]:
     if name[0] == "S":
         return [(word.decode(), 0) for word in words]
     pairs = zip(words[::2], words[1::2], strict=True)
-    return [(cell.decode(), int(number)) for cell, number in pairs]
+    return [(item.decode(), int(number)) for item, number in pairs]
 
 
 def demand_replies(before: Numbers, answered: Iterable[tuple[Words, object]]) -> None:
@@ -47,16 +47,16 @@ def demand_replies(before: Numbers, answered: Iterable[tuple[Words, object]]) ->
             assert reply in (members or [None]), f"{words} got {reply!r} of {members}"
             continue
         if words[0] in _LISTINGS:
-            cells = listed(words[0], reply)
-            found = cells if words[0] in _RANGES else _ranked(cells)
+            items = listed(words[0], reply)
+            found = items if words[0] in _RANGES else _ranked(items)
         else:
             found = int(reply) if isinstance(reply, bytes | float) else reply
         had, wanted = dict(numbers), _run(numbers, words)
         assert found == wanted, f"{words} got {found}, not {wanted}, from {had}"
 
 
-def _ranked(cells: Iterable[tuple[str, int]]) -> list[tuple[str, int]]:
-    return sorted(cells, key=lambda cell: cell[::-1])
+def _ranked(items: Iterable[tuple[str, int]]) -> list[tuple[str, int]]:
+    return sorted(items, key=lambda item: item[::-1])
 
 
 def _run(numbers: dict[str, int], words: Words) -> object:
@@ -65,20 +65,20 @@ def _run(numbers: dict[str, int], words: Words) -> object:
         return _ranked(numbers.items())
     if name in _SIZES:
         return len(numbers)
-    cell = cell_of(words)
-    had = cell in numbers if cell else bool(numbers)
+    item = item_of(words)
+    had = item in numbers if item else bool(numbers)
     if name in {"HGET", "ZSCORE"}:
-        return numbers.get(cell)
+        return numbers.get(item)
     if name == "ZRANK":
-        return _ranked(numbers.items()).index((cell, numbers[cell])) if had else None
+        return _ranked(numbers.items()).index((item, numbers[item])) if had else None
     if name in {"HINCRBY", "ZINCRBY"}:
-        numbers[cell] = numbers.get(cell, 0) + number_in(words)
-        return numbers[cell]
+        numbers[item] = numbers.get(item, 0) + number_in(words)
+        return numbers[item]
     if name in {"HSET", "SADD", "ZADD"}:
-        numbers[cell] = number_in(words)
+        numbers[item] = number_in(words)
         return int(not had)
     if name == "DEL":
         numbers.clear()
     elif only_removes(words):
-        numbers.pop(cell, None)
+        numbers.pop(item, None)
     return int(had)

@@ -46,7 +46,7 @@ has the number 0."""
 class Effect:
     """One execution of a command that sets or increments a cell."""
 
-    cell: str
+    item: str
     number: int
     counts: bool
     """Whether it is an increment."""
@@ -110,7 +110,7 @@ class ModelVersion:
     def live(self) -> set[Effect]:
         return self.added - self.removed
 
-    def take(self, other: ModelVersion) -> None:
+    def include(self, other: ModelVersion) -> None:
         """Add all that another version has seen."""
         self.added |= other.added
         self.removed |= other.removed
@@ -120,27 +120,27 @@ class ModelVersion:
         self.sources |= {other, *other.sources}
         self.evicted |= other.evicted
 
-    def take_evicted(self) -> None:
+    def include_evicted(self) -> None:
         """Add what the evicted versions had seen, for a command that removes it."""
         for one in list(self.evicted):
-            self.take(one)
+            self.include(one)
         self.evicted = set()
 
-    def remove(self, cell: str | None = None) -> None:
+    def remove(self, item: str | None = None) -> None:
         """Remove the certainly seen effects of one cell; with None, of all."""
-        self.removed |= {e for e in self.added - self.unsure if cell in (None, e.cell)}
+        self.removed |= {e for e in self.added - self.unsure if item in (None, e.item)}
 
     def run(self, words: Words) -> None:
-        name, cell = words[0], cell_of(words)
+        name, item = words[0], item_of(words)
         if name == "PEXPIRE":
             return
         if name in _WHOLE:
-            self.take_evicted()
+            self.include_evicted()
         if name not in _COUNTS:
-            self.remove(None if name in _WHOLE else cell)
+            self.remove(None if name in _WHOLE else item)
         if name not in _REMOVES:
             number, counts = number_in(words), name in _COUNTS
-            self.added.add(Effect(cell, number, counts, self.write, self.latest_us))
+            self.added.add(Effect(item, number, counts, self.write, self.latest_us))
 
 
 def not_evicted(
@@ -155,7 +155,7 @@ def not_evicted(
     return [v for v in versions if not any(after(e.write, v.write) for e in evictions)]
 
 
-def demand_overtaken(
+def demand_left_out(
     siblings: Sequence[ModelVersion], lost: Sequence[ModelVersion]
 ) -> None:
     """
@@ -195,9 +195,9 @@ class Bounds(NamedTuple):
     must: set[Effect]
     may: set[Effect]
 
-    def may_win(self, cell: str) -> list[Effect]:
+    def may_win(self, item: str) -> list[Effect]:
         """Return the writes of a cell that no later one is certain to beat."""
-        must, may = ([e for e in s if e.cell == cell and not e.counts] for s in self)
+        must, may = ([e for e in s if e.item == item and not e.counts] for s in self)
         since = max([e.origin.ts for e in must], default=0)
         return [e for e in may if e.latest_us >= since - TIE_US]
 
@@ -207,20 +207,20 @@ class Bounds(NamedTuple):
 
         :raises AssertionError: if no such choice adds up to the number.
         """
-        for cell in sorted({effect.cell for effect in self.may}.union(shown)):
-            must, may = ([e for e in some if e.cell == cell] for some in self)
-            if cell not in shown:
-                assert not must, f"{cell!r} is missing: {_spell(must)}"
+        for item in sorted({effect.item for effect in self.may}.union(shown)):
+            must, may = ([e for e in some if e.item == item] for some in self)
+            if item not in shown:
+                assert not must, f"{item!r} is missing: {_spell(must)}"
                 continue
-            assert may, f"{cell!r} shows {shown[cell]}, and was removed"
+            assert may, f"{item!r} shows {shown[item]}, and was removed"
             written = [e for e in must if not e.counts]
-            bases = [e.number for e in self.may_win(cell)]
-            left = shown[cell] - sum(e.number for e in must if e.counts)
+            bases = [e.number for e in self.may_win(item)]
+            left = shown[item] - sum(e.number for e in must if e.counts)
             spare = [e.number for e in may if e.counts and e not in must]
             assert any(
                 _is_sum(left - base, spare) for base in bases + [0] * (not written)
             ), (
-                f"{cell!r} shows {_spell_number(shown[cell])}, but has {_spell(must)}"
+                f"{item!r} shows {_spell_number(shown[item])}, but has {_spell(must)}"
                 f" and at most {_spell(may)}"
             )
 
@@ -241,7 +241,7 @@ def _spell(effects: Iterable[Effect]) -> str:
     return str(sorted(f"{_spell_number(e.number)} of {e.origin.dot}" for e in effects))
 
 
-def cell_of(words: Words) -> str:
+def item_of(words: Words) -> str:
     """Return the cell that a command names; empty for a string or the whole key."""
     if words[0] in {*_WHOLE, "INCRBY", "PEXPIRE"}:
         return ""
@@ -253,9 +253,9 @@ def number_in(words: Words) -> int:
     return 0 if words[0] == "SADD" else int(words[2 if words[0][0] == "Z" else -1])
 
 
-def replaced_cells(run: Iterable[Words]) -> set[str]:
+def replaced_items(commands: Iterable[Words]) -> set[str]:
     """Return the cells that commands set or remove."""
-    return {cell_of(words) for words in run if words[0] not in _COUNTS}
+    return {item_of(words) for words in commands if words[0] not in _COUNTS}
 
 
 def only_removes(words: Words) -> bool:
@@ -263,10 +263,10 @@ def only_removes(words: Words) -> bool:
     return words[0] in _REMOVES
 
 
-def ends_whole(run: Sequence[Words]) -> bool:
+def ends_whole(commands: Sequence[Words]) -> bool:
     """Return whether commands replace the whole value, with no effect after that."""
     idle = {"PEXPIRE", *_REMOVES} - _WHOLE
-    names = [words[0] for words in run if words[0] not in idle]
+    names = [words[0] for words in commands if words[0] not in idle]
     return bool(names) and names[-1] in _WHOLE
 
 

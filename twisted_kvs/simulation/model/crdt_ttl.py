@@ -23,8 +23,8 @@ from .crdt_spec import (
     Bounds,
     ModelVersion,
     Ttl,
-    cell_of,
     is_plain,
+    item_of,
     only_removes,
 )
 from .linearizability import Words
@@ -65,8 +65,8 @@ def allowed_ttls(
     joined = joined_siblings(siblings)
     if len(joined) < 2:
         return set(joined[0].ttls) if joined else {NO_TTL}
-    cells = {effect.cell for effect in bounds.may}
-    may_count = [one for one in joined if cells & _cells(one) or one in lingering]
+    items = {effect.item for effect in bounds.may}
+    may_count = [one for one in joined if items & _items_of(one) or one in lingering]
     if any(one.has_strict_ttl for one in joined):
         counted = {effect for effect in bounds.may if effect.counts}
         if may_fold and counted:
@@ -80,7 +80,7 @@ def allowed_ttls(
         for ttl in one.ttls - {NO_TTL}
         if not any(_has_changed(other, ttl, one) for other in must_count)
     }
-    floors = [
+    minimums = [
         min(map(_length, one.ttls))
         for one in must_count
         if NO_TTL not in one.ttls
@@ -92,13 +92,13 @@ def allowed_ttls(
             if other is not one
         )
     ]
-    if not floors:
+    if not minimums:
         return found | {NO_TTL}
-    return {ttl for ttl in found if _length(ttl) >= max(floors)}
+    return {ttl for ttl in found if _length(ttl) >= max(minimums)}
 
 
-def _cells(sibling: ModelVersion) -> set[str]:
-    return {effect.cell for effect in sibling.live | sibling.unsure}
+def _items_of(sibling: ModelVersion) -> set[str]:
+    return {effect.item for effect in sibling.live | sibling.unsure}
 
 
 def _is_left(sibling: ModelVersion, bounds: Bounds) -> bool:
@@ -108,7 +108,7 @@ def _is_left(sibling: ModelVersion, bounds: Bounds) -> bool:
     """
     # Of concurrent writes of a string, only the later one is shown.
     return any(
-        effect.cell or effect.counts or bounds.may_win("") == [effect]
+        effect.item or effect.counts or bounds.may_win("") == [effect]
         for effect in sibling.live & bounds.must
     )
 
@@ -152,7 +152,7 @@ def has_expired(ttls: Iterable[Ttl], wall_us: int) -> bool:
     return any(0 < ttl.expires <= wall_us for ttl in ttls)
 
 
-class Before(NamedTuple):
+class BeforeCommands(NamedTuple):
     """The allowed TTLs and content of a CRDT before a node runs commands on it."""
 
     ttls: set[Ttl]
@@ -162,24 +162,24 @@ class Before(NamedTuple):
 
 
 def ttls_after(
-    run: Sequence[Words], before: Before, write: Write, wall_us: int
+    commands: Sequence[Words], before: BeforeCommands, write: Write, wall_us: int
 ) -> set[Ttl]:
-    """Return the allowed TTLs after the commands ``run``, which made ``write``."""
+    """Return the allowed TTLs after the commands ``commands``, which made ``write``."""
     ttls, lingers = before.ttls, before.keeps_head
-    must, may = ({effect.cell for effect in some} for some in before.bounds)
-    for words in run:
-        name, cell = words[0], cell_of(words)
+    must, may = ({effect.item for effect in some} for some in before.bounds)
+    for words in commands:
+        name, item = words[0], item_of(words)
         if name == "PEXPIRE":
             ttls = {Ttl(wall_us + 1000 * int(words[2]), write.dot, write)}
         elif name == "DEL":
             must, may, lingers = set(), set(), False
         elif only_removes(words):
-            must, may = must - {cell}, may - {cell}
+            must, may = must - {item}, may - {item}
         else:
             if name == "SET":
                 ttls = {Ttl(0, write.dot, write)}
             elif not must:
                 # A value that begins anew has no TTL.
                 ttls = {NO_TTL} | (ttls if may or lingers else set())
-            must, may = must | {cell}, may | {cell}
+            must, may = must | {item}, may | {item}
     return ttls

@@ -72,8 +72,10 @@ class RaceCall:
     def wire(self) -> tuple[Words, ...]:
         """Return the commands to send; the reply to the last is that of the call."""
         return tuple(
-            (name, LUA[rest[0]], *rest[1:]) if name == "EVAL" else (name, *rest)
-            for name, *rest in self._framed()
+            (name, LUA[arguments[0]], *arguments[1:])
+            if name == "EVAL"
+            else (name, *arguments)
+            for name, *arguments in self._framed()
         )
 
     def _framed(self) -> tuple[Words, ...]:
@@ -85,11 +87,11 @@ class RaceCall:
 class RedisState(NamedTuple):
     """The state of the model of a single Redis: its keys, and what clients WATCH."""
 
-    held: frozenset[tuple[str, tuple[Value, int]]] = frozenset()
+    entries: frozenset[tuple[str, tuple[Value, int]]] = frozenset()
     """Each key with its value and its TTL."""
     watches: frozenset[tuple[int, str]] = frozenset()
     """Pairs of client and key."""
-    spoilt: frozenset[int] = frozenset()
+    dirty: frozenset[int] = frozenset()
     """The clients whose next EXEC fails because a watched key has changed."""
 
 
@@ -104,17 +106,17 @@ class _Keys:
     """The keyspace of the model: runs commands, and notes which keys they change."""
 
     def __init__(self, state: RedisState) -> None:
-        self.held = dict(state.held)
+        self.entries = dict(state.entries)
         self.changed: set[str] = set()
 
     def run(self, words: Words) -> object:
-        name, key, *rest = words
-        value, life = self.held.get(key, (None, -2))
-        match name, *rest:
+        name, key, *arguments = words
+        value, ttl = self.entries.get(key, (None, -2))
+        match name, *arguments:
             case ("GET",):
                 return value
             case ("TTL",):
-                return life
+                return ttl
             case "MGET", *_:
                 return [self.run(("GET", one)) for one in words[1:]]
             case "MSET", *_:
@@ -124,30 +126,30 @@ class _Keys:
             case "SET", text, *options:
                 excluded = "XX" if value is None else "NX"
                 if excluded not in options:
-                    life = int(options[-1]) if "EX" in options else FOREVER
-                    self._put(key, text.encode(), life)
+                    ttl = int(options[-1]) if "EX" in options else FOREVER
+                    self._put(key, text.encode(), ttl)
                 if "GET" in options:
                     return value
                 return None if excluded in options else "OK"
             case "INCR" | "DECR" | "INCRBY", *by:
                 assert not isinstance(value, frozenset)
                 total = int(value or 0) + (-1 if name == "DECR" else int(*by or ["1"]))
-                self._put(key, b"%d" % total, max(life, FOREVER))
+                self._put(key, b"%d" % total, max(ttl, FOREVER))
                 return total
             case "SETBIT" | "APPEND", *_:
                 assert not isinstance(value, frozenset)
                 reply, changed = _edited(value or b"", words)
-                self._put(key, changed, max(life, FOREVER))
+                self._put(key, changed, max(ttl, FOREVER))
                 return reply
             case "DEL", *_:
                 return sum(self.run(("GETDEL", one)) is not None for one in words[1:])
-            case "EVAL", _, *arguments:
-                return self._script(key, arguments)
+            case "EVAL", _, *given:
+                return self._script(key, given)
             case "EXISTS" | "MSETNX" | "RENAME" | "RENAMENX" | "COPY", *_:
                 return self._across(words)
             case _ if name.startswith("S"):
                 return self._sets(words)
-        return self._change(words, value, life)
+        return self._change(words, value, ttl)
 
     def _script(self, name: str, arguments: Sequence[str]) -> object:
         """Imitate a script of ``LUA`` in Python."""
@@ -168,40 +170,40 @@ class _Keys:
 
     def _across(self, words: Words) -> object:
         """Run a command whose result depends on several keys."""
-        name, *rest = words
+        name, *arguments = words
         if name == "EXISTS":
-            return sum(key in self.held for key in rest)
+            return sum(key in self.entries for key in arguments)
         if name == "MSETNX":
-            is_free = not self.run(("EXISTS", *rest[::2]))
-            return int(is_free and self.run(("MSET", *rest)) == "OK")
-        source, target, *replace = rest
-        if source not in self.held:
+            is_free = not self.run(("EXISTS", *arguments[::2]))
+            return int(is_free and self.run(("MSET", *arguments)) == "OK")
+        source, target, *replace = arguments
+        if source not in self.entries:
             return 0 if name == "COPY" else NO_SUCH_KEY
-        if target in self.held and not (name == "RENAME" or replace):
+        if target in self.entries and not (name == "RENAME" or replace):
             return 0
-        self._put(target, *self.held[source])
+        self._put(target, *self.entries[source])
         if name != "COPY":
             self.run(("DEL", source))
         return "OK" if name == "RENAME" else 1
 
     def _sets(self, words: Words) -> object:
         """Run a set command; sets have no TTL in this model."""
-        name, key, *rest = words
+        name, key, *arguments = words
         had = self._members(key)
         match name:
             case "SMEMBERS":
                 return sorted(had)
             case "SADD" | "SREM":
-                named = frozenset(member.encode() for member in rest)
+                named = frozenset(member.encode() for member in arguments)
                 members = had | named if name == "SADD" else had - named
                 count = len(members ^ had)
             case "SMOVE":
-                moves = self.run(("SREM", key, rest[1]))
+                moves = self.run(("SREM", key, arguments[1]))
                 if moves:
-                    self.run(("SADD", *rest))
+                    self.run(("SADD", *arguments))
                 return moves
             case _:
-                members = _STORES[name](*map(self._members, rest))
+                members = _STORES[name](*map(self._members, arguments))
                 count = len(members)
         if members:
             self._put(key, members, FOREVER)
@@ -210,26 +212,26 @@ class _Keys:
         return count
 
     def _members(self, key: str) -> frozenset[bytes]:
-        members, _ = self.held.get(key, (frozenset(), FOREVER))
+        members, _ = self.entries.get(key, (frozenset(), FOREVER))
         assert not isinstance(members, bytes), f"{key} is no set"
         return members
 
-    def _change(self, words: Words, value: Value | None, life: int) -> object:
+    def _change(self, words: Words, value: Value | None, ttl: int) -> object:
         """Run a command that does nothing to a missing key."""
         name, key, *_ = words
         assert name in {"GETDEL", "GETEX", "EXPIRE", "PERSIST"}, f"no model of {words}"
         wanted = FOREVER if "PERSIST" in words else words[-1]
-        changes = value is not None and not (wanted == life == FOREVER)
+        changes = value is not None and not (wanted == ttl == FOREVER)
         if value is not None and changes:
             if name == "GETDEL":
-                del self.held[key]
+                del self.entries[key]
                 self.changed.add(key)
             else:
                 self._put(key, value, int(wanted))
         return value if name.startswith("GET") else int(changes)
 
-    def _put(self, key: str, value: Value, life: int) -> None:
-        self.held[key] = value, life
+    def _put(self, key: str, value: Value, ttl: int) -> None:
+        self.entries[key] = value, ttl
         self.changed.add(key)
 
 
@@ -248,25 +250,25 @@ def execute(
     state: RedisState, client: int, call: RaceCall
 ) -> tuple[RedisState, object]:
     """Run a call on the model of a single Redis; return the new state and the reply."""
-    keys, watches, spoilt = _Keys(state), state.watches, state.spoilt
+    keys, watches, dirty = _Keys(state), state.watches, state.dirty
     reply: object
     if call.is_transaction:
-        reply = None if client in spoilt else list(map(keys.run, call.commands))
+        reply = None if client in dirty else list(map(keys.run, call.commands))
         watches = frozenset(one for one in watches if one[0] != client)
-        spoilt -= {client}
+        dirty -= {client}
     elif call.commands[0][0] == "WATCH":
         reply = "OK"
         watches |= {(client, key) for key in call.commands[0][1:]}
     else:
         reply = keys.run(call.commands[0])
-    spoilt |= {watcher for watcher, key in watches if key in keys.changed}
-    return RedisState(frozenset(keys.held.items()), watches, spoilt), reply
+    dirty |= {watcher for watcher, key in watches if key in keys.changed}
+    return RedisState(frozenset(keys.entries.items()), watches, dirty), reply
 
 
-def _spoilt(state: RedisState, client: int) -> RedisState:
+def _as_dirty(state: RedisState, client: int) -> RedisState:
     """Return the state as if a key that the client watches, if any, had changed."""
     watchers = {watcher for watcher, _ in state.watches if watcher == client}
-    return state._replace(spoilt=state.spoilt | watchers)
+    return state._replace(dirty=state.dirty | watchers)
 
 
 def _moves(
@@ -277,7 +279,7 @@ def _moves(
     for client, call in calls.items():
         later, reply = execute(state, client, call)
         if may_abort and call.is_transaction and call.reply is None:
-            aborted, nil = execute(_spoilt(state, client), client, call)
+            aborted, nil = execute(_as_dirty(state, client), client, call)
             moves += [(client, aborted)] * (nil is None)
         is_open = call.answered == math.inf
         if is_open or reply == call.reply:
@@ -306,23 +308,25 @@ def demand_order(
     first = (0,) * len(clients), RedisState()
     seen, left = {first}, [first]
     # A call without a reply must not hide that the next one of its client is due.
-    dues = [
+    deadlines = [
         [min(call.answered for call in calls[at:]) for at in range(len(calls))]
         for calls in clients
     ]
     while left:
         done, state = left.pop()
-        heads = {
+        next_calls = {
             client: calls[done[client]]
             for client, calls in enumerate(clients)
             if done[client] < len(calls)
         }
-        if not heads:
+        if not next_calls:
             return
         assert len(seen) < STATES_MAX, f"no order found in {STATES_MAX} states"
-        due = min(dues[client][done[client]] for client in heads)
-        able = {client: call for client, call in heads.items() if call.sent <= due}
-        for client, later in _moves(state, able, may_abort=may_abort):
+        deadline = min(deadlines[client][done[client]] for client in next_calls)
+        ready = {
+            client: call for client, call in next_calls.items() if call.sent <= deadline
+        }
+        for client, later in _moves(state, ready, may_abort=may_abort):
             step = (*done[:client], done[client] + 1, *done[client + 1 :]), later
             if step not in seen:
                 seen.add(step)

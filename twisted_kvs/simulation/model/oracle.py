@@ -76,7 +76,7 @@ def earlier_than(write: Write | Version) -> VersionVector:
     return {**write.past, write.actor: write.counter - 1}
 
 
-def twins(one: Write, other: Write) -> bool:
+def is_same_value(one: Write, other: Write) -> bool:
     """
     Return whether two writes have the same value and timestamp: they are one write, or
     differ only by a change of the TTL (R31).
@@ -94,7 +94,7 @@ def shown_of(live: Sequence[Write]) -> Write | None:
     won = max(live, key=lambda w: (_ts_among(w, live), w.rank), default=None)
     if won is None or won.value is None:
         return None
-    same = [write for write in live if twins(write, won)]
+    same = [write for write in live if is_same_value(write, won)]
     return max(same, key=_lasting)
 
 
@@ -230,9 +230,9 @@ class Oracle:
 
     def beats(self, one: Write, other: Write) -> bool:
         """Return whether ``one`` may win against its sibling ``other``."""
-        if twins(one, other):
+        if is_same_value(one, other):
             return _lasting(one) > _lasting(other)
-        same = [write for write in self.by_key[one.key] if twins(write, one)]
+        same = [write for write in self.by_key[one.key] if is_same_value(write, one)]
         if other.evicted:
             beside = [w for w in self.by_key[one.key] if not after(w, other)]
             other = replace(other, ts=_ts_among(other, beside))

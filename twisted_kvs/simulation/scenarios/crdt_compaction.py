@@ -15,7 +15,7 @@ from twisted_kvs.simulation.faults.injector import FaultInjector
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.workloads.crdt_clients import NAMES, CrdtClients
 
-from .replication import COMPACTED_S, HEARD_S, REPORTED_S
+from .replication import COMPACTED_S, REPLICATED_S, REPORTED_S
 
 PULLED_S = 2.0
 """The wait after a partition until the replicas have pulled a proxy's writes."""
@@ -58,7 +58,7 @@ class CrdtScenarios:
         ask = self._crdt_clients.ask
         count, write = "INCRBY key power", "SET key number"
         ask(node, count, COUNTER)
-        self._advance(HEARD_S)
+        self._advance(REPLICATED_S)
         self._cut_off(node)
         # Mostly the earlier side has the longer TTL, which must go with its value.
         sides = rng.sample((node, node + 1), 2)
@@ -77,7 +77,7 @@ class CrdtScenarios:
         """Each side of a partition removes the members that the other one keeps."""
         names = NAMES if self._crdt_clients.has_pages else NAMES[:2]
         self._crdt_clients.add_all(node, SET, names)
-        self._advance(HEARD_S)
+        self._advance(REPLICATED_S)
         self._cut_off(node)
         for offset in range(2):
             self._crdt_clients.remove_all(node + offset, SET, names[offset::2])
@@ -89,7 +89,7 @@ class CrdtScenarios:
         for _ in range(times):
             for node in range(len(self._testbed.names)):
                 self._injector.restart(node)
-            self._advance(HEARD_S)
+            self._advance(REPLICATED_S)
             self._crdt_clients.add(0, key)
         self._advance(REPORTED_S)
 
@@ -113,7 +113,7 @@ class CrdtScenarios:
         returns.
         """
         self._crdt_clients.add(node, key)
-        self._advance(HEARD_S)
+        self._advance(REPLICATED_S)
         self._cut_off(node)
         self._crdt_clients.add(node, key, "y")
         self._injector.view(node + 1, node)
@@ -126,7 +126,7 @@ class CrdtScenarios:
     def change_in_old_backup(self, node: int, key: int) -> None:
         """A node starts from an old backup, and changes a CRDT deleted since."""
         self._crdt_clients.add(node, key)
-        self._advance(HEARD_S)
+        self._advance(REPLICATED_S)
         self._injector.backup(node)
         self._delete(node, key)
         self._advance(REPORTED_S)

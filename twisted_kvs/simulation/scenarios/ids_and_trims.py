@@ -14,7 +14,7 @@ from random import Random
 
 from twisted_kvs.core.causality import Name
 from twisted_kvs.simulation.checks.refusals import Requires
-from twisted_kvs.simulation.checks.trims import Consumed
+from twisted_kvs.simulation.checks.trims import ConsumedList
 from twisted_kvs.simulation.excuses.promises import CONVERGE_S
 from twisted_kvs.simulation.faults.injector import FaultInjector
 from twisted_kvs.simulation.model.jobs import ID_KEYS, Act, QueueCall
@@ -112,7 +112,7 @@ class IdsAndTrims(ScriptedClients):
     def edit_list(self, node: int, draw: int) -> None:
         """The only client of a new list reads it, adds to it, and uses an index."""
         lists = self._monitor.trims.lists
-        lists[key := f"edited{len(lists)}"] = Consumed(is_edited=True)
+        lists[key := f"edited{len(lists)}"] = ConsumedList(is_edited=True)
         self.connect(node, self._edit(Random(draw), key))
         self._cluster.advance(0.05)
 
@@ -143,7 +143,7 @@ class IdsAndTrims(ScriptedClients):
         """:param works_s: for each round, the time between the read and the trim."""
         lists, left = self._monitor.trims.lists, rng.random() < 0.5
         key, sizes = f"batch{len(lists)}", rng.choice(((0,), (0,), SIZES))
-        lists[key] = Consumed()
+        lists[key] = ConsumedList()
 
         def produce(rng: Random) -> Script:
             for wait_s in rng.choice((0, 0.02, 0.15, 0.6, FAILOVER_S)), 0:
@@ -173,7 +173,7 @@ class IdsAndTrims(ScriptedClients):
             if not (count := len(read.jobs)):
                 continue
             yield work_s
-            if rng.random() < 0.25 and (others := self._beside(read.node)):
+            if rng.random() < 0.25 and (others := self._same_primary(read.node)):
                 consumed.has_moved = True
                 yield Move(rng.choice(others))
             span = f"0 {-count - 1}" if left else f"{count} -1"
@@ -181,7 +181,7 @@ class IdsAndTrims(ScriptedClients):
             if trim.error:
                 return  # It may still run, after the next read.
 
-    def _beside(self, node: Name | None) -> list[int]:
+    def _same_primary(self, node: Name | None) -> list[int]:
         """Return the other nodes that have the same primary in a healthy cluster."""
         sites, names = self._cluster.sites, self._testbed.names
         if node is None or (self._cluster.settings.redis_local and not sites):

@@ -54,7 +54,7 @@ class MajorityClients(ScriptedClients):
         self._gaps = VoteGaps(self._cluster, self._timeline)
         self._sides = MajoritySides(testbed.monitor.facts)
         self._rng: Random | None = None
-        self._looked, self._only_reads = 0.0, False
+        self._connected_at, self._only_reads = 0.0, False
         self._counts: dict[QueueCall, int] = {}
         """Each number that a client has seen: a count, or the length of the list."""
         self._values: list[QueueCall] = []
@@ -100,20 +100,20 @@ class MajorityClients(ScriptedClients):
         injector.heal()
         injector.start(primary)
 
-    def look(self) -> None:
+    def on_time_step(self) -> None:
         """Also connect to the members that have no client, and let nodes evict."""
         if not self._cluster.settings.majority_keys:
             return
-        self._gaps.look()
-        self._sides.look()
-        super().look()
-        if (now := self._timeline.now) <= self._looked + _TICK_S:
+        self._gaps.on_time_step()
+        self._sides.on_time_step()
+        super().on_time_step()
+        if (now := self._timeline.now) <= self._connected_at + _TICK_S:
             return
-        self._looked, used = now, {one.process.name for one in self._clients}
-        self._sides.note_able()
+        self._connected_at, used = now, {one.process.name for one in self._clients}
+        self._sides.record_healthy_majority()
         if self._rng is not None:
             # A node that is not added yet is a cluster of its own.
-            used.update(self._timeline.touched(Cause.NOT_ADDED, since=now))
+            used.update(self._timeline.affected_nodes(Cause.NOT_ADDED, since=now))
             for at, name in enumerate(self._testbed.names):
                 if name not in used:
                     self._connect(at, self._work(Random(self._rng.random())), math.inf)

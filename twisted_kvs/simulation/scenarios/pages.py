@@ -16,7 +16,7 @@ from twisted_kvs.simulation.workloads.clients import Clients
 from twisted_kvs.simulation.workloads.crdt_clients import FORMS, NAMES, CrdtClients
 
 from .evictions import EvictionScenarios
-from .replication import HEARD_S, REPORTED_S
+from .replication import REPLICATED_S, REPORTED_S
 
 
 @define(eq=False, repr=False, slots=False)
@@ -54,7 +54,7 @@ class PageScenarios:
         rng, testbed = Random(draw), self._testbed
         self._act(node, rng)
         for first in node, node + rng.randrange(2):
-            testbed.cluster.advance(rng.choice((0.05, HEARD_S)))
+            testbed.cluster.advance(rng.choice((0.05, REPLICATED_S)))
             self._injector.partition(1 << first % len(testbed.names))
             for offset in rng.choices((0, 1), k=rng.randint(2, 4)):
                 self._act(first + offset, rng)
@@ -70,7 +70,7 @@ class PageScenarios:
         key = crdts.key(0)
         crdts.add_all(node, key, NAMES[: rng.choice((2, 6))])
         crdts.ask(node, f"PEXPIRE key {10**8 + draw}", key)
-        testbed.cluster.advance(HEARD_S)
+        testbed.cluster.advance(REPLICATED_S)
         self._injector.partition(1 << node % len(testbed.names))
         testbed.cluster.advance(REPORTED_S)
         uses = "TOUCH key", f"PEXPIRE key {10**9 + draw}", FORMS[key][0]

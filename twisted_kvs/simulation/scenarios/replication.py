@@ -16,18 +16,22 @@ import functools
 from twisted_kvs.core.causality import Name, VersionVector, leq, meet
 from twisted_kvs.core.names import name_order
 from twisted_kvs.core.replica.records.cuts import below
-from twisted_kvs.simulation.faults.injector import AMBUSH_S, RELIEVED_S, FaultInjector
+from twisted_kvs.simulation.faults.injector import (
+    PROMOTION_S,
+    STRIKE_WAIT_S,
+    FaultInjector,
+)
 from twisted_kvs.simulation.model.oracle import joined
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.violation import checking
 from twisted_kvs.simulation.workloads.clients import Clients
 
-HEARD_S = 0.3
+REPLICATED_S = 0.3
 """The wait for a write to be acknowledged and reach connected nodes."""
 READ_MS = 60
 """The wait for the answer to a read."""
 SLOW_MS = 250
-SUCCEEDED_S = 2.0
+SUCCESSOR_READY_S = 2.0
 """The wait until a new replica has asked all other nodes, even over slow links."""
 REPLACED_S = 5.0
 """The wait for unreachable replicas to be believed dead and replaced."""
@@ -35,9 +39,9 @@ REPORTED_S = 3.0
 """The wait until all members have reported to every node that they can reach."""
 COMPACTED_S = 6.0
 """The wait for a tombstone to be compacted."""
-COPIED_PARTS = 6
+SNAPSHOT_CLOSINGS = 6
 """How often the snapshots are closed while a node copies all data from its peers."""
-WHOLE = 2
+WHOLE_READER = 2
 """The reader of the feed that gets all keys in large pages."""
 PAGES = 3
 """The number of pages that it gets to catch up."""
@@ -115,7 +119,7 @@ class Scenarios:
         other side has, such as a delete (R28).
         """
         self.clients.put(1, alone + 1, key)
-        self.cluster.advance(HEARD_S)
+        self.cluster.advance(REPLICATED_S)
         self.injector.partition(1 << alone % len(self.names))
         self.cluster.advance(REPLACED_S)
         self.clients.delete_and_compact(alone, key)
@@ -126,7 +130,7 @@ class Scenarios:
         self.cluster.advance(settings.leaving_s + COMPACTED_S)
         # The payload of this client names the delete and its seal.
         self.clients.get(0, alone, key)
-        self.cluster.advance(HEARD_S)
+        self.cluster.advance(REPLICATED_S)
         self.clients.put(0, alone + 1, key + 1)
         self.cluster.advance(settings.lost_after_s + REPORTED_S)
         self.injector.heal()
@@ -146,7 +150,7 @@ class Scenarios:
     def isolate_proxies(self, key: int) -> None:
         """Clients read at proxies that are cut off from all replicas (R15)."""
         proxies = [n for n in self.names if self.is_running_proxy(n)]
-        at = self.least_replica()
+        at = self.compacting_replica()
         if len(proxies) < 2 or at is None:
             return
         self.clients.put(0, at, key)
@@ -155,7 +159,7 @@ class Scenarios:
         self.cluster.advance(REPLACED_S)
         for client, name in enumerate(proxies):
             self.clients.get(client, self.names.index(name), key)
-        self.cluster.advance(HEARD_S)
+        self.cluster.advance(REPLICATED_S)
         self.injector.heal()
 
     @operation
@@ -175,8 +179,8 @@ class Scenarios:
         self.injector.heal()
         self.cluster.advance(REPORTED_S)
         self.injector.replace(node)
-        for number in range(COPIED_PARTS):
-            self.cluster.advance(AMBUSH_S / 5, until=lambda: self._receives(node))
+        for number in range(SNAPSHOT_CLOSINGS):
+            self.cluster.advance(STRIKE_WAIT_S / 5, until=lambda: self._receives(node))
             self.cluster.advance(0.002 * (1 + number % 3))
             for offset in range(1, len(self.names)):
                 self.injector.close_snapshots(node + offset)
@@ -198,37 +202,41 @@ class Scenarios:
         self.injector.heal()
         self.injector.end_noise()
         self.clients.put(0, at, key)
-        self.cluster.advance(HEARD_S)
+        self.cluster.advance(REPLICATED_S)
         nodes = self.cluster.nodes
         replicas = [n for n in self.names if n in nodes and nodes[n].standing.serves]
         # Roles at the last gossip round: a cut-off node has served on its side.
-        heirs = [
+        successors = [
             n for n in self.names if n in nodes and not nodes[n].standing.was_replica
         ]
         agree = len({node.members.view for node in nodes.values()}) == 1
         # A successor does not wait for a replica that was silent, as after a pause.
-        heard = all(nodes[h].members.heard_lately(r) for h in heirs for r in replicas)
-        if not (replicas and heirs and agree and heard and self.monitor.is_strict):
+        heard = all(
+            nodes[h].members.heard_lately(r) for h in successors for r in replicas
+        )
+        if not (replicas and successors and agree and heard and self.monitor.is_strict):
             return
         # Slow links, so that the data may come after everything else that a successor
         # waits for.
         self.injector.delay(SLOW_MS)
         # A replica that restarted in a partition may be the source of the successors.
-        others = [one for name, one in nodes.items() if name not in (*replicas, *heirs)]
+        others = [
+            one for name, one in nodes.items() if name not in (*replicas, *successors)
+        ]
         sources = [n for n in others if not all(map(n.members.heard_lately, replicas))]
         sources += [nodes[name] for name in replicas]
         had = functools.reduce(meet, (one.replica.durable.vv for one in sources))
         for name in replicas:
-            self.injector.view(self.names.index(heirs[0]), self.names.index(name))
-            self._watch_heirs(heirs, had, seconds=READ_MS / 1000)
-        self._watch_heirs(heirs, had, seconds=SUCCEEDED_S)
+            self.injector.view(self.names.index(successors[0]), self.names.index(name))
+            self._watch_successors(successors, had, seconds=READ_MS / 1000)
+        self._watch_successors(successors, had, seconds=SUCCESSOR_READY_S)
         self.injector.end_noise()
 
-    def _watch_heirs(
-        self, heirs: list[Name], had: VersionVector, *, seconds: float
+    def _watch_successors(
+        self, successors: list[Name], had: VersionVector, *, seconds: float
     ) -> None:
-        def look() -> bool:
-            for name in heirs:
+        def check() -> bool:
+            for name in successors:
                 node = self.cluster.nodes[name]
                 if node.standing.serves:
                     vv = node.replica.durable.vv
@@ -236,7 +244,7 @@ class Scenarios:
             return False
 
         with checking("stability"):
-            self.cluster.advance(seconds, until=look)
+            self.cluster.advance(seconds, until=check)
 
     @operation
     def pull_from_twins(self, node: int, other: int) -> None:
@@ -255,13 +263,13 @@ class Scenarios:
         fetched them.  That replica is unreachable meanwhile, and then returns (R12).
         """
         proxies = [n for n in self.names if self.is_running_proxy(n)]
-        at = self.least_replica()
+        at = self.compacting_replica()
         if not proxies or at is None or len(self.names) < 3:
             return
         # Not the first proxy: it would replace the replica that is away.
         index = self.names.index(proxies[-1 - node % len(proxies)])
         self.clients.put(0, at, key)
-        self.cluster.advance(HEARD_S)
+        self.cluster.advance(REPLICATED_S)
         self.injector.partition(1 << index)
         self.clients.forget(1)
         self.clients.put(1, index, key)
@@ -270,9 +278,9 @@ class Scenarios:
         self.cluster.advance(REPORTED_S / 2)
         self.injector.heal()
         self.injector.partition(1 << at)
-        self.cluster.advance(2 * RELIEVED_S + self.cluster.settings.demotion_s)
+        self.cluster.advance(2 * PROMOTION_S + self.cluster.settings.demotion_s)
         self.injector.heal()
-        self.cluster.advance(HEARD_S)
+        self.cluster.advance(REPLICATED_S)
 
     @operation
     def restore_deleted_key(self, node: int, key: int) -> None:
@@ -282,25 +290,25 @@ class Scenarios:
         A reader of the feed has that key, too, and was away meanwhile (R26).
         """
         self.clients.put(0, node, key)
-        self.cluster.advance(HEARD_S)
+        self.cluster.advance(REPLICATED_S)
         self.injector.backup(node)
         self.leave(node)
         self.delete(node, key)
         self.cluster.advance(COMPACTED_S)
         self.injector.restore(node)
-        self.cluster.advance(HEARD_S)
+        self.cluster.advance(REPLICATED_S)
 
     def leave(self, at: int) -> None:
         """Let a reader of the feed receive what a node has, and then fall behind."""
         for _ in range(PAGES):
-            self.clients.watch(WHOLE, at, False)
+            self.clients.watch(WHOLE_READER, at, False)
             self.clients.readers.read()
 
     def is_running_proxy(self, name: Name) -> bool:
         """Return whether a node runs, and is a member but no replica."""
         return name in self.cluster.nodes and self.testbed.is_proxy(name)
 
-    def least_replica(self, *, but: Name | None = None) -> int | None:
+    def compacting_replica(self, *, but: Name | None = None) -> int | None:
         """Return the replica that compacts deletes, or would without ``but``."""
         nodes = self.cluster.nodes.values()
         replicas = [n.me for n in nodes if n.members.is_replica and n.me != but]
@@ -308,7 +316,7 @@ class Scenarios:
             return None
         return self.names.index(min(replicas, key=name_order))
 
-    def delete(self, at: int, key: int, *, heard_s: float = HEARD_S) -> None:
+    def delete(self, at: int, key: int, *, heard_s: float = REPLICATED_S) -> None:
         """Let a client read a key at a node and delete it."""
         self.clients.get(2, at, key)
         self.clients.advance(READ_MS)

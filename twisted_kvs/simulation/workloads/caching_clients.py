@@ -19,7 +19,7 @@ from twisted_kvs.core.values import DAMAGED, from_stored, merges
 from twisted_kvs.core.versions import visible
 from twisted_kvs.resp.subscriptions.tracking import CHECK_S
 from twisted_kvs.simulation.excuses.events import Cause
-from twisted_kvs.simulation.testbed import LOOK_S, Testbed, operation
+from twisted_kvs.simulation.testbed import POLL_S, Testbed, operation
 from twisted_kvs.simulation.violation import Violation
 from twisted_kvs.simulation.world.cluster import Process
 from twisted_kvs.simulation.world.redis_client import (
@@ -30,7 +30,7 @@ from twisted_kvs.simulation.world.redis_client import (
 
 from .clients import Clients
 
-OUTDATED_S = 2 * CHECK_S + 1.0
+INVALIDATION_S = 2 * CHECK_S + 1.0
 """The promised bound, and a second for a page or reply that is on its way."""
 STAY_S, READS = 3.0, 8
 """A client leaves after this time, once none of its values is outdated.  It reads an
@@ -40,14 +40,14 @@ invalidated key again at once, but only so often."""
 @dataclass(slots=True, eq=False)
 class _Cache:
     process: Process
-    line: SimulatedRedisClient
+    redis: SimulatedRedisClient
     until: float
     awaited: deque[str] = field(default_factory=deque)
     """The key of each unanswered command; empty for other commands than GET."""
     reads: int = 0
     values: dict[str, object] = field(default_factory=dict)
-    outdated_at: dict[str, float] = field(default_factory=dict)
-    looked_at: float = 0.0
+    obsolete_since: dict[str, float] = field(default_factory=dict)
+    checked_at: float = 0.0
 
 
 class CachingClients:
@@ -64,8 +64,8 @@ class CachingClients:
         process = self._testbed.main(self._testbed.at(node))
         if process is None or process.paused_at is not None:
             return
-        line = SimulatedRedisClient(self._cluster, process.ports.redis)
-        cache = _Cache(process, line, self._cluster.clock.seconds() + STAY_S)
+        redis = SimulatedRedisClient(self._cluster, process.ports.redis)
+        cache = _Cache(process, redis, self._cluster.clock.seconds() + STAY_S)
         self._caches.append(cache)
         self._send(cache, "", "HELLO", "3")
         self._send(cache, "", "CLIENT", "TRACKING", "ON")
@@ -73,10 +73,10 @@ class CachingClients:
         self._clients.put(client, other, key)
         # The pull for a first command (R25) would delay those of the next operation.
         self._cluster.advance(
-            OUTDATED_S, until=lambda: not cache.awaited or cache not in self._caches
+            INVALIDATION_S, until=lambda: not cache.awaited or cache not in self._caches
         )
 
-    def look(self) -> None:
+    def on_time_step(self) -> None:
         """Let the clients receive, and check their caches."""
         for cache in list(self._caches):
             if not self._stays(cache):
@@ -86,16 +86,16 @@ class CachingClients:
         """Wait until no cached value is outdated; then the clients leave."""
 
         def are_current() -> bool:
-            return not any(map(self._outdated, self._caches))
+            return not any(map(self._obsolete_keys, self._caches))
 
         if not are_current():
-            self._cluster.advance(2 * OUTDATED_S, until=are_current)
+            self._cluster.advance(2 * INVALIDATION_S, until=are_current)
         for cache in list(self._caches):
             self._leave(cache)
 
     def _leave(self, cache: _Cache) -> None:
         self._caches.remove(cache)
-        process, hang_up = cache.process, cache.line.hang_up
+        process, hang_up = cache.process, cache.redis.hang_up
         runs = process in self._cluster.processes
         if runs and not self._cluster.network.held_up(process.boot_id, hang_up):
             hang_up()
@@ -105,30 +105,32 @@ class CachingClients:
         if process not in self._cluster.processes:
             return False
         if process.paused_at is not None:
-            cache.outdated_at.clear()
+            cache.obsolete_since.clear()
             return True
-        if cache.line.closed or not self._receive(cache):
+        if cache.redis.closed or not self._receive(cache):
             return False
-        if now < cache.looked_at + LOOK_S:
+        if now < cache.checked_at + POLL_S:
             return True
-        cache.looked_at, earlier = now, cache.outdated_at
-        cache.outdated_at = {k: earlier.get(k, now) for k in self._outdated(cache)}
-        for key, since in cache.outdated_at.items():
-            if now - since > OUTDATED_S:
+        cache.checked_at, earlier = now, cache.obsolete_since
+        cache.obsolete_since = {
+            k: earlier.get(k, now) for k in self._obsolete_keys(cache)
+        }
+        for key, since in cache.obsolete_since.items():
+            if now - since > INVALIDATION_S:
                 value = cache.values[key]
                 what = f"a client of {process.name} still caches {key} = {value!r}"
                 raise Violation("caches", what)
-        return now < cache.until or bool(cache.outdated_at)
+        return now < cache.until or bool(cache.obsolete_since)
 
     def _receive(self, cache: _Cache) -> bool:
         """Apply replies and invalidations; return False if tracking was refused."""
-        for reply in cache.line.received():
+        for reply in cache.redis.received():
             if isinstance(reply, list):
                 keys = [name.decode() for name in reply[1] or ()] or list(cache.values)
                 self._testbed.verdicts.count("caches")
                 for key in keys:
                     cache.values.pop(key, None)
-                    cache.outdated_at.pop(key, None)
+                    cache.obsolete_since.pop(key, None)
                 self._read(cache, keys)
                 continue
             key, is_refused = cache.awaited.popleft(), isinstance(reply, RefusedCommand)
@@ -145,11 +147,11 @@ class CachingClients:
 
     def _send(self, cache: _Cache, key: str, *words: str) -> None:
         cache.awaited.append(key)
-        write = partial(cache.line.write, encode_command(*words))
+        write = partial(cache.redis.write, encode_command(*words))
         if not self._cluster.network.held_up(cache.process.boot_id, write):
             write()
 
-    def _outdated(self, cache: _Cache) -> list[str]:
+    def _obsolete_keys(self, cache: _Cache) -> list[str]:
         serves = cache.process.node.standing.serves
         copies = [cache.process] if serves else self._cluster.processes
         copies = [one for one in copies if one.node.members.is_replica]

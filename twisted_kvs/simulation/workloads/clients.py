@@ -29,19 +29,19 @@ from twisted_kvs.core.messages.requests import (
 )
 from twisted_kvs.node import Node
 from twisted_kvs.simulation.checks.refusals import Requires
-from twisted_kvs.simulation.checks.sessions import Asking, Session
+from twisted_kvs.simulation.checks.sessions import PendingRequest, Session
 from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.excuses.promises import CONVERGE_S, STALE
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.world.cluster import STEP_S, Process
-from twisted_kvs.simulation.world.inspection import tell
+from twisted_kvs.simulation.world.inspection import describe
 from twisted_kvs.simulation.world.placement import SPARE_KEYS
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.api import Answer
 
 from .feed_readers import Readers
 
-ROAM_STEPS_MAX = 1000
+WAIT_TIME_STEPS_MAX = 1000
 PATIENCE_S = 1.5
 """Seconds after which a client without an answer tries the next node."""
 
@@ -279,12 +279,14 @@ class Clients:
             self.get(client, node + offset, key)
 
     def finish(self) -> None:
-        """Wait for the answer of each client, at most ``ROAM_STEPS_MAX`` steps each."""
+        """
+        Wait for the answer of each client, at most ``WAIT_TIME_STEPS_MAX`` steps each.
+        """
         for session in self.sessions:
             self.until_answered(session)
 
     def until_answered(self, session: Session) -> None:
-        for _ in range(ROAM_STEPS_MAX):
+        for _ in range(WAIT_TIME_STEPS_MAX):
             if session.asking is None:
                 return
             self.cluster.advance(STEP_S)
@@ -358,7 +360,7 @@ class Clients:
         assert process is not None
         if any(write.key in process.foreign for write in writes):
             return  # It goes to another group, or is refused for its slots.
-        asking = Asking(
+        request = PendingRequest(
             session=session,
             process=process,
             operation=operation,
@@ -372,12 +374,12 @@ class Clients:
             may_be_stale=None,
             forwards=None,
         )
-        session.asking = asking
+        session.asking = request
         if options.id:
             session.repeatable = operation, writes, options
         hidden = (options.hidden or {}).items()
         siblings = [Write(key, one.value) for key, some in hidden for one in some]
-        self.monitor.repeats.sent((*writes, *siblings), options.id)
+        self.monitor.idempotency.sent((*writes, *siblings), options.id)
         for write in writes:
             if write.expects is not None and write.value is not None:
                 self.monitor.conditions[write.value] = write.expects
@@ -389,88 +391,88 @@ class Clients:
             client = self.sessions.index(session)
             self.observe(f"  client {client} asks {node.me}: {what}")
         network = self.cluster.network
-        if not network.held_up(process.boot_id, lambda: self._arrive(asking)):
-            self._arrive(asking)
+        if not network.held_up(process.boot_id, lambda: self._arrive(request)):
+            self._arrive(request)
 
     def _reads_itself(self, node: Node) -> bool:
         spread = self.cluster.settings.spread
         return node.standing.serves and not spread
 
-    def _arrive(self, asking: Asking) -> None:
-        waiting = maybeDeferred(self._operate, asking)
-        waiting.addBoth(self._answered, asking).addErrback(self.testbed.failed)
+    def _arrive(self, request: PendingRequest) -> None:
+        waiting = maybeDeferred(self._operate, request)
+        waiting.addBoth(self._answered, request).addErrback(self.testbed.failed)
 
-    def _operate(self, asking: Asking) -> Deferred[Answer]:
-        node, payload = asking.node, asking.node.payloads.decode(asking.token)
-        operation, options = asking.operation, asking.options
+    def _operate(self, request: PendingRequest) -> Deferred[Answer]:
+        node, payload = request.node, request.node.payloads.decode(request.token)
+        operation, options = request.operation, request.options
         if not operation.reads:
-            return Answers(node).change(operation, asking.writes, payload, options)
+            return Answers(node).change(operation, request.writes, payload, options)
         if self._reads_itself(node):
-            asking.forwards = self.cluster.network.forwards[node.me]
+            request.forwards = self.cluster.network.forwards[node.me]
         if operation is Operation.KEYS:
             return Answers(node).look(operation, "", payload, options)
-        answer = Answers(node).get(asking.key, payload, options)
+        answer = Answers(node).get(request.key, payload, options)
         return answer if isinstance(answer, Deferred) else succeed(answer)
 
-    def _answered(self, result: Answer | Failure, asking: Asking) -> None:
-        if asking.session.asking is not asking or not self._runs(asking.node):
+    def _answered(self, result: Answer | Failure, request: PendingRequest) -> None:
+        if request.session.asking is not request or not self._runs(request.node):
             return  # Too late: the client has given up, or its node has died.
-        asking.session.asking = None
+        request.session.asking = None
         if self.observe is not None:
-            self.observe(f"  {asking.node.me} answers: {tell(result)}")
+            self.observe(f"  {request.node.me} answers: {describe(result)}")
         error = None
         if isinstance(result, Failure):
             result.trap(KVSError)
             error = result.value
             self.events[f"answered {type(error).__name__}"] += 1
         self.monitor.refusals.check(
-            asking.node.me,
+            request.node.me,
             error,
-            sent=asking.sent,
-            needs=_needs(asking),
-            what=asking.operation,
+            sent=request.sent,
+            needs=_needs(request),
+            what=request.operation,
         )
         if not isinstance(result, Failure):
-            needed = asking.given.vector.items()
-            new = [actor_name(dot[0]) for dot in needed if not covers(asking.had, dot)]
-            asking.may_be_stale = self.may_be_stale(asking.sent, asking.process, new)
-            self.monitor.answered(asking, result)
+            needed = request.given.vector.items()
+            new = [actor_name(dot[0]) for dot in needed if not covers(request.had, dot)]
+            request.may_be_stale = self.may_be_stale(request.sent, request.process, new)
+            self.monitor.answered(request, result)
 
     def _runs(self, node: Node) -> bool:
         return self.cluster.process(node) is not None
 
-    def try_again(self, asking: Asking) -> None:
+    def try_again(self, request: PendingRequest) -> None:
         """Let a client that got no answer send its request again, to the next node."""
-        asking.session.asking = None
+        request.session.asking = None
         self.events["tried again"] += 1
-        start = self.names.index(asking.node.me) + 1
+        start = self.names.index(request.node.me) + 1
         for name in (*self.names[start:], *self.names[:start]):
             node = self.cluster.nodes.get(name)
-            if node is not None and node is not asking.node:
+            if node is not None and node is not request.node:
                 self._send(
-                    asking.session,
+                    request.session,
                     node,
-                    asking.operation,
-                    asking.writes,
-                    asking.options,
+                    request.operation,
+                    request.writes,
+                    request.options,
                 )
                 return
 
-    def lost_with(self, process: Process) -> None:
+    def on_process_end(self, process: Process) -> None:
         """Let the clients that wait for a dead process give up, or retry elsewhere."""
         for session in self.sessions:
-            asking = session.asking
-            if asking is not None and asking.node is process.node:
+            request = session.asking
+            if request is not None and request.node is process.node:
                 session.asking = None
                 self.events["request lost with its node"] += 1
                 # Every other client tries again.
                 if self.sessions.index(session) % 2:
-                    self.try_again(asking)
+                    self.try_again(request)
 
     def is_asked(self, process: Process) -> bool:
         """Return whether a client waits for an answer of this process."""
         asked = [s.asking for s in self.sessions if s.asking is not None]
-        return any(asking.node is process.node for asking in asked)
+        return any(request.node is process.node for request in asked)
 
     def resumed(self, process: Process, paused_s: float) -> None:
         """Extend the time limits of the requests that wait for a resumed process."""
@@ -479,10 +481,10 @@ class Clients:
                 session.asking.since += paused_s
 
 
-def _needs(asking: Asking) -> Requires:
-    needs = Requires.NOTHING if asking.operation.reads else Requires.DISK
-    if any(write.expects is not None for write in asking.writes):
-        needs = Requires.DECISION | Requires.HASTE
-    if asking.session.groups > asking.process.slot_range.groups:
+def _needs(request: PendingRequest) -> Requires:
+    needs = Requires.NOTHING if request.operation.reads else Requires.DISK
+    if any(write.expects is not None for write in request.writes):
+        needs = Requires.DECISION | Requires.NEAR_PRIMARY
+    if request.session.groups > request.process.slot_range.groups:
         needs |= Requires.MORE_GROUPS
     return needs

@@ -29,7 +29,7 @@ _HARMLESS = frozenset({"GET", "PUBLISH", "READONLY"})
 
 class _RacingClient(NamedTuple):
     process: Process
-    line: SimulatedRedisClient
+    redis: SimulatedRedisClient
     racer: RacingClient
 
 
@@ -69,15 +69,15 @@ class ConcurrentClients:
         """Connect a client; more pipelines may be appended to it during ``run``."""
         racer = RacingClient(pipelines, self._tick)
         self._clients.append(
-            _RacingClient(process, self._redis_races.line(process), racer)
+            _RacingClient(process, self._redis_races.connect(process), racer)
         )
         return racer
 
-    def run(self, look: Callable[[], None], *, least_s: float = 0.0) -> None:
+    def run(self, on_time_step: Callable[[], None], *, least_s: float = 0.0) -> None:
         """
         Let time pass until all pipelines are answered; then disconnect the clients.
 
-        :param look: called after every step, before the clients send.
+        :param on_time_step: called after every step, before the clients send.
         :param least_s: the clients stay at least this long.
         """
         cluster = self._testbed.cluster
@@ -85,7 +85,7 @@ class ConcurrentClients:
 
         def step() -> bool:
             self._clients = [one for one in self._clients if self._receive(one)]
-            look()
+            on_time_step()
             for one in self._clients:
                 if one.racer.pipelines and not one.racer.awaited:
                     self._send(one)
@@ -96,39 +96,39 @@ class ConcurrentClients:
             waiting = [one.process.name for one in self._clients if one.racer.awaited]
             raise Violation("answers", f"no reply from {waiting} in {LIMIT_S} s")
         for one in self._clients:
-            one.line.hang_up()
+            one.redis.hang_up()
         self._clients.clear()
 
-    def _send(self, one: _RacingClient) -> None:
+    def _send(self, client: _RacingClient) -> None:
         cluster = self._testbed.cluster
-        self._sent[one.racer] = cluster.clock.seconds()
-        write = partial(one.line.write, one.racer.send())
-        if not cluster.network.held_up(one.process.boot_id, write):
+        self._sent[client.racer] = cluster.clock.seconds()
+        write = partial(client.redis.write, client.racer.send())
+        if not cluster.network.held_up(client.process.boot_id, write):
             write()
-            self._testbed.monitor.note()
+            self._testbed.monitor.record_writes()
 
-    def _receive(self, one: _RacingClient) -> bool:
+    def _receive(self, client: _RacingClient) -> bool:
         """Receive and check new replies; return whether the client is connected."""
-        for reply in one.line.received():
-            call = one.racer.receive(reply)
+        for reply in client.redis.received():
+            call = client.racer.receive(reply)
             if call is None and isinstance(reply, RefusedCommand):
-                self._unqueued[one.racer] = reply
+                self._unqueued[client.racer] = reply
             elif call is not None:
-                names = {words[0] for c in one.racer.sent for words in c.wire()}
+                names = {words[0] for c in client.racer.sent for words in c.wire()}
                 self._testbed.monitor.refusals.check(
-                    one.process.name,
-                    self._unqueued.pop(one.racer, call.reply),
-                    sent=self._sent[one.racer],
+                    client.process.name,
+                    self._unqueued.pop(client.racer, call.reply),
+                    sent=self._sent[client.racer],
                     needs=Requires.NOTHING if names <= _HARMLESS else Requires.DECISION,
                     what=call,
                 )
                 self._testbed.monitor.sites.check_local(
-                    one.process.name,
+                    client.process.name,
                     call,
-                    sent=self._sent[one.racer],
+                    sent=self._sent[client.racer],
                     plain=names <= _HARMLESS,
                 )
-        runs = one.process in self._testbed.cluster.processes
-        if runs and one.line.closed:
-            one.line.hang_up()
-        return runs and not one.line.closed
+        runs = client.process in self._testbed.cluster.processes
+        if runs and client.redis.closed:
+            client.redis.hang_up()
+        return runs and not client.redis.closed

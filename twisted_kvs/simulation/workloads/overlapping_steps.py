@@ -41,7 +41,7 @@ from twisted_kvs.web.answers import Answers
 from .clients import Clients
 from .queue_clients import Script, ScriptedClients
 
-_BAIT, _BESIDE = "bait", "beside"
+_HTTP_KEY, _COMMIT_KEY = "bait", "beside"
 _WRITES = 5
 """The writes beside a race: one to cause a commit, and then one in each."""
 _LARGE_KEYS, _LARGE_BYTES = 5, 6000
@@ -117,31 +117,33 @@ class OverlappingSteps(ScriptedClients):
             after_s = rng.uniform(0, 0.6)
             self._send(self._draw(_COMMANDS, 1), after_s, None)
         if primary in self._nodes:
-            self.connect(primary, self._write_bait(primary, rng.uniform(0.01, 0.04)))
+            self.connect(
+                primary, self._write_http_key(primary, rng.uniform(0.01, 0.04))
+            )
             self._primary, self._writes = primary, _WRITES
 
-    def look(self) -> None:
+    def on_time_step(self) -> None:
         """Also write if the primary has begun a commit, and let the next one linger."""
-        super().look()
+        super().on_time_step()
         for process in self._cluster.processes:
             readers = process.node.reads._queries._long_steps.running
             for step in *readers, *process.node.long_steps.running:
                 if step._has_begun and not step.view.is_fixed:
-                    self._check_view(step.view)
+                    self._check_snapshot(step.view)
         disk = self._cluster.disks.get(self._testbed.at(self._primary))
         if self._writes and disk and not disk.lingers:
             self._writes -= 1
             disk.lingers = bool(self._writes)
-            self._send([("SET", _BESIDE, str(self._serial()))], 0, self._primary)
+            self._send([("SET", _COMMIT_KEY, str(self._serial()))], 0, self._primary)
 
-    def _check_view(self, view: StepSnapshot) -> None:
+    def _check_snapshot(self, snapshot: StepSnapshot) -> None:
         """Check that a step would see no later write, whichever key it read next."""
         # A view that moves on is up to date only during a slice.
-        if not view.is_void and (view.is_behind or not view.locks):
-            for key in *self._keys, _BESIDE:
-                for one in view.siblings(key):
+        if not snapshot.is_void and (snapshot.is_behind or not snapshot.locks):
+            for key in *self._keys, _COMMIT_KEY:
+                for one in snapshot.siblings(key):
                     with checking("order"):
-                        is_old = one.is_seal or covers(view.frontier.vv, one.dot)
+                        is_old = one.is_seal or covers(snapshot.frontier.vv, one.dot)
                         assert is_old, f"a long step sees the later write {one}"
 
     def _send_long(
@@ -154,7 +156,7 @@ class OverlappingSteps(ScriptedClients):
         )
         commands = self._draw(forms, rng.choice((0, 0, 1)))
         commands += [("SET", self._lock, "long", "NX")] * (is_first and name == "EVAL")
-        commands += [("EXISTS", _BAIT)] * (rng.random() < 0.8)
+        commands += [("EXISTS", _HTTP_KEY)] * (rng.random() < 0.8)
         commands.append((name, LUA["slow"], "0", str(computes_s)))
         commands += self._draw(["MGET keys"], is_first and rng.random() < 0.7)
         self._send(commands + self._draw(forms, rng.randint(1, 2)), after_s, None)
@@ -173,7 +175,7 @@ class OverlappingSteps(ScriptedClients):
             if node is None or node not in nodes:
                 node = self._rng.choice(nodes)
             self.connect(node, self._ask(commands, after_s))
-            self._testbed.monitor.note()
+            self._testbed.monitor.record_writes()
 
     def _ask(self, commands: list[Words], after_s: float) -> Script:
         if after_s:
@@ -200,12 +202,12 @@ class OverlappingSteps(ScriptedClients):
                 call.node, error, sent=call.sent, needs=Requires.DECISION, what=call
             )
 
-    def _write_bait(self, node: int, after_s: float) -> Script:
+    def _write_http_key(self, node: int, after_s: float) -> Script:
         yield after_s
         process = self._testbed.main(self._testbed.at(node))
         if process is not None and process.paused_at is None:
             put, value = Answers(process.node).put, b'"%d"' % self._serial()
-            answer = maybeDeferred(lambda: put(_BAIT, value, EMPTY_PAYLOAD))
+            answer = maybeDeferred(lambda: put(_HTTP_KEY, value, EMPTY_PAYLOAD))
             answer.addErrback(lambda failure: failure.trap(KVSError))
             answer.addErrback(self._testbed.failed)
 

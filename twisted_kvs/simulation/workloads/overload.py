@@ -29,7 +29,7 @@ from .clients import Clients
 from .concurrent_clients import ConcurrentClients
 from .redis_races import RedisRaces
 
-RIVALS = 6
+CLIENTS_PER_KEY_MAX = 6
 """The most clients of one key: each without a result may double the search for an
 order."""
 
@@ -64,19 +64,19 @@ class Overload:
         self._suspected.clear()
         races: dict[str, list[RacingClient]] = {}
         homes: dict[str, Process] = {}
-        for first in range(0, clients, RIVALS):
+        for first in range(0, clients, CLIENTS_PER_KEY_MAX):
             key = f"busy{self._serial()}"
             homes[key] = nodes[(draw + len(races)) % len(nodes)]
             rivals = self._with_primary_of(homes[key], nodes)
             races[key] = [
                 crowd.add(rng.choice(rivals), self._script(key, ms, rounds))
-                for _ in range(min(RIVALS, clients - first))
+                for _ in range(min(CLIENTS_PER_KEY_MAX, clients - first))
             ]
-        crowd.run(self._look)
+        crowd.run(self._on_time_step)
         for key, racers in races.items():
             for process in self._with_primary_of(homes[key], self._members(crowd))[:1]:
                 racers.append(crowd.add(process, self._script(key, 0, 1)))
-        crowd.run(self._look)
+        crowd.run(self._on_time_step)
         evicted = testbed.monitor.evictions.any_since
         kept = [key for key in races if not evicted(since, [key, f"{key}.lock"])]
         self._check([races[key] for key in kept], since)
@@ -117,9 +117,9 @@ class Overload:
         locking = ("SET", f"{key}.lock", f"holder {self._serial()}", "NX")
         return [[RaceCall((words,))] for words in (*adding, locking)]
 
-    def _look(self) -> None:
+    def _on_time_step(self) -> None:
         testbed, processes = self._testbed, self._testbed.cluster.processes
-        testbed.timeline.note(Cause.BUSY)
+        testbed.timeline.record(Cause.BUSY)
         busy = [process for process in processes if process.clock.lead_s > 0]
         for process in busy:
             with checking("answers"):

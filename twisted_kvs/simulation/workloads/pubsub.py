@@ -48,7 +48,7 @@ _FORMS = (
 @dataclass(slots=True)
 class _Subscription:
     process: Process
-    line: SimulatedRedisClient
+    redis: SimulatedRedisClient
     heard: list[str] = field(default_factory=list)
 
 
@@ -78,8 +78,8 @@ class PubSubClients:
             return
         self._listen()  # What an earlier round has sent, perhaps in a partition.
         for one in self._subscriptions.values():
-            if one.line.closed and one.process in awake:
-                one.line.hang_up()  # Else its node would go on counting it.
+            if one.redis.closed and one.process in awake:
+                one.redis.hang_up()  # Else its node would go on counting it.
         for process in awake:
             for words in SUBSCRIPTIONS[: rng.choice((1, 1, 2))]:
                 self._subscribe(process, words)
@@ -88,7 +88,9 @@ class PubSubClients:
         earlier = len(self._messages)
         for process in rng.choices(awake, k=PUBLISHERS):
             client, forms = self._serial(), rng.choices(_FORMS, k=PIPELINES)
-            crowd.add(process, [self._draft(form, process, client) for form in forms])
+            crowd.add(
+                process, [self._pipeline(form, process, client) for form in forms]
+            )
         # Publishers do not wait for other sites, whose subscribers read, too.
         crowd.run(self._listen, least_s=3 * self._testbed.cluster.network.round_trip_s)
         self._check_round([*self._messages.values()][earlier:], began)
@@ -105,25 +107,25 @@ class PubSubClients:
 
     def _subscribe(self, process: Process, words: Words) -> None:
         old = self._subscriptions.get((process.boot_id, words))
-        if old is not None and not old.line.closed:
+        if old is not None and not old.redis.closed:
             return
-        line, sent = (
-            self._redis_races.line(process),
+        redis, sent = (
+            self._redis_races.connect(process),
             self._testbed.cluster.clock.seconds(),
         )
-        reply = line.ask(*words)
+        reply = redis.ask(*words)
         if not self._testbed.monitor.refusals.check(
             process.name, reply, sent=sent, needs=Requires.NOTHING, what=words
         ):
-            self._subscriptions[process.boot_id, words] = _Subscription(process, line)
+            self._subscriptions[process.boot_id, words] = _Subscription(process, redis)
 
-    def _draft(self, form: str, process: Process, client: int) -> list[RaceCall]:
+    def _pipeline(self, form: str, process: Process, client: int) -> list[RaceCall]:
         """Return a pipeline that publishes one message, or three."""
         if form == "pipeline":
-            lone = [self._draft("alone", process, client) for _ in range(3)]
+            lone = [self._pipeline("alone", process, client) for _ in range(3)]
             return [call for calls in lone for call in calls]
-        place = self._serial()
-        text, key = f"message {place}", f"note{place}"
+        number = self._serial()
+        text, key = f"message {number}", f"note{number}"
         write, publish = ("SET", key, text), ("PUBLISH", CHANNEL, text)
         before: list[Words] = []
         call = RaceCall((publish,), is_transaction=form == "spoilt")
@@ -135,14 +137,16 @@ class PubSubClients:
             call = RaceCall((write, publish), is_transaction=True)
         elif form == "script":
             call = RaceCall((("EVAL", "announce", "1", key, text, CHANNEL),))
-        note = None if form == "alone" else key
-        self._messages[text] = Message(text, call, process.boot_id, client, place, note)
+        announced = None if form == "alone" else key
+        self._messages[text] = Message(
+            text, call, process.boot_id, client, number, announced
+        )
         return [*(RaceCall((words,)) for words in before), call]
 
     def _listen(self) -> None:
         """Receive this step's messages, and read the keys that they announce."""
         for one in self._subscriptions.values():
-            for reply in one.line.received():
+            for reply in one.redis.received():
                 if not isinstance(reply, list) or not reply[0].endswith(b"message"):
                     continue
                 one.heard.append(text := reply[-1].decode())
@@ -151,8 +155,8 @@ class PubSubClients:
                     self._messages.get(text),
                     self._readers.get(one.process),
                 )
-                if message and message.note and reader:
-                    read = RaceCall((("GET", message.note),))
+                if message and message.key and reader:
+                    read = RaceCall((("GET", message.key),))
                     self._reads.append((message, read, one.process))
                     reader.pipelines.append([read])
 
@@ -205,7 +209,7 @@ class PubSubClients:
             is_due = is_replica and {process.boot_id, message.origin} <= healthy
             if testbed.verdicts.judges(
                 "messages: writes first", None if is_due else excuse
-            ) and not testbed.monitor.evictions.any_since(began, [message.note or ""]):
+            ) and not testbed.monitor.evictions.any_since(began, [message.key or ""]):
                 with checking("messages"):
                     assert read.reply == message.text.encode(), (
                         f"after {message.text!r}: {read}"
@@ -216,7 +220,7 @@ class PubSubClients:
         return [
             one
             for one in self._subscriptions.values()
-            if one.process in processes and not one.line.closed
+            if one.process in processes and not one.redis.closed
         ]
 
     def _demand_counted(self, message: Message) -> None:

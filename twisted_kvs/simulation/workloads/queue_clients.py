@@ -74,10 +74,10 @@ class _Worker:
     number: int
     script: Script
     process: Process
-    line: SimulatedRedisClient
+    redis: SimulatedRedisClient
     patience_s: float
     """How long it waits for a reply before it closes its connection."""
-    due: float = 0.0
+    due_at: float = 0.0
     """When its pause ends, or it gives up waiting for a reply."""
     call: QueueCall | None = None
     replies: list[object] = field(default_factory=list)
@@ -92,7 +92,7 @@ class ScriptedClients:
         self.calls: list[QueueCall] = []
         self._clients: list[_Worker] = []
         self._jobs, self._numbers = count(1), count(1)
-        self._holds = self._hurries = False
+        self._is_held = self._skips_pauses = False
 
     def push(
         self, rng: Random, key: str, size: int, *, left: bool, sizes: Sequence[int] = ()
@@ -110,43 +110,43 @@ class ScriptedClients:
     def connect(self, node: int, script: Script, patience_s: float = math.inf) -> None:
         """Connect a client to a node or its twin, unless that is down or suspended."""
         if self._connect(node, script, patience_s):
-            self.look()
+            self.on_time_step()
 
     def _connect(self, node: int, script: Script, patience_s: float) -> bool:
         name, number = self._testbed.at(node), next(self._numbers)
         running = [p for p in self._cluster.processes if p.name == name]
         if running and (process := running[number % len(running)]).paused_at is None:
-            line = SimulatedRedisClient(self._cluster, process.ports.redis)
-            self._clients.append(_Worker(number, script, process, line, patience_s))
+            redis = SimulatedRedisClient(self._cluster, process.ports.redis)
+            self._clients.append(_Worker(number, script, process, redis, patience_s))
             return True
         return False
 
     def hold(self) -> None:
         """Let the clients stay in their next pause until ``hurry`` is called."""
-        self._holds = True
+        self._is_held = True
 
     def hurry(self) -> None:
         """Let the clients go on, and without pauses."""
-        self._holds, self._hurries = False, True
+        self._is_held, self._skips_pauses = False, True
         for client in self._clients:
-            client.due = client.due if client.call else 0.0
+            client.due_at = client.due_at if client.call else 0.0
 
-    def look(self) -> None:
+    def on_time_step(self) -> None:
         """Let all clients take replies and send calls; call this after every step."""
         now = self._cluster.clock.seconds()
         for client in tuple(self._clients):
             self._receive(client)
             if client.process.paused_at is not None or client.process.busy_until:
                 continue
-            if client.line.closed or (client.call and client.due <= now):
+            if client.redis.closed or (client.call and client.due_at <= now):
                 self._close(client)
-            elif client.due <= now and (client.replies or not self._holds):
+            elif client.due_at <= now and (client.replies or not self._is_held):
                 self._go_on(client, now)
 
     def _receive(self, client: _Worker) -> None:
         if (call := client.call) is None:
             return
-        client.replies += client.line.received()
+        client.replies += client.redis.received()
         if len(client.replies) == len(call.commands):
             errors = [one for one in client.replies if isinstance(one, RefusedCommand)]
             call.answered, call.error = not errors, str(errors[0]) if errors else ""
@@ -157,7 +157,7 @@ class ScriptedClients:
 
     def _end_call(self, client: _Worker) -> None:
         if client.call is not None:
-            client.due = client.call.ended = self._cluster.clock.seconds()
+            client.due_at = client.call.ended = self._cluster.clock.seconds()
             if self._http.observe is not None:
                 self._http.observe(str(client.call))
             client.call = None
@@ -177,8 +177,8 @@ class ScriptedClients:
         if isinstance(step, QueueCall):
             wait_s = client.patience_s
         else:
-            wait_s = 0 if self._hurries else step
-        client.due = now + wait_s
+            wait_s = 0 if self._skips_pauses else step
+        client.due_at = now + wait_s
         if wait_s < math.inf:
             # Virtual time jumps from timer to timer.
             self._cluster.clock.callLater(wait_s, lambda: None)
@@ -186,14 +186,14 @@ class ScriptedClients:
             step.connection, step.node = client.number, client.process.name
             step.sent, client.call = now, step
             self.calls.append(step)
-            client.line.write(b"".join([encode_command(*c) for c in step.commands]))
+            client.redis.write(b"".join([encode_command(*c) for c in step.commands]))
 
     def _close(self, client: _Worker) -> None:
         self._end_call(client)
         self._clients.remove(client)
-        client.line.hang_up()
+        client.redis.hang_up()
 
-    def lost_with(self, process: Process) -> None:
+    def on_process_end(self, process: Process) -> None:
         """End the clients of a process that ends; they get the replies it has sent."""
         for client in [one for one in self._clients if one.process is process]:
             self._receive(client)

@@ -12,19 +12,19 @@ from functools import partial
 from twisted_kvs.core.crdt.sequences.consumer_groups import GROUP_ROW
 from twisted_kvs.core.keys.rows import RECEIPTS, ROWS, head_of, rows_of
 from twisted_kvs.simulation.checks.consumer_groups import ConsumerGroupChecks
-from twisted_kvs.simulation.checks.promises import PUSHES
+from twisted_kvs.simulation.checks.promises import PUSH_QUEUE_MIN
 from twisted_kvs.simulation.checks.queues import SERVED_S, SERVED_TRIPS, QueueChecks
 from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.excuses.promises import DISK_RETRY_S, SETTLED_S
 from twisted_kvs.simulation.model.jobs import LINE, MOVED, QUEUE, SCORED, Act
-from twisted_kvs.simulation.testbed import LOOK_S, Testbed
+from twisted_kvs.simulation.testbed import POLL_S, Testbed
 from twisted_kvs.simulation.violation import Violation, checking
 from twisted_kvs.simulation.world.cluster import Process
 
 from .queue_clients import QueueClients, Script, call_of
 from .stream_clients import StreamClients
 
-TIDY_S = 40.0
+CLEANUP_S = 40.0
 """The longest wait for a healed cluster to undo unanswered pops, or to sweep rows."""
 _LISTS = QUEUE, LINE, MOVED
 
@@ -43,15 +43,15 @@ class QueueDrain:
         monitor, trip_s = self.testbed.monitor, self.cluster.network.round_trip_s
         self.streams.finish()
         self.workers.finish(linger_s=SERVED_S + SERVED_TRIPS * trip_s)
-        self.cluster.advance(LOOK_S + trip_s)
-        self._await(lambda: self._obstacle() or self._left(RECEIPTS, seals=False))
+        self.cluster.advance(POLL_S + trip_s)
+        self._await(lambda: self._obstacle() or self._stored_key(RECEIPTS, seals=False))
         self._compare_replicas()
         self.workers.connect(self.testbed.primary(), self._drain())
         for key in self.streams.deletes:
             self.streams.connect(self.testbed.primary(), self.streams.drain(key))
         self.workers.finish()
         self.streams.finish()
-        if self.cluster.settings.push_queue_versions_max < PUSHES:
+        if self.cluster.settings.push_queue_versions_max < PUSH_QUEUE_MIN:
             # Such small buffers drop most pushes, so writes travel by gossip.
             trip_s += self.cluster.settings.gossip_interval_s
         records = [(QueueChecks, self.workers.calls)]
@@ -69,7 +69,7 @@ class QueueDrain:
                 sites=self.cluster.sites,
             ).check()
         monitor.verdicts.count("queues: nothing left")
-        self._await(lambda: self._left(ROWS + RECEIPTS, seals=True))
+        self._await(lambda: self._stored_key(ROWS + RECEIPTS, seals=True))
         for key, deletes in self.streams.deletes.items():
             monitor.verdicts.count("queues: groups, nothing left")
             prefix = rows_of(key) + ("" if deletes else GROUP_ROW)
@@ -77,13 +77,13 @@ class QueueDrain:
 
     def _await(self, obstacle: Callable[[], object]) -> None:
         """
-        Wait until ``obstacle`` returns nothing; after ``TIDY_S`` it is a violation.
+        Wait until ``obstacle`` returns nothing; after ``CLEANUP_S`` it is a violation.
         """
-        for _ in range(round(TIDY_S / LOOK_S)):
+        for _ in range(round(CLEANUP_S / POLL_S)):
             if not obstacle():
                 return
-            self.cluster.advance(LOOK_S)
-        raise Violation("queues", f"after {TIDY_S:g} s without faults: {obstacle()}")
+            self.cluster.advance(POLL_S)
+        raise Violation("queues", f"after {CLEANUP_S:g} s without faults: {obstacle()}")
 
     def _replicas(self) -> list[Process]:
         return [p for p in self.cluster.processes if p.node.members.is_replica]
@@ -103,7 +103,7 @@ class QueueDrain:
         behind = [p.name for p in self._replicas() if not self.testbed.has_all(p.node)]
         return f"{behind} lack writes" if behind else None
 
-    def _left(self, kinds: str, *, seals: bool) -> str | None:
+    def _stored_key(self, kinds: str, *, seals: bool) -> str | None:
         """
         Describe an internal key of a queue that a replica stores; None if none does.
 
@@ -146,7 +146,7 @@ class QueueDrain:
     def _drain(self) -> Script:
         timeline = self.testbed.timeline
         # A delete leaves the rows to the sweeper; near a fault it would excuse a loss.
-        if not timeline.find(Cause, since=timeline.now - SETTLED_S - LOOK_S):
+        if not timeline.find(Cause, since=timeline.now - SETTLED_S - POLL_S):
             yield call_of(Act.TAKE, QUEUE, f"LRANGE {QUEUE} 0 -1", f"DEL {QUEUE}")
         for key in self._used((*_LISTS, SCORED)):
             pop = "ZPOPMIN" if key == SCORED else "LPOP"

@@ -39,7 +39,9 @@ class SimulatedClock(Clock):
         """Schedule a call; of two for the same moment the first one runs first."""
         assert delay >= 0, "Twisted's reactors refuse this, too"
         at, calls = self.seconds() + delay, self.calls
-        call = DelayedCall(at, callable, args, kw, calls.remove, _stays, self.seconds)
+        call = DelayedCall(
+            at, callable, args, kw, calls.remove, _refuse_reset, self.seconds
+        )
         insort(calls, call, key=_time)
         return call
 
@@ -57,7 +59,7 @@ class SimulatedClock(Clock):
 _time = attrgetter("time")
 
 
-def _stays(call: DelayedCall) -> None:
+def _refuse_reset(call: DelayedCall) -> None:
     raise NotImplementedError("a scheduled call cannot be moved")
 
 
@@ -73,25 +75,25 @@ class ProcessClock(SimulatedClock):
     def __init__(self, time: Clock) -> None:
         super().__init__()
         self._time = time
-        self._stops: list[tuple[float, float]] = []
+        self._freezes: list[tuple[float, float]] = []
         """The end time and the length of each pause in which this clock stood still."""
 
-    def has_stood(self, seconds: float) -> None:
+    def record_freeze(self, seconds: float) -> None:
         self.behind_s += seconds
-        self._stops.append((self._time.rightNow, seconds))
+        self._freezes.append((self._time.rightNow, seconds))
 
-    def stood_s(self, since: float) -> float:
+    def frozen_s(self, since: float) -> float:
         """
         Return for how long this clock has stood still since a past moment.
 
         :param since: that moment as the process would estimate it, unaware of the
             pauses: the common time, less what this clock has counted since.
         """
-        stood_s = 0.0
-        for ended, seconds in reversed(self._stops):
-            if ended >= since - stood_s:
-                stood_s += seconds
-        return stood_s
+        frozen_s = 0.0
+        for ended, seconds in reversed(self._freezes):
+            if ended >= since - frozen_s:
+                frozen_s += seconds
+        return frozen_s
 
     def seconds(self) -> float:
         now = float(self._time.rightNow) - self.behind_s

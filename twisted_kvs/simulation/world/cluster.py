@@ -394,7 +394,7 @@ class SimulatedCluster:
         assert process.paused_at is not None
         if process.frozen:
             passed_s = self.clock.seconds() - process.paused_at
-            process.clock.has_stood(passed_s)
+            process.clock.record_freeze(passed_s)
             process.gossip.due_at += passed_s
         process.paused_at = None
         missed = process.clock.due() or process.gossip.due_at <= self.clock.seconds()

@@ -55,7 +55,7 @@ def still_kept(
     return None
 
 
-def tell(result: Answer | Failure) -> str:
+def describe(result: Answer | Failure) -> str:
     """Return an HTTP answer or a failure as one line of a trace."""
     if isinstance(result, Failure):
         return f"{type(result.value).__name__}: {result.value}"

@@ -11,7 +11,7 @@ from twisted_kvs.resp.port import RedisPort
 
 from .cluster import SimulatedCluster
 
-LOOK_S = 0.001
+POLL_S = 0.001
 
 
 class RefusedCommand(Exception):

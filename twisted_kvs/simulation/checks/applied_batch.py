@@ -11,7 +11,7 @@ from twisted_kvs.simulation.model.oracle import joined
 from twisted_kvs.simulation.world.cluster import Process
 
 
-class Made:
+class AppliedBatch:
     """One batch, in the turn in which its node has applied it."""
 
     def __init__(
@@ -26,22 +26,26 @@ class Made:
         self.had_all = replica.has_all()
         self.wall_us = self.ts = process.node.runtime.wall_us()
         """The time for the commands, and that of the versions."""
-        self.long: dict[str, Version] = {}
+        self.long_versions: dict[str, Version] = {}
         """The versions of a long step."""
         if (long := batch.long) is not None:
             actor, last = long.last
             for key in before:
-                [self.long[key]] = [v for v in self._read(key) if v.actor == actor]
+                [self.long_versions[key]] = [
+                    v for v in self._read(key) if v.actor == actor
+                ]
             self._read, self.had_all = long.view.siblings, long.view.had_all
             self.vv = joined(long.view.frontier.vv, {actor: last})
             self.wall_us, self.ts = batch.wall_us, long.ts
 
-    def found(self, key: str) -> Antichain:
+    def siblings_before(self, key: str) -> Antichain:
         """Return the siblings of any key before the batch."""
         return self.before[key] if key in self.before else self._read(key)
 
-    def left(self, key: str) -> Antichain:
+    def siblings_after(self, key: str) -> Antichain:
         """Return the siblings of a written key, without later concurrent writes."""
         return (
-            insert(self.before[key], self.long[key]) if self.long else self._read(key)
+            insert(self.before[key], self.long_versions[key])
+            if self.long_versions
+            else self._read(key)
         )
