@@ -36,7 +36,8 @@ from .histories import SMALL_HISTORY, Plan, run
 from .shrinking import shrink, shrink_comparison
 from .simulation import Simulation
 from .small_histories import draw_small
-from .violation import Violation
+from .violation import checker_name
+from .world.cluster import SimulatedCluster
 from .world.disk import remove_disks
 
 BATCH = 5
@@ -84,11 +85,7 @@ class Totals:
     """A hash of all messages; the same seeds must give the same one."""
 
     def add(self, plan: Plan, simulation: Simulation) -> None:
-        traffic = simulation.cluster.network.traffic
-        self.histories += 1
-        self.operations += simulation.operations
-        self.messages += traffic.messages
-        self.virtual_s += simulation.cluster.clock.seconds()
+        self._add_cluster(plan.seed, simulation.cluster, simulation.operations)
         self.slowest = max(self.slowest, (simulation.monitor.slowest_s, plan.seed))
         self.converged = max(self.converged, (simulation.converged_s, plan.seed))
         happened = [
@@ -101,19 +98,18 @@ class Totals:
         self.events.update(simulation.events)
         self.verdicts.update(counts := simulation.monitor.verdicts.counts)
         self.small_verdicts.update(counts if SMALL_HISTORY in plan.modes else ())
-        self.trace ^= zlib.crc32(f"{plan.seed} {traffic.trace}".encode())
 
     def add_comparison(self, plan: ComparisonPlan, comparison: Comparison) -> None:
-        cluster = comparison.tested.cluster
-        self.histories += 1
-        self.operations += len(plan.commands)
-        self.messages += cluster.network.traffic.messages
-        self.virtual_s += cluster.clock.seconds()
+        self._add_cluster(plan.seed, comparison.tested.cluster, len(plan.commands))
         self.modes[CONTROL] += 1
         self.verdicts.update(comparison.verdicts)
-        self.trace ^= zlib.crc32(
-            f"{plan.seed} {cluster.network.traffic.trace}".encode()
-        )
+
+    def _add_cluster(self, seed: int, cluster: SimulatedCluster, ops: int) -> None:
+        self.histories += 1
+        self.operations += ops
+        self.messages += cluster.network.traffic.messages
+        self.virtual_s += cluster.clock.seconds()
+        self.trace ^= zlib.crc32(f"{seed} {cluster.network.traffic.trace}".encode())
 
     def join(self, other: Totals) -> None:
         self.histories += other.histories
@@ -317,15 +313,11 @@ def run_seeds(seeds: Iterable[int], order: Order) -> tuple[Totals, list[Broken]]
             else:
                 totals.add_comparison(plan, compare(plan))
         except Exception as error:
-            broken.append(Broken(plan, _checker_of(error), _message_of(error)))
+            broken.append(Broken(plan, checker_name(error), _message_of(error)))
             if not order.keeps_going:
                 break
     gc.collect()
     return totals, broken
-
-
-def _checker_of(error: Exception) -> str:
-    return error.checker if isinstance(error, Violation) else type(error).__name__
 
 
 def _message_of(error: Exception) -> str:

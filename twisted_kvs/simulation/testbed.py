@@ -68,7 +68,7 @@ class Testbed:
         self.names = [parse_name(f"10.0.0.{i + 9}:8080") for i in range(nodes)]
         self.new_nodes: list[Name] = []
         """The nodes that were added after the start of the cluster."""
-        self.pauses: dict[int, int] = {}
+        self.pauses: Counter[int] = Counter()
         """How often each process was suspended, by boot id, so that a client can tell
         whether a pause fell into its request."""
         self._sites = sites
@@ -90,6 +90,11 @@ class Testbed:
         """Return a node's process, not its twin; None if it does not run."""
         node = self.cluster.nodes.get(name)
         return None if node is None else self.cluster.process(node)
+
+    def awake(self, index: int) -> Process | None:
+        """Return a node's process; None if it is down or suspended."""
+        process = self.main(self.at(index))
+        return process if process is not None and process.paused_at is None else None
 
     def is_proxy(self, name: Name) -> bool:
         """Return whether a running node is a member, but no replica."""

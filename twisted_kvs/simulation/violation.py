@@ -11,6 +11,11 @@ class Violation(AssertionError):
         self.checker = checker
 
 
+def checker_name(error: Exception) -> str:
+    """Return the checker of a violation, or the class name of any other error."""
+    return error.checker if isinstance(error, Violation) else type(error).__name__
+
+
 class _Checking:
     """A class, because that is three times as fast as ``contextlib``."""
 

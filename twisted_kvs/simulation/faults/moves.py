@@ -34,8 +34,7 @@ class Moves:
     @operation
     def move(self, at: int, place: int) -> None:
         """Move the member at position ``place`` of a node's view to the end."""
-        process = self._testbed.main(self._testbed.at(at))
-        if process is None or process.paused_at is not None:
+        if (process := self._testbed.awake(at)) is None:
             return
         node, events = process.node, self._testbed.events
         view, asked = node.members.view, self._cluster.clock.seconds()

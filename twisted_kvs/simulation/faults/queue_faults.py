@@ -71,7 +71,7 @@ class QueueFaults:
         if rng.random() < 0.7:
             streams.connect(node, streams.produce(Random(draw), key, creates=True))
             self._cluster.advance(0.05 + 3 * self._cluster.network.round_trip_s)
-        self._injector.partition(1 << node % len(self._testbed.names))
+        self._injector.cut_off(node)
         self._cluster.advance(SETTLED_S)
         streams.begin(key, node, rng)
         self._cluster.advance(rng.choice((0.1, 0.7)))
@@ -80,8 +80,7 @@ class QueueFaults:
     @operation
     def hold_primary(self, milliseconds: int) -> None:
         """Block the primary with CPU work, as a slow script does."""
-        process = self._testbed.main(self._testbed.at(self._testbed.primary()))
-        if process is not None and process.paused_at is None:
+        if process := self._testbed.awake(self._testbed.primary()):
             self._testbed.timeline.record(Cause.BUSY)
             self._testbed.events["held by work"] += 1
             self._cluster.work(process, milliseconds / 1000)

@@ -62,7 +62,7 @@ class AbsenceScenarios:
         rng, cluster = Random(draw), self._testbed.cluster
         settings = cluster.settings
         absent_s = max(settings.compact_held_s, settings.dead_after_s)
-        self._injector.partition(1 << node % len(self._testbed.names))
+        self._injector.cut_off(node)
         for number in range(ROUNDS):
             for side in rng.sample((node, node + 1), 2):
                 work(side, rng)

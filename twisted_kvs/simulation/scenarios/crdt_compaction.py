@@ -32,9 +32,6 @@ class CrdtScenarios:
     def __attrs_post_init__(self) -> None:
         self._advance = self._testbed.cluster.advance
 
-    def _cut_off(self, node: int) -> None:
-        self._injector.partition(1 << node % len(self._testbed.names))
-
     def _delete(self, node: int, key: int) -> None:
         self._crdt_clients.ask(node, "DEL key", self._crdt_clients.key(key))
 
@@ -42,7 +39,7 @@ class CrdtScenarios:
     def change_on_both_sides(self, node: int, draw: int) -> None:
         """Both sides of a short partition change the same CRDTs."""
         self._crdt_clients.change_crdts_at_all(draw)
-        self._cut_off(node)
+        self._injector.cut_off(node)
         for offset in range(1, 4):
             self._crdt_clients.change_crdts_at_all(draw + offset)
         self._injector.heal()
@@ -59,7 +56,7 @@ class CrdtScenarios:
         count, write = "INCRBY key power", "SET key number"
         ask(node, count, COUNTER)
         self._advance(REPLICATED_S)
-        self._cut_off(node)
+        self._injector.cut_off(node)
         # Mostly the earlier side has the longer TTL, which must go with its value.
         sides = rng.sample((node, node + 1), 2)
         for side, ttl_ms in zip(sides, (10**7, 10**6), strict=True):
@@ -78,7 +75,7 @@ class CrdtScenarios:
         names = NAMES if self._crdt_clients.has_pages else NAMES[:2]
         self._crdt_clients.add_all(node, SET, names)
         self._advance(REPLICATED_S)
-        self._cut_off(node)
+        self._injector.cut_off(node)
         for offset in range(2):
             self._crdt_clients.remove_all(node + offset, SET, names[offset::2])
         self._injector.heal()
@@ -100,7 +97,7 @@ class CrdtScenarios:
         other side restarts and adds to it.
         """
         self.restart_and_count(key, 2)
-        self._cut_off(node)
+        self._injector.cut_off(node)
         self._injector.restart(node)
         for offset in (0, 1, 1):
             self._crdt_clients.add(node + offset, key)
@@ -114,7 +111,7 @@ class CrdtScenarios:
         """
         self._crdt_clients.add(node, key)
         self._advance(REPLICATED_S)
-        self._cut_off(node)
+        self._injector.cut_off(node)
         self._crdt_clients.add(node, key, "y")
         self._injector.view(node + 1, node)
         self._delete(node + 1, key)
@@ -130,7 +127,7 @@ class CrdtScenarios:
         self._injector.backup(node)
         self._delete(node, key)
         self._advance(REPORTED_S)
-        self._cut_off(node)
+        self._injector.cut_off(node)
         self._injector.restore(node)
         self._crdt_clients.add(node, key, "y")
         self._injector.heal()

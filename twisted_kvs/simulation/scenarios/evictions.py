@@ -58,7 +58,7 @@ class EvictionScenarios:
     def evict_in_partition(self, node: int, key: int, is_newer: bool) -> None:
         """Both sides of a partition write a key, and one side evicts its value."""
         testbed, clients = self._testbed, self._clients
-        self._injector.partition(1 << node % len(testbed.names))
+        self._injector.cut_off(node)
         for client, at in enumerate((node + 1, node) if is_newer else (node, node + 1)):
             clients.forget(client)
             clients.put(client, at, key)
@@ -103,7 +103,7 @@ class EvictionScenarios:
         nodes = testbed.cluster.nodes
         clients.put(0, node, key)
         testbed.cluster.advance(0.1)
-        self._injector.partition(1 << node % len(testbed.names))
+        self._injector.cut_off(node)
         self.evict(node, key)
         self._injector.step_clock_back(node + 1, 60)
         clients.put(0, node + 1, key)
@@ -117,7 +117,6 @@ class EvictionScenarios:
                 testbed.monitor.evictions.check_no_loss(siblings)
 
     def _evict(self, node: int, key: str) -> None:
-        process = self._testbed.main(self._testbed.at(node))
-        if process is not None and process.paused_at is None:
+        if process := self._testbed.awake(node):
             process.node.evictor.evict({key: math.inf})
             process.node.committer.kick()

@@ -63,7 +63,7 @@ class IdsAndTrims(ScriptedClients):
         """A node is cut off, and perhaps replaced, while clients take ids."""
         self.take_ids(draw)
         self._cluster.advance(0.5)
-        self._injector.partition(1 << node % len(self._testbed.names))
+        self._injector.cut_off(node)
         if loses_disk:
             self._injector.replace(node)
         self._cluster.advance(FAILOVER_S)
@@ -92,7 +92,7 @@ class IdsAndTrims(ScriptedClients):
     def trim_after_heal(self, node: int, draw: int) -> None:
         """The same in a partition, which heals between the first read and its trim."""
         rng = Random(draw)
-        self._injector.partition(1 << node % len(self._testbed.names))
+        self._injector.cut_off(node)
         self._cluster.advance(FAILOVER_S)
         self._begin(node + rng.randrange(2), rng, [rng.choice((1.5, math.inf)), 0])
         self._cluster.advance(0.3)

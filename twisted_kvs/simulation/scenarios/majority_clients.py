@@ -75,11 +75,8 @@ class MajorityClients(ScriptedClients):
         """
         if not self._cluster.settings.majority_keys:
             return
-        testbed, injector, advance = (
-            self._testbed,
-            self._injector,
-            self._cluster.advance,
-        )
+        testbed, injector = self._testbed, self._injector
+        advance = self._cluster.advance
         self._only_reads = True
         injector.heal()
         advance(1)

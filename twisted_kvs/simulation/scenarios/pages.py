@@ -55,7 +55,7 @@ class PageScenarios:
         self._act(node, rng)
         for first in node, node + rng.randrange(2):
             testbed.cluster.advance(rng.choice((0.05, REPLICATED_S)))
-            self._injector.partition(1 << first % len(testbed.names))
+            self._injector.cut_off(first)
             for offset in rng.choices((0, 1), k=rng.randint(2, 4)):
                 self._act(first + offset, rng)
             self._injector.heal()
@@ -71,7 +71,7 @@ class PageScenarios:
         crdts.add_all(node, key, NAMES[: rng.choice((2, 6))])
         crdts.ask(node, f"PEXPIRE key {10**8 + draw}", key)
         testbed.cluster.advance(REPLICATED_S)
-        self._injector.partition(1 << node % len(testbed.names))
+        self._injector.cut_off(node)
         testbed.cluster.advance(REPORTED_S)
         uses = "TOUCH key", f"PEXPIRE key {10**9 + draw}", FORMS[key][0]
         crdts.ask(node + 1, rng.choice(uses), key, "x")
@@ -98,7 +98,7 @@ class PageScenarios:
             for at in range(len(testbed.names)):
                 self._injector.restart(at)
             testbed.cluster.advance(REPORTED_S)
-        self._injector.partition(1 << node % len(testbed.names))
+        self._injector.cut_off(node)
         self._injector.restart(node)
         for _ in range(2):
             crdts.add(node + 1, 0)
@@ -115,7 +115,7 @@ class PageScenarios:
         rng, testbed, injector = Random(draw), self._testbed, self._injector
         self._act(node, rng)
         testbed.cluster.advance(0.1)
-        injector.partition(1 << node % len(testbed.names))
+        injector.cut_off(node)
         for _ in range(rng.randint(1, 2)):
             self._act(node + 1, rng)
         testbed.cluster.advance(0.1)

@@ -63,7 +63,7 @@ class Scenarios:
     def readd_on_both_sides(self, one: int, target: int) -> None:
         """Both sides of a partition remove and add the same member."""
         other, third = one + 1, target + 1
-        self.injector.partition(1 << one % len(self.names))
+        self.injector.cut_off(one)
         self.injector.view(one, third)
         self.injector.view(other, target)
         self.cluster.advance(0.7)
@@ -99,7 +99,7 @@ class Scenarios:
     @operation
     def lose_only_copy(self, target: int, key: int, found: bool = False) -> None:
         """The only disk with a write is lost; ``found`` restores it (R28)."""
-        self.injector.partition(1 << target % len(self.names))
+        self.injector.cut_off(target)
         self.clients.put(0, target, key)
         self.cluster.advance(1.0)
         self.injector.backup(target)
@@ -120,7 +120,7 @@ class Scenarios:
         """
         self.clients.put(1, alone + 1, key)
         self.cluster.advance(REPLICATED_S)
-        self.injector.partition(1 << alone % len(self.names))
+        self.injector.cut_off(alone)
         self.cluster.advance(REPLACED_S)
         self.clients.delete_and_compact(alone, key)
         for offset in range(1, len(self.names)):

@@ -30,7 +30,7 @@ class ReturnScenarios:
         node is removed, and returns after the others have given that write up (H27).
         """
         clients, injector, settings = self.clients, self.injector, self.cluster.settings
-        injector.partition(1 << node % len(self.names))
+        injector.cut_off(node)
         for ask, at in ((clients.put, node), (clients.delete, node + 1)):
             clients.until_answered(clients.sessions[0])
             ask(0, at, key)

@@ -61,8 +61,7 @@ class CachingClients:
     @operation
     def cache(self, client: int, node: int, other: int, key: int) -> None:
         """A client caches all keys, while another one writes at some node."""
-        process = self._testbed.main(self._testbed.at(node))
-        if process is None or process.paused_at is not None:
+        if (process := self._testbed.awake(node)) is None:
             return
         redis = SimulatedRedisClient(self._cluster, process.ports.redis)
         cache = _Cache(process, redis, self._cluster.clock.seconds() + STAY_S)

@@ -82,14 +82,21 @@ class Clients:
         if self.observe is not None:
             self.observe(line)
 
+    def next_serial(self) -> int:
+        """Return a number that no client has used in a value or TTL."""
+        self.serial += 1
+        return self.serial
+
+    def _new_value(self) -> bytes:
+        return b'"%d"' % self.next_serial()
+
     @operation
     def advance(self, milliseconds: int) -> None:
         self.cluster.advance(milliseconds / 1000)
 
     @operation
     def put(self, client: int, node: int, key: int) -> None:
-        self.serial += 1
-        write = Write(self.key(key), f'"{self.serial}"'.encode())
+        write = Write(self.key(key), self._new_value())
         self._ask(client, self.at(node), Operation.PUT, write)
 
     @operation
@@ -107,8 +114,7 @@ class Clients:
         self, client: int, node: int, key: str, *, ttl_s: int, size: int = 0
     ) -> None:
         """A client writes a value with a TTL, padded to ``size`` bytes."""
-        self.serial += 1
-        write = Write(key, f'"{self.serial:.<{size}}"'.encode(), ttl_s=ttl_s)
+        write = Write(key, f'"{self.next_serial():.<{size}}"'.encode(), ttl_s=ttl_s)
         self._ask(client, self.at(node), Operation.PUT, write)
 
     @operation
@@ -187,8 +193,7 @@ class Clients:
             self.serial += 1
             deletes = one == name and self.serial % 3 == 0
             writes.append(Write(one, None if deletes else f'"{self.serial}"'.encode()))
-        self.serial += 1
-        hidden = Hidden(f'"{self.serial}"'.encode()), Hidden()
+        hidden = Hidden(self._new_value()), Hidden()
         options = RequestOptions(hidden={name: hidden})
         self._ask(client, self.at(node), Operation.BATCH, *writes, options=options)
 
@@ -209,8 +214,7 @@ class Clients:
         """A client writes a key if it still has the ETag last read."""
         session, name = self.sessions[client % len(self.sessions)], self.key(key)
         etag = session.etags.get(name)
-        self.serial += 1
-        write = Write(name, f'"{self.serial}"'.encode(), (etag,) if etag else ())
+        write = Write(name, self._new_value(), (etag,) if etag else ())
         self._ask(client, self.at(node), Operation.PUT, write)
 
     @operation
@@ -222,8 +226,7 @@ class Clients:
         name = self.key(key)
         etag = node.replica.etag(name, wall_us=self.cluster.wall_us(node.me))
         for index, at in enumerate(self.names):
-            self.serial += 1
-            write = Write(name, f'"{self.serial}"'.encode(), (etag,) if etag else ())
+            write = Write(name, self._new_value(), (etag,) if etag else ())
             self._ask(client + index, at, Operation.PUT, write)
 
     @operation
@@ -258,8 +261,7 @@ class Clients:
         for offset in range(len(self.sessions)):
             operation, writes = Operation.PUT, []
             for name in rng.sample(names, rng.choice((1, 1, 1, 2))):
-                self.serial += 1
-                value = f'"{self.serial}"'.encode()
+                value = self._new_value()
                 ways = Write(name, value), Write(name, value, ttl_s=5), Write(name)
                 writes += rng.choices((*ways, Write(name, value, ())), (4, 2, 1, 1))
             if len(writes) > 1:
@@ -394,10 +396,6 @@ class Clients:
         if not network.held_up(process.boot_id, lambda: self._arrive(request)):
             self._arrive(request)
 
-    def _reads_itself(self, node: Node) -> bool:
-        spread = self.cluster.settings.spread
-        return node.standing.serves and not spread
-
     def _arrive(self, request: PendingRequest) -> None:
         waiting = maybeDeferred(self._operate, request)
         waiting.addBoth(self._answered, request).addErrback(self.testbed.failed)
@@ -407,7 +405,7 @@ class Clients:
         operation, options = request.operation, request.options
         if not operation.reads:
             return Answers(node).change(operation, request.writes, payload, options)
-        if self._reads_itself(node):
+        if node.standing.serves and not self.cluster.settings.spread:
             request.forwards = self.cluster.network.forwards[node.me]
         if operation is Operation.KEYS:
             return Answers(node).look(operation, "", payload, options)
@@ -415,7 +413,9 @@ class Clients:
         return answer if isinstance(answer, Deferred) else succeed(answer)
 
     def _answered(self, result: Answer | Failure, request: PendingRequest) -> None:
-        if request.session.asking is not request or not self._runs(request.node):
+        if request.session.asking is not request or not self.cluster.process(
+            request.node
+        ):
             return  # Too late: the client has given up, or its node has died.
         request.session.asking = None
         if self.observe is not None:
@@ -437,9 +437,6 @@ class Clients:
             new = [actor_name(dot[0]) for dot in needed if not covers(request.had, dot)]
             request.may_be_stale = self.may_be_stale(request.sent, request.process, new)
             self.monitor.answered(request, result)
-
-    def _runs(self, node: Node) -> bool:
-        return self.cluster.process(node) is not None
 
     def try_again(self, request: PendingRequest) -> None:
         """Let a client that got no answer send its request again, to the next node."""

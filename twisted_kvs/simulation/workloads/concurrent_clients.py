@@ -60,8 +60,8 @@ class ConcurrentClients:
 
     def awake(self) -> list[Process]:
         """Return the processes that run and are not suspended, without twins."""
-        processes = map(self._testbed.main, self._testbed.names)
-        return [one for one in processes if one is not None and one.paused_at is None]
+        indexes = range(len(self._testbed.names))
+        return list(filter(None, map(self._testbed.awake, indexes)))
 
     def add(
         self, process: Process, pipelines: Iterable[Sequence[RaceCall]]

@@ -35,8 +35,8 @@ class FeedStreams:
     def follow_feed(self, node: int, writer: int, key: int) -> None:
         """Two readers wait at a node, until they have what a replica shows of a key."""
         testbed, clients, cluster = self._testbed, self._clients, self._testbed.cluster
-        process, began = testbed.main(testbed.at(node)), cluster.clock.seconds()
-        if process is None or process.paused_at is not None:
+        process, began = testbed.awake(node), cluster.clock.seconds()
+        if process is None:
             return
         name, copies = clients.key(key), (dict[str, bytes](), dict[str, bytes]())
         streams = [ensureDeferred(_follow(process.node, copy)) for copy in copies]

@@ -63,7 +63,7 @@ class OverlappingSteps(ScriptedClients):
         super().__init__(testbed, clients)
         self._rng, self._began, self._is_majority = Random(0), 0.0, False
         self._keys: list[str] = []
-        self._lock = ""
+        self._lock, self._serial = "", clients.next_serial
         self._nodes: list[int] = []
         self._running: list[Name] = []
         self._race: list[RaceCall] = []
@@ -151,19 +151,14 @@ class OverlappingSteps(ScriptedClients):
     ) -> None:
         """Let a client send a long step; some only read."""
         rng = self._rng
-        name, forms = (
-            ("EVAL_RO", _READS) if rng.random() < 0.15 else ("EVAL", _COMMANDS)
-        )
+        only_reads = rng.random() < 0.15
+        name, forms = ("EVAL_RO", _READS) if only_reads else ("EVAL", _COMMANDS)
         commands = self._draw(forms, rng.choice((0, 0, 1)))
         commands += [("SET", self._lock, "long", "NX")] * (is_first and name == "EVAL")
         commands += [("EXISTS", _HTTP_KEY)] * (rng.random() < 0.8)
         commands.append((name, LUA["slow"], "0", str(computes_s)))
         commands += self._draw(["MGET keys"], is_first and rng.random() < 0.7)
         self._send(commands + self._draw(forms, rng.randint(1, 2)), after_s, None)
-
-    def _serial(self) -> int:
-        self._http.serial += 1
-        return self._http.serial
 
     def _draw(self, forms: Sequence[str], count: int) -> list[Words]:
         call = CallGenerator(self._rng, self._keys, self._serial).call
@@ -204,8 +199,7 @@ class OverlappingSteps(ScriptedClients):
 
     def _write_http_key(self, node: int, after_s: float) -> Script:
         yield after_s
-        process = self._testbed.main(self._testbed.at(node))
-        if process is not None and process.paused_at is None:
+        if process := self._testbed.awake(node):
             put, value = Answers(process.node).put, b'"%d"' % self._serial()
             answer = maybeDeferred(lambda: put(_HTTP_KEY, value, EMPTY_PAYLOAD))
             answer.addErrback(lambda failure: failure.trap(KVSError))

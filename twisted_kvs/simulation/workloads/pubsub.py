@@ -69,10 +69,8 @@ class PubSubClients:
     @operation
     def publish(self, draw: int) -> None:
         """Clients at several nodes publish, and subscribers at all nodes listen."""
-        rng, crowd = (
-            Random(draw),
-            ConcurrentClients(self._testbed, self._redis_races, self._tick),
-        )
+        rng = Random(draw)
+        crowd = ConcurrentClients(self._testbed, self._redis_races, self._tick)
         began, awake = self._testbed.cluster.clock.seconds(), crowd.awake()
         if not awake:
             return
@@ -109,10 +107,7 @@ class PubSubClients:
         old = self._subscriptions.get((process.boot_id, words))
         if old is not None and not old.redis.closed:
             return
-        redis, sent = (
-            self._redis_races.connect(process),
-            self._testbed.cluster.clock.seconds(),
-        )
+        redis, sent = self._redis_races.connect(process), self._testbed.timeline.now
         reply = redis.ask(*words)
         if not self._testbed.monitor.refusals.check(
             process.name, reply, sent=sent, needs=Requires.NOTHING, what=words
@@ -151,10 +146,8 @@ class PubSubClients:
                     continue
                 one.heard.append(text := reply[-1].decode())
                 self._testbed.verdicts.count("messages: once, in order")
-                message, reader = (
-                    self._messages.get(text),
-                    self._readers.get(one.process),
-                )
+                message = self._messages.get(text)
+                reader = self._readers.get(one.process)
                 if message and message.key and reader:
                     read = RaceCall((("GET", message.key),))
                     self._reads.append((message, read, one.process))

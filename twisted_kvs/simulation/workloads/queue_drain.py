@@ -93,10 +93,8 @@ class QueueDrain:
         nodes, timeline = self.cluster.nodes.values(), self.testbed.timeline
         if timeline.find([Cause.FULL_DISK], since=timeline.now - DISK_RETRY_S):
             return "a node may not have noticed that its disk has room again"
-        if (
-            len({(n.members.replicas(), *n.primary_order.queue()[:1]) for n in nodes})
-            > 1
-        ):
+        roles = {(n.members.replicas(), *n.primary_order.queue()[:1]) for n in nodes}
+        if len(roles) > 1:
             return "the nodes disagree on the replicas or the primary"
         if any(node.in_flight.count or len(node.pop_server.room) for node in nodes):
             return "a node keeps a request, or a client that has left"

@@ -6,7 +6,6 @@ One seed decides everything.  Time passes only in ``advance`` and ``wait``.
 
 from __future__ import annotations
 
-import functools
 import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -218,7 +217,7 @@ class SimulatedCluster:
             self.clock,
             self.rng,
             delay_s=self.disk_s,
-            on_commit=functools.partial(self._commit_begins, name),
+            on_commit=lambda commit: self.committing(name, commit),
         )
 
     def _settings_of(self, name: Name) -> Settings:
@@ -297,9 +296,6 @@ class SimulatedCluster:
         self.processes.append(process)
         self.started(process)
         return process
-
-    def _commit_begins(self, name: Name, commit: Commit) -> None:
-        self.committing(name, commit)
 
     @property
     def is_divided(self) -> bool:

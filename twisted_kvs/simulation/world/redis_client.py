@@ -11,8 +11,6 @@ from twisted_kvs.resp.port import RedisPort
 
 from .cluster import SimulatedCluster
 
-POLL_S = 0.001
-
 
 class RefusedCommand(Exception):
     """An error reply."""
