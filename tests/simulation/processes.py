@@ -1,4 +1,4 @@
-"""One run of one replica, its clients and its messages, for ``replicas``."""
+"""One process of one replica, its clients and its messages, for ``replicas``."""
 
 from __future__ import annotations
 
@@ -39,7 +39,9 @@ SETTINGS = Settings(delta_part_versions_max=2, fold_versions=1, value_bytes_max=
 
 
 class World(Protocol):
-    """What a process needs of what is around it."""
+    """
+    The interface through which a process reaches the network and the other processes.
+    """
 
     rng: random.Random
     clock: Clock
@@ -52,7 +54,7 @@ class World(Protocol):
 
 @dataclass(slots=True)
 class Message:
-    """Something on its way; delivered in any order, any number of times, or never."""
+    """A message in flight; delivered in any order, any number of times, or never."""
 
     source: Process
     target: Name
@@ -64,17 +66,17 @@ class Message:
 
 @dataclass(slots=True)
 class Session:
-    """A client, and what it has a right to."""
+    """A client, and the writes that its reads must reflect."""
 
     payload: Payload = EMPTY_PAYLOAD
     knows: VersionVector = field(default_factory=dict)
     """All that it has written and been shown, with their pasts."""
     waiting: tuple[Process, ...] = ()
-    """Whom it waits for; a client does one thing at a time."""
+    """The process that it waits for; a client does one thing at a time."""
 
 
 class Process:
-    """One run of one replica; also its ``PeerTransport``."""
+    """One process of one replica; also its ``PeerTransport``."""
 
     def __init__(self, world: World, name: Name, storage: ManualStorage) -> None:
         self.world = world
@@ -142,7 +144,7 @@ class Process:
             lost_writes=lost_writes,
         )
         self.members = set(world.names)
-        """Whose reports it waits for before it forgets anything."""
+        """The members whose reports it waits for before it forgets anything."""
         self.pushable: list[Version] = []
 
     def _committed(self, commit: Commit) -> None:
@@ -170,7 +172,7 @@ class Process:
         return succeed(None)
 
     def halt(self) -> None:
-        """Die."""
+        """Kill the process."""
         self.dead = True
         self.committer.stop()
         self.sender.stop()

@@ -70,7 +70,7 @@ class ReplicaWorld:
             self.processes[name].replica.set_holds_all(True)
 
     def run(self, history: list[Op]) -> ReplicaWorld:
-        """Do all of it, then let everything come together."""
+        """Run all operations, then let the replicas converge."""
         for op in history:
             self.step(op)
         self.settle()
@@ -301,7 +301,7 @@ class ReplicaWorld:
             self.send(Message(peer, process.name, delta, told=told))
 
     def do_sync(self, asker: int, source: int) -> None:
-        """One asks for a delta and gets it at once."""
+        """A node asks for a delta and gets it at once."""
         before = len(self.net)
         self.do_ask(asker, source)
         while len(self.net) > before:
@@ -402,11 +402,11 @@ class ReplicaWorld:
     # Compaction and the view.
 
     def apart(self, one: Process, other: Process) -> bool:
-        """Return whether one of two is outside the view."""
+        """Return whether one of two nodes is outside the view."""
         return (one.name in self.absent) != (other.name in self.absent)
 
     def do_compact(self, node: int, seal: bool = True) -> None:
-        """One forgets what all members that it knows of have reported to have."""
+        """A node compacts what all members that it knows of have reported."""
         process = self.at(node)
         replica, replica_set = process.replica, process.replica_set
         if not replica.compactable or process.committer.full:
@@ -427,7 +427,7 @@ class ReplicaWorld:
         process.committer.kick()
 
     def do_round(self, node: int) -> None:
-        """All hear of all, then one compacts."""
+        """All nodes exchange reports, then one compacts."""
         for asker in range(len(self.names)):
             for source in range(len(self.names)):
                 self.do_hear(asker, source)
@@ -437,7 +437,7 @@ class ReplicaWorld:
         self.do_disk(node, 2)
 
     def do_leave(self, node: int) -> None:
-        """One is removed everywhere and unreachable; clients may still ask it."""
+        """A node is removed everywhere and unreachable; clients may still ask it."""
         name = self.at(node).name
         if len(self.absent) < len(self.names) - 1:
             self.exact = False
@@ -448,7 +448,7 @@ class ReplicaWorld:
             self.events["left"] += 1
 
     def do_back(self, node: int) -> None:
-        """One that was removed is added again."""
+        """A removed node is added again."""
         self._back(self.at(node).name)
 
     def _back(self, name: Name) -> None:
@@ -457,7 +457,7 @@ class ReplicaWorld:
             process.members = process.members | {name}
 
     def do_view(self, node: int, other: int, there: bool) -> None:
-        """One learns that another is a member, or that it is not."""
+        """A node learns that another is a member, or that it is not."""
         process, name = self.at(node), self.at(other).name
         if process.name != name:
             self.exact = False

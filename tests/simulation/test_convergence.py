@@ -1,9 +1,9 @@
 """
 Whatever happens, all replicas end with the same winner, and it is the right one.
 
-Most tests run replicas without nodes and time, in thousands of adversarial steps; ``kvs
-simulate`` runs whole nodes.  An oracle that saw every write knows the winner, and what
-each client has a right to.
+Most tests run replicas without nodes and time, in thousands of adversarial operations;
+``kvs simulate`` runs whole nodes.  An oracle that saw every write knows the winner, and
+what each client has a right to.
 """
 
 from __future__ import annotations
@@ -183,7 +183,9 @@ class NodeTests(HistoryCase):
         return Simulation(TUNED, older=False, sites=None, **shape).run(history).events
 
     def test_deltas_in_many_parts_and_roles_that_change(self) -> None:
-        """Demoted nodes drop their data, while links break and clocks are wrong."""
+        """
+        Demoted nodes drop their data, while connections break and clocks are wrong.
+        """
         events = self.hold(
             kvs.REQUESTS | kvs.CUTS | kvs.RELIEFS,
             kvs.NOISE,

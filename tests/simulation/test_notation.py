@@ -20,13 +20,13 @@ class NotationTests(SynchronousTestCase):
         self.assertEqual(spell(*history), text)
 
     def test_drawn_histories(self) -> None:
-        """A printed history can be pasted, and has the same steps."""
+        """A printed history can be pasted, and has the same operations."""
         for seed in range(200):
             plan = plan_of(seed, Order(seed=1, runs=None))
             if isinstance(plan, Plan):
                 self.assertEqual(parse(spell(*plan.history)), plan.history)
 
     def test_mistakes(self) -> None:
-        """A misspelled step is an error, and not another history."""
+        """A misspelled operation is an error, and not another history."""
         for text in "kil node=n0", "kill 0", "kill", "put node=n0 kee=1", "heal at=n0":
             self.assertRaises(ValueError, parse, text)

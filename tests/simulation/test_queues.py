@@ -77,7 +77,9 @@ class DuplicateTests(SynchronousTestCase):
     """Node a pops an element after one second, and node b pops it again."""
 
     def is_excused(self, cause: Cause, node: str, *, cut_at: int) -> bool:
-        """Judge a run in which a fault lasts for 20 s, and a link breaks briefly."""
+        """
+        Judge a run in which a fault lasts for 20 s, and a connection breaks briefly.
+        """
         cluster, a, b = SimulatedCluster(1), Name("a"), Name("b")
         timeline, log = Timeline(cluster), _empty_log()
         faults, log.primaries[1] = FaultLog(timeline), [a, b]

@@ -1,8 +1,8 @@
 """
 The deterministic simulator: real nodes on a virtual clock, network and disk.
 
-A *history* is a list of operations, by clients and faults, that runs on one cluster. A
-*step* is one advance of virtual time, after which the *checkers* look at the nodes. An
-*excuse* is a fault after which a checker accepts a broken promise. A *twin* is a second
-process under a node's name. See ``docs/internals/testing.md``.
+A *history* is a list of operations, by clients and faults, that runs on one cluster.
+Virtual time advances in time steps, and the *checkers* inspect the nodes after each.
+An *excuse* is a fault after which a checker accepts a broken promise. A *twin* is a
+second process under a node's name. See ``docs/internals/testing.md``.
 """

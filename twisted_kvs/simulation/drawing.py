@@ -1,11 +1,11 @@
 """
-Draws the plan of a *large* history from a seed; ``small_histories.py`` has the others.
+Draws the plan of a large history from a seed; ``small_histories.py`` has small ones.
 
 A history has a random subset of the modes and of the faults: if all were mixed evenly,
 the rare sequences that matter would become even rarer (Groce et al., "Swarm testing",
 2012).  Most histories are short, so that many can be run.  Those of plain values, alone
-or with CRDTs, are long, and each of their faults must happen.  In a *shifting* history,
-three replicas go through a series of partitions, and one key gets most commands.
+or with CRDTs, are long, and each of their faults must happen.  In other histories,
+three replicas go through shifting partitions, and one key gets most commands.
 """
 
 from __future__ import annotations
@@ -35,7 +35,8 @@ from .modes import (
 from .world.sites import FAR_S, Sites
 
 DESTRUCTIVE = "destructive"
-"""Allowed like a kind of fault, in the histories that may lose an only copy."""
+"""Added to the allowed kinds of faults if a history may lose the only copy of a
+write."""
 DESTRUCTIVE_SHARE = 0.2
 SHIFTING_SHARE, MAJORITY_SHARE = 0.2, 0.15
 EARLY_SHARE, COMMITS_MS = 1 / 3, (5, 50, 50, 500, 500)
@@ -65,7 +66,7 @@ def draw(
     """
     Return the plan that the arguments decide.
 
-    :param modes: those that it must have; see ``draw_modes``.
+    :param modes: the modes that it must have; see ``draw_modes``.
     :param allowed: the kinds of faults that it may have.
     """
     others = [name for name in modes if name != EARLY.name]
@@ -102,7 +103,8 @@ def with_knobs(rng: Random, plan: Plan) -> Plan:
         # Each page would end a slice, and small commands would queue for seconds.
         plan = replace(plan, knobs=tuple((dict(plan.knobs) | {LOOK: 1500}).items()))
     if plan.sites and plan.sites.round_trip_ms / 1000 > FAR_S:
-        # As with small limits, so little for each round trip would overload the link.
+        # Drop these knobs: with so little data per round trip, replication falls
+        # behind.
         kept = [one for one in plan.knobs if not one[0].startswith(("delta", "push"))]
         return replace(plan, knobs=tuple(kept))
     return plan
@@ -111,7 +113,7 @@ def with_knobs(rng: Random, plan: Plan) -> Plan:
 def _shifting(
     rng: Random, usual: Plan, given: Collection[str], *, restarts: bool
 ) -> Plan:
-    """Return a shifting history with the seed, knobs and pages of a plan."""
+    """Return a history of shifting partitions with a plan's seed, knobs and pages."""
     modes = [MODES[name] for name in usual.modes]
     if not given:
         modes = rng.choices((PLAIN, MERGING, QUEUES), (4, 4, 1))
@@ -209,7 +211,7 @@ def _draw_faults(
 
 
 def _possible(faults: list[str], *, k: int, spare: int) -> list[str]:
-    # An isolated proxy takes a proxy; damage is found by comparing two replicas.
+    # Isolating a proxy needs a proxy; damage is found by comparing two replicas.
     needs = {"isolated-proxy": spare > 0, "broken-disk": k > 1}
     return [
         f for f in faults if f not in needs or (needs[f] and "k-change" not in faults)

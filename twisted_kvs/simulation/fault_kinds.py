@@ -75,15 +75,15 @@ class Fault:
     event: str
     """The counter that shows that the fault has had an effect."""
     forms: tuple[Form, ...] = ()
-    """The first one causes the fault."""
+    """Its operations; the first one causes the fault."""
     provoke: tuple[Op, ...] = ()
     """Operations that are certain to cause it."""
     lasts: bool = False
-    """Whether it stays on, so that time must pass for it to do harm."""
+    """Whether the fault persists, so that time must pass for it to do harm."""
     at_end: bool = False
     """Whether it may take effect only at the end of a history."""
     weight: int = 1
-    """How much short histories prefer it."""
+    """Its weight when a short history draws its faults."""
     destroys: bool = False
     """Whether only destructive histories have it."""
 
@@ -117,8 +117,7 @@ _ROWS = (
         "messages overtake each other",
         "reordered",
         (form("reorder", (10, 50)), _END_NOISE),
-        # Duplicates, because few links carry two messages at the same time by
-        # themselves.
+        # Add duplicates, or few connections would carry two messages at once.
         (
             *_MEMBERS,
             ("duplicate", 100),
@@ -341,7 +340,9 @@ _ROWS = (
 FAULTS: Mapping[str, Fault] = MappingProxyType({row.name: row for row in _ROWS})
 MODE_FAULTS = (
     Fault("ambush", "a fault strikes at a commit or message", "ambush"),
-    Fault("late", "a jammed link delivers a request much later", "delivered late"),
+    Fault(
+        "late", "a jammed connection delivers a request much later", "delivered late"
+    ),
     Fault("split", "machines are started with more groups", "split"),
     Fault("move", "a member is moved to the end of the view", "moved"),
     Fault("power-cut", "a journal is shortened or torn", "journal damaged"),

@@ -25,7 +25,7 @@ from .fault_kinds import (
 )
 
 Block: TypeAlias = list[Op]
-"""Operations that stay together."""
+"""Operations that stay together when a history is shuffled."""
 Forms: TypeAlias = Mapping[str, Form]
 """By name, the operations that a history may have."""
 
@@ -37,7 +37,7 @@ class Mode:
     name: str
     """Also the flag of ``kvs simulate``."""
     percent: int
-    """The share of histories that draw this mode, if no flag names one."""
+    """The percentage of histories that draw this mode, if no flag names one."""
     workloads: tuple[Form, ...]
     counts: range
     """How many of the workloads a short history has."""
@@ -46,15 +46,16 @@ class Mode:
     opening: tuple[Form, ...] = ()
     """The first operations of a short history, before any fault."""
     scenarios: tuple[Form, ...] = ()
-    """Drawn beside the operations of the first kind of fault that each one needs."""
+    """Each is drawn with the operations of the first kind of fault that it needs."""
     causes: tuple[Form, ...] = ()
-    """The same, but a short history causes that fault by one of these."""
+    """Drawn like scenarios, but a short history uses one of these to cause the
+    fault."""
     aftermath: tuple[Form, ...] = ()
     """What follows each other cause of a fault in a short history."""
     commands: tuple[Form, ...] = ()
     """Cheap operations, of which a key gets many while partitions shift."""
     kinds: Sequence[int] = (4,)
-    """How many kinds of faults a short history has; the least draw of its modes."""
+    """How many kinds of faults a short history has: the minimum over its modes."""
     own_faults: Callable[[Random, Forms], Iterable[Block]] = lambda rng, forms: ()
     """Draws the faults that exist only in this mode."""
 
@@ -306,7 +307,7 @@ LEADS_TO: Mapping[str, tuple[str, ...]] = {
 }
 """For each state in which a split is risky, the operations that often lead to it."""
 _GAPS_MS = (0, 0, 5, 60, 400, 1500, 4000)
-"""Between the restarts of two machines in a split."""
+"""The time between the restarts of two machines in a split."""
 _ROTATE = form("rotate", NODE, KEY, (1, 2, 3), weight=4)
 
 

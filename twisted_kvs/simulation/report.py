@@ -19,7 +19,7 @@ from .runner import Broken, Order, Result, Totals
 TRACE_SHOWN = 40
 """The number of last lines of a trace that the report of a violation prints."""
 CASES_MIN = 20
-"""With fewer cases of a checker, or histories of a mode, there is no complaint."""
+"""``too_lenient`` ignores a checker with fewer cases, or a mode in fewer histories."""
 
 
 def fault_lines() -> list[str]:
@@ -78,7 +78,7 @@ def mode_lines(totals: Totals) -> list[str]:
 def too_lenient(totals: Totals, percent: float) -> list[str]:
     """
     Return a complaint for each checker that has judged less than ``percent`` of its
-    cases, or has got no case from its mode.  The share leaves out the small histories,
+    cases, or has got no case from its mode.  The percentage leaves out small histories,
     which send nearly all their commands into a fault.
     """
     met = {checker.partition(":")[0] for checker in _cases(totals)}
@@ -112,7 +112,7 @@ def _cases(totals: Totals) -> Counter[str]:
 
 
 def verdict_lines(totals: Totals) -> list[str]:
-    """Return a table of each checker's cases, judged share and excuses."""
+    """Return a table of each checker's cases, judged percentage and excuses."""
     lines = [f"{'checker':<28}{'cases':>14}{'judged':>9}  excused by"]
     cases = _cases(totals)
     for checker, share in _shares(totals).items():

@@ -47,7 +47,8 @@ LARGE_HISTORY = "large"
 LARGE_EVERY = 8
 """One in so many seeds has a large history: both kinds then take about as long."""
 COMPARISON_SHARE = 0.1
-"""Of the large histories, if no mode is given; they take about a fifth of the time."""
+"""The fraction of large histories that are comparisons, if no mode is given.  They
+take about a fifth of the time."""
 PROGRESS_EVERY_S = 5.0
 """The time between two progress lines."""
 TRACE_LINES_MAX = 100_000
@@ -70,17 +71,17 @@ class Totals:
     converged: Longest = (0.0, 0)
     """Longest time until a cluster had converged."""
     planned: Counter[str] = field(default_factory=Counter)
-    """How many histories had each kind of fault.  Of one that plans its faults, those
-    that happen by chance are not counted."""
+    """How many histories had each kind of fault.  If a history plans its faults,
+    only the planned ones count."""
     modes: Counter[str] = field(default_factory=Counter)
     """How many histories had each mode."""
     pairs: Counter[tuple[str, str]] = field(default_factory=Counter)
-    """The same for each two modes, in both orders."""
+    """How many histories had each pair of modes, in both orders."""
     events: Counter[str] = field(default_factory=Counter)
     verdicts: Counter[tuple[str, Event | None]] = field(default_factory=Counter)
     """The sum of ``Verdicts.counts``."""
     small_verdicts: Counter[tuple[str, Event | None]] = field(default_factory=Counter)
-    """The part of that which small histories have added."""
+    """The part of ``verdicts`` that comes from small histories."""
     trace: int = 0
     """A hash of all messages; the same seeds must give the same one."""
 
@@ -268,7 +269,7 @@ def _outcomes(order: Order) -> Iterator[tuple[Totals, list[Broken]]]:
 
 def init_worker() -> None:
     """Initialize a worker process: it ignores Ctrl-C, and ends when its parent ends."""
-    # Ctrl-C reaches all processes of the terminal; the first one decides when to stop.
+    # Ctrl-C reaches all processes of the terminal; the parent decides when to stop.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, _terminate)
     _prepare_process()

@@ -1,9 +1,9 @@
 """
-Draws *small* histories: two or three nodes, one feature, and two kinds of faults.
+Draws small histories: two or three nodes, one feature, and two kinds of faults.
 
-Such a history is a few *episodes*.  In each, clients send commands, one or two ambushes
-strike while these are in flight, and the cluster recovers.  In the end all keys are
-deleted and compacted, late messages arrive, and every reader of the feed resumes.
+Such a history has a few rounds.  In each, clients send commands, ``ambush`` injects one
+or two faults while they are in flight, and the cluster recovers.  In the end all keys
+are deleted and compacted, late messages arrive, and every reader of the feed resumes.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ STRIKES: Mapping[str, str] = {
     "mute": "delay",
 }
 """What an ambush can do, and the kind of fault that this needs.  ``deaf`` jams the
-links to a node, and ``mute`` those from it."""
+connections to a node, and ``mute`` those from it."""
 _AT_NODE = (
     *["full-disk"] * 4,
     *["crash", "restart", "stop"] * 2,
@@ -48,7 +48,7 @@ _AT_NODE = (
 )
 _AT_NETWORK = ("partition", "deaf", "mute") * 16
 _MILD, _MILD_SHARE = ("full-disk", "stop", "slow-disk"), 0.25
-"""These excuse the least, so some histories have no others."""
+"""These faults excuse the least, so some histories have no other faults."""
 _SHAPES = (2, 2), (2, 2), (3, 3), (3, 3), (3, 2)
 """The numbers of nodes and of replicas."""
 _LASTS_MS = (20, 20, 500, 500, 1100, 2500, 4000)
@@ -56,7 +56,7 @@ _STALLS_MS = (3000, 5000, 9000)
 """Around the times at which a replica and a primary leave the failover order."""
 _GAP = form("advance", (3, 20, 20, 400, 3500))
 _RECOVER = form("recover", (20, 3000, 3000))
-"""Mostly until all is well again: the fast paths stay off before that."""
+"""Mostly waits for full recovery, because shortcuts stay off until then."""
 _WATCH = form("watch", CLIENT, NODE, (True,))
 
 
@@ -68,9 +68,9 @@ class Feature(NamedTuple):
     commands: tuple[Form, ...]
     commits: int = 3
     """About how many commits a command causes; it sends twice as many messages.  A
-    command with more than three has several clients, so an episode has only one."""
+    command with more than three has several clients, so a round has only one."""
     rounds_max: int = 6
-    """The most in a history; fewer if the commands take long."""
+    """The most rounds in a history; low if the commands take long."""
     weight: int = 1
     knobs: Knobs = ()
 

@@ -2,8 +2,8 @@
 What the parts of a simulation share: the cluster, its monitor, and the table of
 operations.
 
-An operation is a method with small numbers as arguments.  They are taken modulo what
-exists, so that any history can be run and shrunk.
+An operation is a method with small numbers as arguments.  They are taken modulo the
+number of nodes, clients or keys, so that any history can be run and shrunk.
 
 Rule: R28, lost writes.
 """
@@ -32,7 +32,7 @@ from .world.sites import Sites
 DISK_S = (0.0002, 0.003)
 """Shortest and longest time of a commit in a healthy cluster."""
 POLL_S = 0.25
-"""Seconds between two looks at a cluster that is to settle."""
+"""Seconds between two polls of a cluster that is to converge."""
 OPERATIONS: dict[str, Callable[..., Any]] = {}
 """The methods marked ``@operation``, by name."""
 
@@ -127,7 +127,7 @@ class Testbed:
         return disks if twin is None else [*disks, twin.disk]
 
     def failed(self, failure: Failure) -> None:
-        """Record the failure of a Deferred, which the current or next step raises."""
+        """Record the failure of a Deferred, which this or the next time step raises."""
         error = failure.value
         if not isinstance(error, Violation):
             error = Died(failure.getTraceback())

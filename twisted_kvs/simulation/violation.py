@@ -17,7 +17,7 @@ def checker_name(error: Exception) -> str:
 
 
 class _Checking:
-    """A class, because that is three times as fast as ``contextlib``."""
+    """The context manager of ``checking``; three times as fast as ``contextlib``."""
 
     __slots__ = ("_checker",)
 

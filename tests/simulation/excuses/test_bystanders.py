@@ -87,7 +87,7 @@ class BystanderTests(ClusterCase):
             self.assertIs(self.timeline.find(NO_ORDER, since=0), cause)
 
     def test_at_the_end_of_a_history(self) -> None:
-        """The log of faults tells bystanders, too."""
+        """The log of faults, too, excuses nothing at unaffected nodes."""
         log = FaultLog(self.timeline)
         self.injector.pause(2, 500)
         for _ in range(10):

@@ -241,7 +241,9 @@ class DestructionTests(ClusterCase):
             self.assertGreater(counts["convergence", None], 0)
 
     def test_a_removal_lasts_while_values_expire(self) -> None:
-        """The checkers then look in the middle of a step; the time out still counts."""
+        """
+        The checkers then run in the middle of a time step; the time out still counts.
+        """
         history = (
             "partition members=n0; put_with_ttl node=n0 seconds=1; "
             "view at=n1 target=n0; advance milliseconds=32000"

@@ -23,7 +23,7 @@ class MajorityCase(ExcuseCase):
 
 @slow
 class GapTests(MajorityCase):
-    """A gap excuses only what was written before its end, and not for ever."""
+    """A fault excuses only what was written before its end, and not for ever."""
 
     def test_lost_disk(self) -> None:
         """Later writes must be seen, and after convergence the earlier ones, too."""
@@ -46,7 +46,7 @@ class GapTests(MajorityCase):
         self.assertIs(self.majority._gaps.between(0, self.after(1)), Cause.VIEW_CHANGE)
 
     def test_change_in_a_partition(self) -> None:
-        """The gap lasts until the other side has the view."""
+        """The excuse lasts until the other side has the view."""
         between = self.majority._gaps.between
         self.injector.partition(0b100)
         self.injector.view(0, 2)

@@ -57,7 +57,7 @@ class NetworkTests(SynchronousTestCase):
         return self.transport.ask(PEER, QUESTION, connect_s=connect_s, total_s=total_s)
 
     def advance(self, seconds: float) -> None:
-        """Let time pass in small steps."""
+        """Let time pass in small time steps."""
         self.clock.pump([0.005] * round(seconds / 0.005))
 
     def test_a_question_is_answered_after_two_ways(self) -> None:
@@ -85,7 +85,7 @@ class NetworkTests(SynchronousTestCase):
         self.assertEqual((self.asked, self.network.traffic.cut), ([], 1))
 
     def test_an_answer_may_be_cut_off_alone(self) -> None:
-        """A link can be broken in one direction: the question arrives."""
+        """A connection can be broken in one direction: the question arrives."""
         self.network.faults.cuts.add((PEER, ME))
         asking = self.ask()
         self.advance(0.395)
@@ -95,7 +95,7 @@ class NetworkTests(SynchronousTestCase):
         self.assertEqual(len(self.asked), 1)
 
     def test_partitions_cut_between_groups_only(self) -> None:
-        """Members of one group reach each other, and after the heal all do."""
+        """Nodes on one side reach each other, and after the heal all do."""
         self.network.partition([ME, PEER], [OTHER])
         pairs = [(ME, PEER), (PEER, ME), (ME, OTHER), (OTHER, PEER)]
         carried = [self.network.carries(*pair) for pair in pairs]

@@ -1,4 +1,6 @@
-"""What a batch of writes has built on: its node's state, or a long step's snapshot."""
+"""
+The state that a batch of writes has read: its node's state, or a long step's snapshot.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +27,7 @@ class AppliedBatch:
         """What the batch has seen, and the batch itself."""
         self.had_all = replica.has_all()
         self.wall_us = self.ts = process.node.runtime.wall_us()
-        """The time for the commands, and that of the versions."""
+        """The wall clock that the commands saw, and the versions' timestamp."""
         self.long_versions: dict[str, Version] = {}
         """The versions of a long step."""
         if (long := batch.long) is not None:

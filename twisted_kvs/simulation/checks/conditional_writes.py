@@ -26,7 +26,7 @@ class ConditionalWriteChecks:
     """Checks that no two successful conditional writes of a key are concurrent."""
 
     def __init__(self, facts: Facts, exists: Callable[[Dot], bool]) -> None:
-        """:param exists: says whether a write was kept: a full disk refuses some."""
+        """:param exists: says whether a write was kept: a full disk refuses writes."""
         self._cluster = facts.cluster
         self._timeline, self._verdicts = facts.timeline, facts.verdicts
         self._exists = exists
@@ -34,7 +34,7 @@ class ConditionalWriteChecks:
         """The successful conditional writes of each key, each with its time."""
 
     def minted(self, node: Node, version: Version) -> None:
-        """Check that a node which grants a write has all earlier granted ones."""
+        """Check that a node which grants a write has all writes granted before."""
         now, find = self._cluster.clock.seconds(), self._timeline.find
         excuse = find(TWO_WINNERS, since=now - SETTLED_S, clients=[node.me])
         self._verdicts.judges(_PART, excuse)

@@ -2,8 +2,8 @@
 Checks the promise of ``docs/reference/streams.md`` against the calls of clients (R50).
 
 An entry is known by its id, since a repeated ``XADD`` may add a job twice.  The last
-calls of a stream read the rest of it, list its pending entries and all its entries, and
-remove it or its group.
+calls of a stream read its undelivered entries, list its pending entries and all its
+entries, and remove the stream or its consumer group.
 
 Rule: R50, consumer groups.
 """

@@ -3,13 +3,13 @@ Checks CRDTs against the specification in ``model/crdt_spec.py`` (R32 to R34).
 
 Whenever a node changes, each CRDT must show exactly the effects of the writes that the
 node's version vector covers, and have the TTL that ``model/crdt_ttl.py`` allows.
-``CrdtChecks.bounds`` has the exceptions, each for single effects;
+``CrdtChecks.bounds`` has the exceptions, which apply to single effects;
 ``docs/guide/guarantees.md`` names each of them.
 
 A value in pages (R47) has the same model.  Where it may differ from a whole value, the
 docstring of the excuse says "in pages".
 
-An *entry* is the ``ModelVersion`` of one version.
+Each stored version has a ``ModelVersion``, with each ``Effect`` that it has seen.
 
 Rules: R5, winner; R32, join; R34, garbage collection in CRDTs; R45, eviction;
 R47, pages.
@@ -98,7 +98,7 @@ class CrdtChecks:
         self._entries: dict[Dot, ModelVersion] = {}
         self._stable: dict[Process, VersionVector] = {}
         self._ever_stable: set[ModelVersion] = set()
-        """The versions that any node has taken for stable.  Their history may be
+        """The versions that were ever stable at a node.  Their causal history may be
         dropped, so a later write of a node that lacks them may not join exactly."""
         self._raised_actors: set[Actor] = set()
         """The actors that have written to a CRDT with many writers, which may have
@@ -115,7 +115,7 @@ class CrdtChecks:
         Model a new version, and check its timestamp and TTL.
 
         :param commands: the commands that have made the version.
-        :param by_redis: False if they stand for another kind of write.
+        :param by_redis: False if the commands stand for an HTTP write.
         """
         write = self._oracle.writes[dot]
         process, siblings = applied.process, applied.before[write.key]
@@ -193,7 +193,7 @@ class CrdtChecks:
     def answered(
         self, applied: AppliedBatch, key: str, answered: Sequence[tuple[Words, object]]
     ) -> None:
-        """Check the replies to commands against what they have found."""
+        """Check the replies to commands against the value that they ran on."""
         read, siblings, vv = (
             applied.siblings_before,
             applied.siblings_before(key),
@@ -218,7 +218,7 @@ class CrdtChecks:
     def _joined(
         self, siblings: Sequence[Version | Write]
     ) -> tuple[list[ModelVersion], set[ModelVersion]]:
-        """Return the siblings that a join takes, and the versions it leaves out."""
+        """Return the siblings that a join includes, and the versions it omits."""
         models = [self._model_of(one.dot) for one in siblings]
         if len(models) < 2 or not any(one.evicted for one in models):
             return models, set()
@@ -273,7 +273,7 @@ class CrdtChecks:
     def _lingering(self, siblings: Sequence[ModelVersion]) -> list[ModelVersion]:
         """
         Return the siblings whose TTL may hold although all their items were replaced or
-        removed one by one: a join in pages does not read them.
+        removed one by one: a join in pages does not read the items.
         """
         writes = [one.write for one in siblings]
         if len(writes) < 2 or not trees_in(writes):
@@ -317,7 +317,7 @@ class CrdtChecks:
         self._entries[model.write.dot] = model
 
     def _model_of(self, dot: Dot) -> ModelVersion:
-        """Return a version's entry; make it now if no command has, as for a seal."""
+        """Return a version's model; create it if no command wrote the version."""
         if dot not in self._entries:
             write = self._oracle.writes[dot]
             model = ModelVersion(write)
@@ -397,7 +397,8 @@ class CrdtChecks:
     ) -> set[Effect]:
         """
         Return the increments in pages that may count again: their removal has kept no
-        totals, and their process has gone on with the cell unaware of it.
+        totals, and their process has incremented the item again, unaware of the
+        removal.
         """
         left = {e for model in known for e in model.uncounted if e.counts} - live
         back, going_on = set[Effect](), [e for e in live if e.counts]
@@ -431,8 +432,8 @@ class CrdtChecks:
         self, known: Sequence[ModelVersion], siblings: Sequence[Version | Write]
     ) -> set[Effect]:
         """
-        Return the effects of the cells in pages that a node lacks, although it has a
-        later head.  Until those arrive, each of the effects may count or not.
+        Return the effects of the items in pages that a node lacks, although it has a
+        later head.  Until the pages arrive, each of the effects may count or not.
         """
         heads = [self._model_of(one.dot) for one in siblings if is_paged(one.value)]
         missing = {source for one in heads for source in one.sources}.difference(known)
@@ -512,14 +513,18 @@ class CrdtChecks:
     def _may_be_ignored(
         self, model: ModelVersion, named: Sequence[ModelVersion]
     ) -> bool:
-        """That takes many writers, and a node whose clock was set back (R34)."""
+        """
+        Return whether a merge may ignore a version as too old (R34).
+
+        That needs many writers, and a node whose clock was set back.
+        """
         name = actor_name(model.write.actor)
         if not (model.is_behind and name in self._cluster.set_back):
             return False
         return self._has_many_writers(o.write for o in model.missed.intersection(named))
 
     def on_time_step(self, changed: Iterable[Replica]) -> None:
-        """Check the CRDTs of the replicas that have changed in this step."""
+        """Check the CRDTs of the replicas that have changed in this time step."""
         if not self._entries:
             return
         for process in self._cluster.processes:

@@ -63,7 +63,7 @@ def demand_once_in_order(
     Check that subscribers got only published messages, at most once and in order.
 
     :param heard: the texts that each subscription has got.
-    :raises AssertionError: if one is wrong, repeated, or out of order.
+    :raises AssertionError: if a message is wrong, repeated, or out of order.
     """
     pairs: set[tuple[str, str]] = set()
     for texts in heard:

@@ -3,7 +3,7 @@ The checker ``errors``: a history logs no critical error, and leaves none unhand
 
 Invariant: the garbage collector does not run during a history.  It would report the
 errors of earlier histories, at a moment that no seed decides.  So all objects that the
-history has made are in the youngest generation.
+history has made are in the collector's youngest generation.
 """
 
 from __future__ import annotations

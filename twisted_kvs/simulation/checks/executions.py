@@ -45,7 +45,7 @@ class Executions:
             if one.request.options.steps or key in KEYS or key in RACED_KEYS
             if not is_internal(key)
         ]
-        # The timers of a killed process still fire, but nothing leaves it.
+        # Ignore a killed process: its timers still fire, but it sends nothing.
         if not written or self._cluster.process(process.node) is None:
             return
         try:
@@ -54,7 +54,7 @@ class Executions:
             for key, accepted in written if self._is_strict() else ():
                 self._check(applied, key, accepted)
         except Violation as violation:
-            # Not raised here: the node would answer its client with it.
+            # Raise it later, or the node would send it to its client.
             self._cluster.deaths.append(violation)
 
     def _check(self, applied: AppliedBatch, key: str, accepted: Accepted) -> None:

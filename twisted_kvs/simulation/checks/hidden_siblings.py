@@ -39,7 +39,7 @@ def check_hidden(
     for won in map(oracle.writes.__getitem__, winners):
         siblings = [won]
         for wanted in (request.options.hidden or {}).get(won.key, ()):
-            # If the request was executed twice, there are later ones, too.
+            # If the request was executed twice, there are later matches, too.
             found = [
                 write
                 for write in oracle.by_key[won.key]

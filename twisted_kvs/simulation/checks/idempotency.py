@@ -42,7 +42,7 @@ class IdempotencyChecks:
 
     def __init__(self, facts: Facts) -> None:
         self._renewals = facts.oracle.renewals
-        """These store a value a second time, though no request ran twice."""
+        """Renewals store a value a second time, though no request ran twice."""
         self._cluster, self._timeline = facts.cluster, facts.timeline
         self._events, self._verdicts = facts.events, facts.verdicts
         self._ids: dict[bytes, str] = {}
@@ -50,13 +50,13 @@ class IdempotencyChecks:
         self._retried_without_id: set[bytes] = set()
         """The values that were retried without an id, and so may be written twice."""
         self._first: dict[str | bytes, _Execution] = {}
-        """By request id, and by written value."""
+        """The first execution, by request id and by written value."""
         self._timestamps: dict[bytes, set[int]] = {}
-        """The timestamps of each value; a new one may show that it ran twice."""
+        """The timestamps of each value; a new timestamp may show a second execution."""
         self._minted: dict[int, list[Version]] = {}
-        """By boot id: the versions made in this step, until they are checked."""
+        """By boot id: the versions made in this time step, until they are checked."""
         self._known: dict[int, VersionVector] = {}
-        """By boot id: the version vector after the last step."""
+        """By boot id: the version vector after the last time step."""
         self._vv_history: dict[int, list[tuple[float, VersionVector]]] = {}
         """By boot id: each version vector with its time, to tell when the process
         learned of an execution."""
@@ -79,15 +79,15 @@ class IdempotencyChecks:
             self.sent(tuple(Write("", f'"{text}"'.encode()) for text in texts), "")
 
     def minted(self, process: Process, version: Version) -> None:
-        """Keep a new write for the check at the end of the step."""
+        """Keep a new write for the check at the end of the time step."""
         self._minted.setdefault(process.boot_id, []).append(version)
 
     def known(self, process: Process) -> VersionVector:
-        """Return a process's version vector at the end of the last step."""
+        """Return a process's version vector at the end of the last time step."""
         return self._known.get(process.boot_id, EMPTY)
 
     def on_time_step(self, process: Process) -> None:
-        """Check the writes that a process has made in this step."""
+        """Check the writes that a process has made in this time step."""
         now, replica = self._cluster.clock.seconds(), process.node.replica
         versions = self._minted.pop(process.boot_id, ())
         vv_history = self._vv_history.setdefault(process.boot_id, [])

@@ -1,12 +1,12 @@
 """
-The invariants of a replica and its storage, checked after every step (R3, R6).
+The invariants of a replica and its storage, checked after every time step (R3, R6).
 
 VV is the replica's version vector.  A live version is stored and not superseded.
 
 * Closed: a vector that covers a write covers its past.
-* Closure: a write that VV covers is live here, or dominated by a live version, or was
-  reaped: the history of its key ended in a seal below the floor.  Or it is above a cut.
-* What a bulk seal replaces is gone as soon as VV covers that, and the floor covers it.
+* Closure: a write that VV covers is live here, or dominated by a live version, or
+  above a cut.  Or compaction has ended its key with a seal below the floor.
+* A version below the floor is gone as soon as VV covers a bulk seal that replaces it.
 * Nothing early: VV covers every live version.
 * Antichain: the live versions of a key are pairwise concurrent.
 * Equal VVs and cuts mean equal live versions, seals aside, at any two nodes and times.
@@ -64,7 +64,7 @@ class Invariants:
     """Checks the version vectors and siblings of each replica against the oracle."""
 
     def __init__(self, oracle: Oracle) -> None:
-        """:param oracle: must be told of every write in the step that makes it."""
+        """:param oracle: must be told of every write in the time step that makes it."""
         self.oracle = oracle
         self._last_state: dict[
             Replica, tuple[VersionVector, VersionVector, VersionVector, Frontier]
@@ -127,8 +127,7 @@ class Invariants:
     ) -> None:
         frozen = frozenset(vector.items()), foreign
         if frozen not in self._closed:
-            # No need to check it again later: it cannot cover a write that is minted
-            # later.
+            # Check each vector only once: it cannot cover a write minted later.
             self.oracle.demand_closed(vector, foreign)
             self._closed.add(frozen)
 

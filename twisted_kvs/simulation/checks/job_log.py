@@ -30,9 +30,9 @@ class JobLog:
         """What each node had when it pushed, popped or removed the job."""
         self.pushed: Counter[int] = Counter()
         self.put_back: dict[int, list[float]] = {}
-        """When its pop was undone (R43)."""
+        """When each job's pop was undone (R43)."""
         self.primaries: dict[int, list[Name]] = {}
-        """The nodes that have popped it or put it back, in order."""
+        """The nodes that have popped each job or put it back, in order."""
         self.stream_writes: dict[str, list[tuple[float, Name]]] = {}
         """When and where each stream was written."""
 

@@ -1,12 +1,13 @@
 """
 Checks early answers against the disks (R55).
 
-A *promise* is a state that a primary has let Redis clients see before its commit.
+With an early answer, a primary lets Redis clients see writes before their commit.
 
-* Each later state and commit of that store has it, also after a kill or a rollback.
-* The promises that are not durable were made within one window, and a healthy node
-  commits them in that time.
-* A power cut loses exactly the promises from the first damaged byte of the journal on.
+* Each later state and commit of that store has these writes, also after a kill or a
+  rollback.
+* Those that are not durable were answered within ``KVS_REDIS_COMMIT_MS``, and a healthy
+  node commits them in that time.
+* A power cut loses exactly the writes from the first damaged byte of the journal on.
 * No causal payload names a write before a disk has it.
 * Only after an unplanned failover does a node close its Redis connections.
 
@@ -44,11 +45,11 @@ class _EarlyAnswer(NamedTuple):
     at: float
     """By the clock of its process."""
     end: int
-    """The size of the journal with it."""
+    """The size of the journal after this answer."""
 
 
 class JournalChecks:
-    """Follows each promise until it is durable or lost; idle without the setting."""
+    """Follows each early answer until its writes are durable or lost."""
 
     def __init__(self, facts: Facts) -> None:
         self._cluster, self._oracle = facts.cluster, facts.oracle
@@ -57,9 +58,10 @@ class JournalChecks:
         self.window_s = facts.cluster.settings.redis_commit_ms / 1000
         self._early_answers: dict[Name, list[_EarlyAnswer]] = {}
         self._ever_on_disk: VersionVector = {}
-        """All that was ever on a disk."""
+        """All writes that were ever on a disk."""
         self.lost: set[Dot] = set()
-        """The promised writes that a power cut or a lost disk has taken."""
+        """The writes that were answered early, and lost in a power cut or with a
+        disk."""
         self._requests: dict[str, list[tuple[bytes, VersionVector]]] = {}
         """For each key, the arguments and replies of the commands that have written
         it, with the state after them."""
@@ -70,7 +72,7 @@ class JournalChecks:
         """The last payload of each node's Redis clients that was checked."""
 
     def watch(self, process: Process) -> None:
-        """Observe the promises of a new process, and the closing of its connections."""
+        """Observe a new process's early answers, and the closing of connections."""
         early = process.node.committer.early
         promise = early.promise
 
@@ -96,7 +98,7 @@ class JournalChecks:
         self, part: str, holds: bool, what: str, excuse: Cause | None = None
     ) -> None:
         if self._verdicts.judges(f"journal: {part}", excuse) and not holds:
-            # Not raised here: the node would take it for an error of its own.
+            # Raise it later, or the node would treat it as its own error.
             self._cluster.deaths.append(Violation("journal", what))
 
     def _uncommitted(self, name: Name) -> list[_EarlyAnswer]:
@@ -106,7 +108,7 @@ class JournalChecks:
         return answers
 
     def promised(self, name: Name) -> VersionVector:
-        """Return the last promise of a node; empty if it is durable."""
+        """Return the vector of a node's last early answer; empty if it is durable."""
         return answers[-1].vv if (answers := self._uncommitted(name)) else {}
 
     def _answered_early(self, process: Process) -> None:
@@ -125,7 +127,7 @@ class JournalChecks:
             self._demand("kept", leq(promised, commit.state.vv), what)
 
     def on_time_step(self) -> None:
-        """Check the state of each process; call this after every step."""
+        """Check the state of each process; call this after every time step."""
         for process in self._cluster.processes if self.window_s else ():
             name, vv = process.name, process.node.replica.applied_vv
             self._unsettled[process] = process.node.unsettled.vector

@@ -1,5 +1,5 @@
 """
-The counts of keys that a store keeps are those of a listing (R24).
+Checks that a store's counts of keys agree with a listing (R24).
 
 Rule: R24, lists.
 """

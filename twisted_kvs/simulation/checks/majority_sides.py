@@ -1,12 +1,12 @@
 """
 Which side of a partition may change majority keys, and which must serve them.
 
-* A side without the majority changes none, also not by an eviction or a renewal.
-* A side is *able* if it has the majority, its nodes reach each other and have one view,
-  none of them has a fault, and its replicas have every write of these keys.  It serves
-  them, whatever writes of other keys it lacks.
+* A side without the majority changes no such key, not even by an eviction or a renewal.
+* A healthy majority serves these keys, even if it lacks writes of other keys.  Healthy
+  means that its nodes reach each other, have one view and no fault, and that its
+  replicas have every write of these keys.
 
-The sides follow from the links and processes, never from whom a node believes alive.
+The sides follow from the network and processes, never from whom a node believes alive.
 
 Rule: R53, majority keys.
 """
@@ -37,12 +37,12 @@ class MajoritySides:
         self.written_at: dict[Write, float] = {}
         self._checked_count = 0
         self._topology: object = None
-        """The cuts and the views of the running nodes, from which the sides follow."""
+        """The blocked connections and the views, from which the sides follow."""
         self._minority_since: dict[Name, float] = {}
         self._healthy_since: dict[Name, float] = {}
 
     def on_time_step(self) -> None:
-        """Check the new writes; call this after every step."""
+        """Check the new writes; call this after every time step."""
         cluster, now = self._cluster, self._timeline.now
         views = {name: node.members.view for name, node in cluster.nodes.items()}
         if (topology := (set(cluster.network.faults.cuts), views)) != self._topology:
@@ -60,7 +60,7 @@ class MajoritySides:
         self._checked_count = len(writes)
 
     def _side(self, name: Name) -> list[Name]:
-        """List the running nodes to which any chain of links leads from a node."""
+        """List the running nodes that a node reaches, directly or through others."""
         side, cuts = [name], self._cluster.network.faults.cuts
         for one in side:
             side += [
@@ -90,7 +90,7 @@ class MajoritySides:
             raise Violation(CHECKER, f"{what}, {minority_s:.1f} s without a majority")
 
     def record_healthy_majority(self) -> None:
-        """Record which nodes are at an able side; too slow for every step."""
+        """Record which nodes are in a healthy majority; too slow for each time step."""
         self._healthy_since = {
             name: self._healthy_since.get(name, self._timeline.now)
             for name in self._cluster.nodes
@@ -112,7 +112,7 @@ class MajoritySides:
         )
 
     def check_served(self, call: QueueCall) -> None:
-        """Check that a command which has just ended got no error at an able side."""
+        """Check that a command got no error from a node in a healthy majority."""
         assert call.node is not None
         since, find = call.sent - SETTLED_S, self._timeline.find
         if self._healthy_since.get(call.node, call.sent) > since:

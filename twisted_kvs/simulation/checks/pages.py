@@ -1,6 +1,5 @@
 """
-Checks what needs no model about collections in pages (R47); ``crdts.py`` judges their
-items.
+Checks the structure of collections in pages (R47); ``crdts.py`` judges their items.
 
 * A lookup of a name finds what a walk through all pages finds, also in open values.
 * A summary has the size and the order of its pages, in the applied and durable state.
@@ -35,7 +34,8 @@ from .facts import Facts
 from .invariants import ReadKey
 
 _CHECKED = "m.", SCORED
-"""Begin the keys that are read after each step; other tests have large values."""
+"""The prefixes of the keys that are read after each time step; in other tests,
+values are too large for that."""
 PageAddress: TypeAlias = tuple[bytes, str]
 """The tree and the path of a page."""
 
@@ -77,14 +77,14 @@ class PageChecks:
         self._cluster, self._oracle = facts.cluster, facts.oracle
         self._verdicts, self._events = facts.verdicts, facts.events
         self.rows: dict[str, dict[str, PageAddress]] = {}
-        """For each key that has had pages: their rows."""
+        """For each key that has had pages: each page's address, by its stored key."""
         self._names: dict[str, set[bytes]] = {}
         """For each checked key, all names that its pages have had."""
         self._checked: dict[tuple[object, ...], object] = {}
         self._opened = OpenValues()
 
     def minted(self, version: Version) -> None:
-        """Note a new version, if it is a page."""
+        """Record a new version, if it is a page."""
         key = head_of(version.key)
         name = version.key[len(rows_of(key)) :] if version.key[0] == ROWS else ""
         if not (name.startswith(PAGE) and version.value):
@@ -163,7 +163,7 @@ class PageChecks:
                 )
         cached = process.node.replica.antichains.summaries.find(key)
         if cached and set(cached.shape[0]).intersection(pages.trees):
-            # A copy, and through the node's own index, as its next command would.
+            # Update a copy through the node's own index, as its next command would.
             summary, pages = deepcopy(cached), PageTree(key, pages.head, read, rows)
             try:
                 summary.follow(pages, rows.commit() if rows.commit else object())
@@ -181,7 +181,9 @@ class PageChecks:
                 )
 
     def unswept(self) -> str | None:
-        """Describe a page or head that a replica should sweep; None if none does."""
+        """
+        Describe a page or head that a replica should sweep; None if there is none.
+        """
         replicas = [p for p in self._cluster.processes if p.node.members.is_replica]
         for process in replicas:
             for key in self.rows.keys() - process.foreign:

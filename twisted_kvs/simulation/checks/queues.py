@@ -34,9 +34,10 @@ from twisted_kvs.simulation.violation import Violation
 from .job_log import JobLog
 
 QUEUED_S, QUEUED_TRIPS = 0.1, 3
-"""The time and round trips in which a blocking pop must have its place in line."""
+"""The time and round trips in which a blocking pop must be queued."""
 SERVED_S, SERVED_TRIPS = 0.3, 5
-"""The same for its reply, once an element is there or its timeout has passed."""
+"""The time and round trips in which a blocking pop must be answered, once an element
+is there or its timeout has passed."""
 _REPEATS = (*NO_ANSWER, *TWO_WINNERS, Cause.FULL_BEFORE_COMMIT, Cause.DUPLICATE)
 _UNDOES = (*NO_WAITING_ORDER, *DELAYS, *HANDOVER, *_REPEATS)
 _REFUSES = (*TWO_WINNERS, Cause.KILL, Cause.FULL_DISK, Cause.NEW_REPLICAS)
@@ -80,8 +81,8 @@ class QueueChecks:
             self._calls_with(Act.POP, Act.TAKE), key=lambda one: one.ended
         ):
             for number in call.jobs:
-                # A moved element rightly stays until its client has removed it.  One
-                # that no client knows of is lost.
+                # A moved element rightly stays until its client has removed it.  An
+                # element that no client knows of is lost.
                 if call.key != MOVED or (number in self._pops and number not in busy):
                     self._pops.setdefault(number, []).append(call)
 
@@ -140,7 +141,9 @@ class QueueChecks:
     def _excuse_for_requeue(
         self, start: float, end: float, *calls: QueueCall
     ) -> Cause | None:
-        """Return a fault that may have cost blocked clients their place in line."""
+        """
+        Return a fault that may have cost blocked clients their position in the queue.
+        """
         find, lately = self._faults.find, start - self._handover_s
         found = [self._find(calls, NO_WAITING_ORDER, start - SETTLED_S, end)]
         found += [self._find(calls, HANDOVER, lately, end)]
@@ -212,7 +215,7 @@ class QueueChecks:
 
         :param sent: when the pop was sent; it may have run long before its reply.
         :param nodes: the client's node, and all that have popped or put back the job.
-        :param later: those that have done so after the first pop. If one of them was
+        :param later: the nodes that did so after the first pop. If one of them was
             absent, it gets the writes when it returns, so a fault counts then, too.
         """
         faults, until = self._faults, self._stored_by(at, nodes)
@@ -358,7 +361,7 @@ class QueueChecks:
             self._demand("waiting", holds, excuse, "the timeout came late", call)
 
     def _check_no_error(self, call: QueueCall) -> None:
-        """A stop or a removal excuses only the errors at the affected node."""
+        """Check that a call got no error; a stop or removal excuses only its node."""
         find, end = self._faults.find, call.ended
         excuse = find(_REFUSES, call.sent - SILENT_S, end)
         excuse = excuse or find((*_OUTSIDE, Cause.STOP), call.sent, end, call.node)

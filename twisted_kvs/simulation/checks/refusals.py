@@ -48,8 +48,8 @@ class Requires(Flag):
     MORE_GROUPS = auto()
     """Its payload is from a machine with more groups, so its node may refuse it."""
     NEAR_PRIMARY = auto()
-    """It is a conditional HTTP write, whose second may be too short for a far
-    primary."""
+    """It is a conditional HTTP write, whose limit of one second may be too short for
+    a far primary."""
     CRDT = DISK | ANSWER
     RENEWAL = DISK | REPLICA
     DECISION = DISK | ANSWER | REPLICA
@@ -72,7 +72,7 @@ def kind_of(error: BaseException) -> str:
     match error:
         case RefusedCommand():
             word = str(error).partition(" ")[0]
-            # That is its name in the middle of a pipeline.
+            # In the middle of a pipeline, TRYAGAIN is sent as BUSY.
             return ErrorKind.TRY_AGAIN if word == "BUSY" else word
         case Removed():
             return ErrorKind.REMOVED

@@ -52,7 +52,7 @@ class RenewalChecks:
         """Writes whose timestamp was raised to just after a sibling that they could not
         replace."""
         self.unchanged: set[Dot] = set()
-        """Writes with the same value, timestamp and TTL as one made at most a step
+        """Writes with the same value, timestamp and TTL as one made at most a time step
         earlier: repeated requests, or renewals that cancel out in one pipeline."""
         self._executed: set[Words] = set()
         """The commands that have made a version, to notice a renewal that reported
@@ -146,7 +146,7 @@ class RenewalChecks:
 
     def _demand_no_renewal(self, write: Write, earlier: Sequence[Write]) -> None:
         """
-        Check that a write with a new timestamp is no renewal: that must keep the
+        Check that a write with a new timestamp is no renewal.  A renewal must keep the
         timestamp of its value, or it could undo a later write.
         """
         ttl_s = _ttl_s(write)
@@ -178,7 +178,7 @@ class RenewalChecks:
 
 def _is_replaced(same_value: Sequence[Write], at_node: Sequence[Write]) -> bool:
     """
-    Return whether one of a node's writes ``at_node`` replaces all of ``same_value``.
+    Return whether one of a node's writes replaces all of ``same_value``.
     """
     return any(
         one not in same_value and all(covered(old, one.past) for old in same_value)

@@ -106,8 +106,8 @@ class ReadChecks:
         self.values: dict[bytes, list[Dot]] = {}
         """The writes of each value; several after a retry or a renewal."""
         self.tokens: dict[Dot, Payload] = {}
-        """The payload of each acknowledged write and its past.  That of a read which
-        shows the write must not be before it."""
+        """The payload of each acknowledged write and its past.  A read that shows
+        the write must not have an earlier payload."""
         self.acknowledged: dict[Dot, float] = {}
         """When each write was acknowledged, to check how stale later reads are."""
 
@@ -197,7 +197,7 @@ class ReadChecks:
         """Check that a read's payload covers all siblings that its node has (H3)."""
         known, payload = request.node.replica.durable.vv, request.session.payload
         if request.operation is Operation.KEYS and self._timeline.now > request.sent:
-            # A page may be listed first, and then wait for writes that it depends on.
+            # A listing may be read first, and then wait for writes that it depends on.
             known = request.had
         with checking("sessions"):
             for write in (w for key in keys for w in self._oracle.named(key, known)):
@@ -246,8 +246,8 @@ class ReadChecks:
         """
         Return the earliest true time that an answer's claim of freshness can mean.
 
-        Clocks do not show pauses of virtual machines. Those count of the asked node,
-        and of one replica if the read was forwarded.
+        Clocks do not show pauses of virtual machines.  So subtract the pauses of the
+        asked node, and those of one replica if the read was forwarded.
         """
         processes = self._cluster.processes
         for process in processes:

@@ -2,12 +2,12 @@
 Checks that compaction and catching up are safe (R9, R12, R15).
 
 * What is stable at a replica was made before every write of the same key that the
-  replica lacks.  This is what makes it safe to forget history.  It is checked when it
-  is claimed, so that a report which promises too much is found at once, and not only if
-  it leads to a wrong winner.
+  replica lacks.  This is what makes it safe to forget history.  It is checked when a
+  replica computes it, so that a report which promises too much is found at once, and
+  not only if it leads to a wrong winner.
 * A seal comes after what its node has and nothing else, and hides no value.
-* A node that begins to serve has everything that all replicas had when it became one.
-  A replica that restarts and reaches no other still has its own part of that.
+* A node that begins to serve has all that all replicas had when it was promoted.
+  A replica that restarts and reaches no other still has its own part of those writes.
 
 Compaction need not wait for a write that a wrong clock has dated before an earlier
 delete of its key.
@@ -44,9 +44,9 @@ from .crdts import CrdtChecks
 from .facts import Facts
 
 _NOT_MEMBER = (Cause.REMOVED, Cause.NOT_ADDED)
-"""A new replica is no member, so the other nodes do not wait for it."""
+"""With these causes a new replica is no member, so no other node waits for it."""
 _GONE = (Cause.LOST_DISK, Cause.DOWN, Cause.REMOVED)
-"""The replicas that had a write may be gone."""
+"""With these causes the replicas that had a write may be gone."""
 _UNREACHED = (
     Cause.DISCONNECTED,
     Cause.LOST_MESSAGE,
@@ -54,7 +54,7 @@ _UNREACHED = (
     Cause.PAUSE,
     Cause.SPLIT,
 )
-"""A new replica may not reach the remaining ones."""
+"""With these causes a new replica may not reach the remaining replicas."""
 
 
 @define(eq=False, repr=False, slots=False)
@@ -80,8 +80,8 @@ class StabilityChecks:
         self._owed: dict[int, VersionVector] = {}
         """By boot id: what a new replica must get before it serves."""
         self._first_owed: dict[Name, tuple[int, VersionVector]] = {}
-        """The boot id of each node's first process as a new replica, and what that
-        owed. It still counts if the node restarts."""
+        """The boot id of each node's first process as a new replica, and the writes
+        that it had to get.  These still count if the node restarts."""
         self._served: dict[SimulatedDisk, VersionVector] = {}
         """What each disk had when its replica last served, and so has after a
         restart."""
@@ -93,11 +93,13 @@ class StabilityChecks:
         self._views: dict[int, View] = {}
         """By boot id: the view at the last check."""
         self._owed_by_view: dict[View, VersionVector] = {}
-        """What all replicas had when each view was made, and so its new replicas
-        owe."""
+        """What all replicas had when each view was made, which its new replicas
+        must get."""
 
     def minted(self, write: Write) -> None:
-        """Note whether a wrong clock has dated a new write before an earlier delete."""
+        """
+        Record whether a wrong clock has dated a new write before an earlier delete.
+        """
         for other in self._oracle.by_key[write.key]:
             is_later = other.value is None and other.ts > write.ts >= 0
             if is_later and not covered(other, write.past):
@@ -202,7 +204,7 @@ class StabilityChecks:
         """
         common: VersionVector | None = None
         by_view, now = self._owed_after_view_change(), self._cluster.clock.seconds()
-        # Until it is added, a node is a store of its own.
+        # Until it is added, a node is a cluster of its own.
         alone = self._timeline.affected_nodes(Cause.NOT_ADDED, since=now)
         for process in self._cluster.processes:
             node = process.node
@@ -302,7 +304,7 @@ class StabilityChecks:
         return excuse
 
     def _common(self) -> VersionVector:
-        """Return what every replica has or owes; a new replica must get it, too."""
+        """Return what every replica has or must get; a new replica needs it, too."""
         # A new replica may catch up with one that has only just caught up itself.
         least = [
             joined(self._owed[one.boot_id], one.node.replica.durable.vv)
@@ -313,7 +315,7 @@ class StabilityChecks:
 
     def _owed_after_view_change(self) -> dict[int, VersionVector]:
         """
-        Return by boot id what each process with a new view owes, if it is promoted.
+        Return by boot id what each process with a new view must get if promoted.
         """
         owed = {}
         for process in self._cluster.processes:

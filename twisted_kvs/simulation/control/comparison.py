@@ -2,8 +2,8 @@
 Runs a comparison, and judges its replies.
 
 Messages take different times in the two clusters.  The replies are still equal, because
-a key gets one command at a time, each side settles before the next step, and values
-expire only between the steps.
+a key gets one command at a time, each side converges before the next round, and values
+expire only between the rounds.
 
 Two checks need no control, and so find faults that both clusters have: listings name
 the keys that exist, and an evicted collection is whole or gone.
@@ -45,7 +45,7 @@ from .plans import (
 CAP_BYTES = 4 * MIB
 """Far above the data: only the plan evicts, and the filter has no false positives."""
 COMMIT_MS = 20
-"""The window of one subject in three (R55); it ends well within ``PROMPT_S``."""
+"""``KVS_REDIS_COMMIT_MS`` of every third tested cluster; well within ``PROMPT_S``."""
 _BUDGET = "replication.compaction.absence.EVICTIONS_SHARE"
 _MISSING = -2
 """The expiry of a key that does not exist."""
@@ -67,7 +67,8 @@ def compare(
     """
     Run a plan, and return its comparison.
 
-    :param observe: called with a line for each step, and each message of the subject.
+    :param observe: called with a line for each phase and command, and for each
+        message of the tested cluster.
     :raises Violation: at the first wrong reply.
     """
     usual = BRISK
@@ -82,7 +83,7 @@ def compare(
 
 
 class Comparison:
-    """A subject and its control."""
+    """A tested cluster and its control."""
 
     def __init__(
         self,
@@ -104,7 +105,7 @@ class Comparison:
         self.verdicts: Counter[tuple[str, Event | None]] = Counter()
         self._now, self._has_ended = 0.0, False
         self._log: list[tuple[str, str]] = []
-        """Lines, each with its key; that of a fault is empty."""
+        """Pairs of a key and a line; for a fault the key is empty."""
         self._keys: dict[str, Event | None] = {}
         """The keys so far, each with the event that has ended its comparison."""
         self._expiring = {one.key for one in plan.commands if "@" in one.arguments}
@@ -221,7 +222,8 @@ class Comparison:
             if GROWING in key and isinstance(reply, list):
                 self._check_whole(command, reply)
             excuse = self._keys[key] or self._excuse_for_expiry(key)
-            # A value may be gone for good, but an outdated one only shows for a while.
+            # A value may be gone for good, but an outdated write only shows for a
+            # while.
             is_final = self._has_ended and reply not in (None, _MISSING)
             if self._forgotten.may_be_outdated(key) and not is_final:
                 excuse = Event.PARTITION

@@ -31,7 +31,8 @@ PROMPT_S = 0.15
 LIMIT_S = 30
 _EXPIRY_MS = 245
 _LONG = "~" * 1500
-"""A string with it is freed when it expires (R46), and an element gets a row (R42)."""
+"""So long that a string is freed when it expires (R46), and that an element gets a
+row (R42)."""
 
 
 class Listing(NamedTuple):
@@ -131,7 +132,8 @@ class DrivenCluster:
             for command, reply in zip(sent[at], replies, strict=True):
                 got[command] = _comparable(command.name, reply)
         while any(node.early_answers.owed for node in self.cluster.nodes.values()):
-            self.cluster.advance(0.005)  # Only their commit fills ``written``.
+            # Only the commit of early answers fills ``written``.
+            self.cluster.advance(0.005)
         return got
 
     def listing(self, at: int) -> Listing:

@@ -24,7 +24,7 @@ class ForgottenEvictions:
     def __init__(self) -> None:
         self._phase = Phase()
         self._met_at = {(a, b): -math.inf for a in REPLICAS for b in REPLICAS}
-        """Since when two replicas are on one side, if they are."""
+        """For each pair of replicas on the same side: when they met."""
         self._knows_eviction: dict[str, set[int]] = defaultdict(set)
         self._missed_write: dict[str, set[int]] = defaultdict(set)
 

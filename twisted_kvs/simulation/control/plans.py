@@ -25,7 +25,7 @@ KEYS, PHASES = 32, 7
 FAILOVER_S = 4.5
 """After this time in a phase, all nodes of a side agree on their primary."""
 GROWING = "growing"
-"""In the names of the collections from which no command removes an item."""
+"""Marks the keys of collections from which no command removes an item."""
 
 
 class Profile(StrEnum):
@@ -79,7 +79,9 @@ Step: TypeAlias = Phase | Round
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ComparisonPlan:
-    """The steps of a comparison, and its clusters.  Each replica has its own site."""
+    """
+    The phases and rounds of a comparison, and its clusters.  Each replica has a site.
+    """
 
     seed: int
     profile: Profile
@@ -164,8 +166,8 @@ _COLLECTIONS = *("hash", "set", "zset", "list") * 2, "stream"
 _TTLS_S = 1, 1, 4, 9, 15, 900
 _RENEW = "PEXPIREAT @{t}"
 _AT_ONE_PRIMARY = "LPOP", "RPOP", "ZPOPMIN", "LTRIM"
-"""These may run at the cluster's primary (R43): by its clock, and after a failover that
-ends at another time in each cluster."""
+"""These commands may run at the cluster's primary (R43): by its clock, and after a
+failover that ends at another time in each cluster."""
 _PAIRS = ((0, 1), (2,)), ((0,), (1, 2)), ((0, 2), (1,))
 _APART = (0,), (1,), (2,)
 _SIDES = (*_PAIRS * 2, *[_APART] * 7, (REPLICAS,))
@@ -188,7 +190,7 @@ class _Key(NamedTuple):
     forms: list[str]
     phases: range
     share: float
-    """Of the rounds in these phases, in which it gets a command."""
+    """The fraction of the rounds in these phases in which the key gets a command."""
     evicted_in: range = range(PHASES)
 
 
@@ -224,7 +226,7 @@ def _draw_key(rng: Random, profile: Profile, number: int) -> _Key:
     length = rng.choice((1, 1, 2, PHASES) if words == ["text"] else (2, 4, 4, PHASES))
     name, phases = "-".join([*words, str(number)]), range(first, first + length)
     if GROWING in words:
-        # A key tears only if several replicas have had it before its eviction.
+        # An eviction can leave part of a value only if several replicas had it.
         # Another eviction would often take the evidence.
         once = range(2 + number % 3, 3 + number % 3)
         return _Key(name, forms, range(PHASES), 0.85, once if number % 5 else phases)
@@ -300,7 +302,7 @@ def _draw_steps(
                 text = rng.choice(key.forms).format(
                     n=n, f=rng.choice("xy"), t=rng.choice(_TTLS_S), old=" ".join(old)
                 )
-                # In turns, so that nearly every side writes in every phase.
+                # Rotate the nodes, so that nearly every side writes in every phase.
                 at = (
                     nodes[offset % len(nodes)]
                     if GROWING in key.name

@@ -1,11 +1,11 @@
 """
 Notices when a history stops being strict.
 
-A history is *strict* until the simulator causes a *lost write* or a *stale node* of the
-guarantees, and *destructive* from then on.  To judge what may follow these events, a
-checker would have to follow each write through compaction and catch-up.  So a
-destructive history is held only to what needs no excuse, and ``tests/protocol/``
-asserts the rest in written scenarios.
+A history is *strict* until the simulator causes a lost write or a stale node, as the
+guarantees define them.  Then it is destructive.  To judge what may follow these events,
+a checker would have to follow each write through compaction and catch-up.  So a
+destructive history must keep only the promises that no event excuses.  The written
+scenarios in ``tests/protocol/`` assert the other promises.
 
 Rule: R55, early answers.
 """
@@ -65,10 +65,13 @@ class Destruction:
             timeline.destroy(Cause.OLD_COPY)
 
     def on_time_step(self) -> None:
-        """Notice writes that only a node has for which compaction does not wait."""
+        """
+        Notice a write whose only copy is at a node that compaction does not await.
+        """
         cluster, timeline, now = self._cluster, self._timeline, self._timeline.now
         if self._removed_at:
-            # Within a step, the timeline has not noted yet that the removals last.
+            # Within a time step, the timeline has not recorded yet that the removals
+            # last.
             timeline.record_active_faults()
         removed = timeline.affected_nodes(Cause.REMOVED, since=now)
         self._removed_at = {name: self._removed_at.get(name, now) for name in removed}

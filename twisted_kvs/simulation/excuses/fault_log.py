@@ -15,7 +15,7 @@ PERIOD_S = 0.05
 
 
 class FaultLog:
-    """The causes that held in each period; a ``Timeline`` keeps only the latest."""
+    """The active causes of each period; a ``Timeline`` keeps only the latest."""
 
     def __init__(self, timeline: Timeline) -> None:
         self._timeline = timeline
@@ -23,7 +23,9 @@ class FaultLog:
         self._causes: list[list[tuple[Cause, Name | None]]] = [[]]
 
     def on_time_step(self) -> None:
-        """Log the period that has just ended, if any; call this after every step."""
+        """
+        Log the period that has just ended, if any; call this after every time step.
+        """
         if (now := self._timeline.now) >= self._ends[-1] + PERIOD_S:
             self._causes.append(self._timeline.all_since(self._ends[-1]))
             self._ends.append(now)
@@ -36,7 +38,7 @@ class FaultLog:
         node: Name | None = None,
     ) -> Cause | None:
         """
-        Return one of ``causes`` that has held between two times; None if none has.
+        Return one of ``causes`` that was active between two times, or None.
 
         :param node: count only causes that have affected this node; None: any node.
         """
@@ -54,7 +56,7 @@ class FaultLog:
         start: float,
         end: float,
     ) -> Cause | None:
-        """Do the same, but find none if only bystanders to these nodes were sick."""
+        """Like ``find``, but None unless a fault hit these nodes or their primary."""
         first = bisect_left(self._ends, min(start, end - TAKEOVER_S))
         faults = chain(*self._causes[first : bisect_left(self._ends, end) + 1])
         is_spared = self._timeline.are_unaffected(clients, faults)

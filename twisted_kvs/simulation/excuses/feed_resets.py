@@ -1,7 +1,7 @@
 """
 Excuses for a reset of the change feed: deletes of which a node has no record (R26).
 
-A node remembers compacted deletes as *graves*.  It loses graves in a full join, when it
+A node remembers compacted deletes as graves.  It loses graves in a full join, when it
 deletes all its data as a proxy, and when there are more than its limit.
 
 Rule: R26, feed.

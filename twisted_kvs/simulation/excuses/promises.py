@@ -67,7 +67,7 @@ FAILOVER = tuple(cause for cause in NO_REPLICA if cause is not Cause.NEW_REPLICA
 lacks writes that were answered early (R55)."""
 
 LATE_COMMIT = (Cause.KILL, Cause.FULL_DISK, Cause.SLOW_DISK, Cause.PAUSE, Cause.BUSY)
-"""The faults of a node after which it may commit such writes later than promised."""
+"""The faults of a node after which it may commit early answers later than promised."""
 
 NO_ANSWER = (
     Cause.CONNECTIVITY_CHANGE,
@@ -110,8 +110,8 @@ copy."""
 APART = tuple(
     c for c in STALE if c not in (Cause.VIEW_CHANGE, Cause.REMOVED, Cause.NOT_ADDED)
 )
-"""The faults after which the members may not all reach each other in time, as majority
-keys need it for a change of the view (R53)."""
+"""The faults after which the members may not all reach each other in time, which
+majority keys need during a view change (R53)."""
 
 NO_VOTE = (
     *(c for c in STALE if c is not Cause.DISCONNECTED),
@@ -133,7 +133,8 @@ BELIEVED_DEAD = (
     Cause.VIEW_CHANGE,
     Cause.REMOVED,
 )
-"""The faults after which a node may believe a running member dead.  Load is not one."""
+"""The faults after which a node may believe a running member dead.  Load is not among
+them."""
 
 NO_DELIVERY = (*BELIEVED_DEAD, Cause.KILL, Cause.NOT_ADDED, Cause.DUPLICATE)
 """The faults after which a subscriber may miss a pub/sub message, and PUBLISH may

@@ -1,11 +1,9 @@
 """
 When two majorities need not share a member that remembers its vote.
 
-Such a *gap* is the moment at which a disk is lost.  Or it is a change of the view that
-overlaps with another one, or during which the members do not all reach each other.
-
-A gap excuses only that a command misses what clients were told before the gap's end,
-and only until the cluster has converged.
+That happens when a disk is lost, when view changes overlap, and when the members do not
+all reach each other during a view change.  A command may then miss what clients were
+told before that fault ended, but only until the cluster has converged.
 
 Rule: R53, majority keys.
 """
@@ -33,7 +31,10 @@ class _Gap:
 
 
 class VoteGaps:
-    """Keeps the last gap of each cause; call ``on_time_step`` after every step."""
+    """
+    Keeps the last such fault of each cause; call ``on_time_step`` after every time
+    step.
+    """
 
     def __init__(self, cluster: SimulatedCluster, timeline: Timeline) -> None:
         self._cluster, self._timeline = cluster, timeline

@@ -1,8 +1,9 @@
 """
 Faults that strike while a request is in flight.
 
-A fault at a drawn time seldom meets a window of milliseconds.  An *ambush* counts the
-commits or messages of the next operations, strikes at one of them, and ends by itself.
+A fault at a drawn time seldom meets a window of milliseconds.  So the operation
+``ambush`` counts the commits or messages of the next operations, and injects a fault at
+the n-th.  The fault ends by itself.
 """
 
 from __future__ import annotations
@@ -32,7 +33,9 @@ class _Ambush:
 
 
 class Ambushes:
-    """Strikes at the n-th commit or message; call ``on_time_step`` after every step."""
+    """
+    Strikes at the n-th commit or message; call ``on_time_step`` after every time step.
+    """
 
     def __init__(
         self,
@@ -62,8 +65,8 @@ class Ambushes:
         """
         A fault will strike when the n-th commit begins, or the n-th message leaves.
 
-        :param event: ``"commit"``, ``"message"``, or ``"journal"``: an append to it,
-            which stands in for the commit of an early answer.
+        :param event: ``"commit"``, ``"message"``, or ``"journal"``: an append to the
+            journal, which stands in for the commit of an early answer.
         :param how: a key of ``small_histories.STRIKES``.
         :param offset: 0: it strikes the node that commits or sends; 1: the next node.
         """
@@ -72,7 +75,7 @@ class Ambushes:
 
     @operation
     def recover(self, milliseconds: int) -> None:
-        """The ambushes end, and the cluster gets at most so long to become well."""
+        """The ambushes end, and the cluster gets at most this long to recover."""
         cluster = self._cluster
         if self._waiting:
             cluster.advance(_AWAITED_S, until=lambda: not self._waiting)
@@ -85,7 +88,9 @@ class Ambushes:
         self._waiting.clear()
 
     def on_time_step(self) -> None:
-        """Let the ambushes strike whose commit or message has come in this step."""
+        """
+        Let the ambushes strike whose commit or message has come in this time step.
+        """
         if not self._waiting:
             return
         events = self._new_events()
@@ -181,7 +186,7 @@ class Ambushes:
 
     @operation
     def deliver_late(self) -> None:
-        """The requests that jammed links have held back arrive."""
+        """The requests that jammed connections have held back arrive."""
         late, self._network.late = self._network.late, []
         for arrive in late:
             self._testbed.timeline.record(Cause.STALL)
@@ -193,7 +198,7 @@ class Ambushes:
         """A process is killed, and its journal is shortened or torn."""
         name, rng, monitor = self._testbed.at(node), Random(draw), self._testbed.monitor
         monitor.record_writes()
-        monitor.promises.on_time_step()  # While the journal is whole.
+        monitor.promises.on_time_step()  # Check before the journal is damaged.
         self._injector.end(node)
         if (disk := self._cluster.disks.get(name)) and disk.journal.size:
             kept_bytes = rng.randrange(disk.journal.size)

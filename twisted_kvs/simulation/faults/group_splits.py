@@ -1,9 +1,9 @@
 """
 Splits as a fault: machines are restarted with more groups (G8).
 
-A machine that has split signs its messages with other keys, so it reaches only machines
-with as many groups. Most splits run alongside the other operations, and hit the
-machines in the middle of scenarios.
+A machine that has split signs its messages with other signing keys, so it reaches only
+machines with as many groups. Most splits run alongside the other operations, and hit
+the machines in the middle of scenarios.
 
 Rule: G8, split.
 """
@@ -107,13 +107,13 @@ class GroupSplits:
     @operation
     def split_at_state(self, moment: str, groups: int, gap_ms: int) -> None:
         """
-        Split all machines as soon as one is in a state of ``MOMENTS``; it is first.
+        Split all machines as soon as one is in a state of ``MOMENTS``, that one first.
         """
         self._wanted = max(self._wanted, groups)
         self._awaited.append((moment, groups, gap_ms))
 
     def on_time_step(self) -> None:
-        """Carry out the splits that are due; call this after every step."""
+        """Carry out the splits that are due; call this after every time step."""
         if self._is_postponed:
             return
         names = self._testbed.names

@@ -1,7 +1,7 @@
 """
-Members are moved to the end of the view, so that replicas change places (R16).
+Members are moved to the end of the view, so that roles change (R16).
 
-A move removes no member.  So it excuses nothing while another replica keeps its place.
+A move removes no member.  So it excuses nothing while another replica keeps its role.
 
 Rule: R16, view.
 """
@@ -33,7 +33,7 @@ class Moves:
 
     @operation
     def move(self, at: int, place: int) -> None:
-        """Move the member at position ``place`` of a node's view to the end."""
+        """Move the member at index ``place`` of a node's view to the end."""
         if (process := self._testbed.awake(at)) is None:
             return
         node, events = process.node, self._testbed.events

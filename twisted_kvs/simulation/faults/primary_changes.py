@@ -58,7 +58,7 @@ class PrimaryChanges:
 
     @operation
     def restart_slow_primary(self, draw: int) -> None:
-        """The same, while the primary's last decisions wait for its slow disk."""
+        """The primary is restarted while its last decisions wait for its slow disk."""
         primary = self._begin_race(draw)
         self._clients.finish()
         self._injector.slow(primary, 400)

@@ -26,7 +26,7 @@ class QuietPeriods:
         self.settle()
 
     def settle(self) -> None:
-        """Wait until Redis commands must have an order; give up if a fault lasts."""
+        """Wait until Redis commands must be linearizable; give up if a fault lasts."""
         cluster, find = self._testbed.cluster, self._testbed.timeline.find
         for _ in range(round(2 * SETTLED_S / POLL_S)):
             if not find(NO_REPLICA, since=cluster.clock.seconds() - SETTLED_S):

@@ -23,8 +23,8 @@ class ShiftingPartitions:
         Replace the partition by another one.
 
         :param shape: ``alone`` cuts the node off, ``pair`` also takes the next node to
-            its side, ``bridge`` cuts only the link between these two, and ``too`` cuts
-            the node off while the earlier partition stays.
+            its side, ``bridge`` cuts only the connection between these two, and ``too``
+            cuts the node off while the earlier partition stays.
         """
         injector, count = self._injector, len(self._testbed.names)
         if shape != "too":

@@ -29,7 +29,7 @@ class SiteFaults:
 
     @operation
     def cut_site(self, node: int, milliseconds: int, dials_out: bool = False) -> None:
-        """A site loses its links to all others, or can only dial out; time passes."""
+        """A site is cut off from all others, or can only dial out; time passes."""
         testbed, inside = self._testbed, self._site_of(node)
         for one in map(testbed.at, inside):
             for index, other in enumerate(testbed.names):

@@ -19,7 +19,7 @@ READS = frozenset(
 
 
 def listed(name: str, reply: object) -> list[tuple[str, int]]:
-    """Return the cells in the reply to a command that lists or scans them."""
+    """Return the items in the reply to a command that lists or scans them."""
     if name in _SCANS:
         assert isinstance(reply, list), f"{name}: {reply!r}"
         reply = reply[1]

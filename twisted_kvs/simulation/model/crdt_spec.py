@@ -1,14 +1,14 @@
 """
 The specification of CRDTs: what a value must show, given the commands that ran (R32).
 
-An *effect* is an addition or increment. It counts unless a removal has seen it
+An ``Effect`` is an addition or increment. It counts unless a removal has seen it
 (observed-remove). A command has seen the commands that made the versions of its key at
 its node, and all that these had seen. Nothing here knows how CRDTs are stored, and no
 code is shared with ``core/crdt``.
 
-A *cell* is a field of a hash, a member of a set or sorted set, or a whole string. Each
-increment of a cell is another power of two, and each written number a multiple of
-``WRITTEN``. So a number says which commands are in it.
+An effect changes one item: a field of a hash, a member of a set or sorted set, or a
+whole string. Each increment of an item is another power of two, and each written number
+a multiple of ``WRITTEN``. So a number says which commands are in it.
 
 Rules: R5, winner; R32, join; R45, eviction; R47, pages.
 """
@@ -28,7 +28,7 @@ from .linearizability import Words
 from .oracle import Write, after
 
 INCREMENTS_MAX = 40
-"""The most increments of one cell: their sum must fit into a score."""
+"""The most increments of one item: their sum must fit into a score."""
 WRITTEN = 2**INCREMENTS_MAX
 TIE_US = 1000
 """Of two concurrent writes that are at most this far apart, either may win."""
@@ -38,13 +38,13 @@ _COUNTS = frozenset({"INCRBY", "HINCRBY", "ZINCRBY"})
 _REMOVES = frozenset({"HDEL", "SREM", "ZREM", "DEL"})
 
 Numbers: TypeAlias = Mapping[str, int]
-"""The content of a CRDT by cell.  A string has the empty name, and a member of a set
+"""The content of a CRDT by item.  A string has the empty name, and a member of a set
 has the number 0."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Effect:
-    """One execution of a command that sets or increments a cell."""
+    """One execution of a command that sets or increments an item."""
 
     item: str
     number: int
@@ -62,7 +62,7 @@ class Ttl:
     expires: int
     """By the wall clock, in microseconds; 0: never."""
     name: Dot | int | None = None
-    """Tells it from other changes: its write's dot, or a plain value's timestamp."""
+    """Identifies the change: its write's dot, or a plain value's timestamp."""
     origin: Write | None = field(default=None, compare=False, repr=False)
 
 
@@ -87,7 +87,7 @@ class ModelVersion:
     """The effects that may be missing without a removal, by a fault or an expiry."""
     undone: set[Effect] = field(default_factory=set)
     """Removed effects that may come back: a SET or DEL replaced the versions that
-    removed them, at a node that had not received those."""
+    removed them, at a node that had not received these versions."""
     uncounted: set[Effect] = field(default_factory=set)
     """The increments that were removed from pages without their totals (R47)."""
     sources: set[ModelVersion] = field(default_factory=set, repr=False)
@@ -127,7 +127,7 @@ class ModelVersion:
         self.evicted = set()
 
     def remove(self, item: str | None = None) -> None:
-        """Remove the certainly seen effects of one cell; with None, of all."""
+        """Remove the certainly seen effects of one item; with None, of all."""
         self.removed |= {e for e in self.added - self.unsure if item in (None, e.item)}
 
     def run(self, words: Words) -> None:
@@ -196,7 +196,7 @@ class Bounds(NamedTuple):
     may: set[Effect]
 
     def may_win(self, item: str) -> list[Effect]:
-        """Return the writes of a cell that no later one is certain to beat."""
+        """Return the writes of an item that no later one is certain to beat."""
         must, may = ([e for e in s if e.item == item and not e.counts] for s in self)
         since = max([e.origin.ts for e in must], default=0)
         return [e for e in may if e.latest_us >= since - TIE_US]
@@ -242,7 +242,7 @@ def _spell(effects: Iterable[Effect]) -> str:
 
 
 def item_of(words: Words) -> str:
-    """Return the cell that a command names; empty for a string or the whole key."""
+    """Return the item that a command names; empty for a string or the whole key."""
     if words[0] in {*_WHOLE, "INCRBY", "PEXPIRE"}:
         return ""
     return words[-1 if words[0] in {"ZADD", "ZINCRBY"} else 2]
@@ -254,12 +254,12 @@ def number_in(words: Words) -> int:
 
 
 def replaced_items(commands: Iterable[Words]) -> set[str]:
-    """Return the cells that commands set or remove."""
+    """Return the items that commands set or remove."""
     return {item_of(words) for words in commands if words[0] not in _COUNTS}
 
 
 def only_removes(words: Words) -> bool:
-    """Return whether a command removes a cell or the value, and adds nothing."""
+    """Return whether a command removes an item or the value, and adds nothing."""
     return words[0] in _REMOVES
 
 
@@ -284,5 +284,5 @@ def numbers_of(value: bytes | None) -> Numbers:
 
 
 def number_of(text: bytes) -> int:
-    """Parse the number of a cell; empty text, as of a set member, counts as 0."""
+    """Parse the number of an item; empty text, as of a set member, counts as 0."""
     return int(text.strip(b'"') or 0)

@@ -2,8 +2,8 @@
 The specification of a CRDT's TTL, in terms of the commands that made the value (R32).
 
 A version has the TTL that its commands have set, else that of the versions before it.
-Of siblings, the longest TTL holds that no other one has seen and changed.  A sibling of
-which nothing is left has no say, nor has one that never got a TTL.  Nothing is left of
+Of siblings, the longest TTL wins that no other sibling has seen and changed.  A sibling
+does not count if nothing of it is left, or if it never got a TTL.  Nothing is left of
 a string that has lost against a later one.
 
 As in ``crdt_spec.py``, no code is shared with ``core/crdt``.
@@ -59,7 +59,7 @@ def allowed_ttls(
     fault.
 
     :param ignored: writes that a merge may ignore as too old (R34).
-    :param lingering: siblings that may have a say without any item left (R47).
+    :param lingering: siblings that may count without any item left (R47).
     :param may_fold: whether the increments of old writers may be summed up (R34).
     """
     joined = joined_siblings(siblings)

@@ -15,7 +15,7 @@ a sorted set."""
 ID_KEYS = "id.counter", "id.hash"
 """The keys in ``KVS_ID_KEYS``."""
 STREAM = "stream"
-"""Begins the key of each stream."""
+"""The prefix of each stream's key."""
 _ENTRY_ID = re.compile(rb"\d+-\d+")
 _JOB = re.compile(rb"<job (\d+)>")
 

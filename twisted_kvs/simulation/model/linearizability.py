@@ -46,7 +46,8 @@ LUA = {
         "return redis.call('PUBLISH', ARGV[2], ARGV[1])"
     ),
 }
-"""By the names that calls use in place of the source.  The model lacks the last two."""
+"""The scripts, by the names that calls use.  The model lacks ``slow`` and
+``announce``."""
 
 Words: TypeAlias = tuple[str, ...]
 Value: TypeAlias = bytes | frozenset[bytes]

@@ -43,8 +43,8 @@ class Write:
     @property
     def rank(self) -> tuple[int, tuple[int, ...], str, int]:
         """
-        The greatest wins.  The address of the write's node breaks ties of timestamps,
-        and must be IPv4.
+        The write with the greatest rank wins.  The address of the write's node breaks
+        ties of timestamps, and must be IPv4.
         """
         host, port = self.actor.partition("#")[0].split(":")
         address = (*(int(part) for part in host.split(".")), int(port))
@@ -72,7 +72,9 @@ def after(later: Write, earlier: Write) -> bool:
 
 
 def earlier_than(write: Write | Version) -> VersionVector:
-    """Return the past of a write without itself and the rest of its batch (R21)."""
+    """
+    Return the past of a write without itself and the later writes of its batch (R21).
+    """
     return {**write.past, write.actor: write.counter - 1}
 
 
@@ -118,7 +120,7 @@ def _lasting(write: Write) -> tuple[object, ...]:
 
 
 def _not_replaced(writes: Sequence[Write]) -> list[Write]:
-    # From the end: the last write replaces most of the others.
+    # Search from the end: the last write replaces most of the others.
     return [w for w in writes if not any(after(x, w) for x in reversed(writes))]
 
 
@@ -198,7 +200,7 @@ class Oracle:
         """
         Return the siblings of a key if exactly the writes in ``vector`` are known.
 
-        :param seals: False: as if there were no seals and no evictions.
+        :param seals: if False, act as if there were no seals and no evictions.
         """
         known = [
             w
@@ -209,7 +211,7 @@ class Oracle:
         return _not_replaced(known)
 
     def named(self, key: str, vector: VersionVector) -> list[Write]:
-        """Return ``live``, with what they replace in place of unstored seals (R9)."""
+        """Return the siblings that a payload names: unstored seals are ignored (R9)."""
         writes = [w for w in self.by_key.get(key, ()) if w.dot not in self.unstored]
         return _not_replaced([w for w in writes if covered(w, vector)])
 

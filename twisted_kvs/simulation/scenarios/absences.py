@@ -43,12 +43,12 @@ class AbsenceScenarios:
 
     @operation
     def stay_away_merging(self, node: int, draw: int, restarts: bool) -> None:
-        """The same, while clients change CRDTs."""
+        """A member is cut off for long, while clients change CRDTs."""
         self._stay_away(self._change, node, draw, restarts=restarts)
 
     @operation
     def stay_away_at_work(self, node: int, draw: int, restarts: bool) -> None:
-        """The same, while clients push and pop jobs."""
+        """A member is cut off for long, while clients push and pop jobs."""
         self._stay_away(self._work, node, draw, restarts=restarts)
 
     def _stay_away(

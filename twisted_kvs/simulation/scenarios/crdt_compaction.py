@@ -93,7 +93,7 @@ class CrdtScenarios:
     @operation
     def fold_in_partition(self, node: int, key: int) -> None:
         """
-        One side of a partition folds the old writers of a CRDT into one, while the
+        One side of a partition merges the old writers of a CRDT into one, while the
         other side restarts and adds to it.
         """
         self.restart_and_count(key, 2)

@@ -22,7 +22,7 @@ _CACHED_BYTES = CAP_BYTES // 8
 
 
 class EvictionScenarios:
-    """Lets the cap evict keys; or any node any key, which covers every policy."""
+    """Fills the cap, or makes any node evict any key, which covers every policy."""
 
     def __init__(
         self, testbed: Testbed, clients: Clients, injector: FaultInjector

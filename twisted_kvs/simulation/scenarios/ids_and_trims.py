@@ -90,7 +90,7 @@ class IdsAndTrims(ScriptedClients):
 
     @operation
     def trim_after_heal(self, node: int, draw: int) -> None:
-        """The same in a partition, which heals between the first read and its trim."""
+        """Like ``read_then_trim``, but a partition heals before the first trim."""
         rng = Random(draw)
         self._injector.cut_off(node)
         self._cluster.advance(FAILOVER_S)
@@ -100,7 +100,7 @@ class IdsAndTrims(ScriptedClients):
 
     @operation
     def trim_in_partition(self, node: int, draw: int) -> None:
-        """The same, but the primary is cut off, and the next one lags behind it."""
+        """Like ``read_then_trim``, but the primary is cut off; its successor lags."""
         rng, primary = Random(draw), self._testbed.primary()
         self._injector.cut(primary, primary + 1)
         self._begin(node, rng, [rng.choice((0, *[FAILOVER_S + 0.7] * 2)), math.inf])
@@ -150,7 +150,7 @@ class IdsAndTrims(ScriptedClients):
                 push = self.push(rng, key, rng.randint(1, 2), left=left, sizes=sizes)
                 yield push
                 if len(push.jobs) == 2 and rng.random() < 0.5:
-                    # Not at the consumer's end, where Redis would lose it.
+                    # Avoid the consumer's end, where Redis would lose the job, too.
                     side, pivot = b"BEFORE" if left else b"AFTER", push.commands[0][2]
                     yield self._placing(rng, b"LINSERT", key, side, pivot)
                 yield wait_s

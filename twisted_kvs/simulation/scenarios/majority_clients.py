@@ -3,8 +3,8 @@ Redis clients of majority keys at all nodes, through all later faults of a histo
 (R53).
 
 No command may miss an acknowledged write, and no lock may get two holders.  Neither a
-partition nor a crash excuses that: only a gap in the votes (``excuses/votes.py``)
-between the write and the command.
+partition nor a crash excuses that: only a fault of ``excuses/votes.py`` between
+the write and the command does.
 
 Rule: R53, majority keys.
 """
@@ -176,7 +176,7 @@ class MajorityClients(ScriptedClients):
         if call.reply == "OK":
             self._values.append(call)
             return
-        # Not the time of the reply: a write without one loses against later ones, too.
+        # Use the time of the write: an unanswered write loses against later ones, too.
         tries = [
             at
             for write, at in self._sides.written_at.items()

@@ -32,7 +32,7 @@ class PageScenarios:
         self._crdts, self._evictions = self._others
 
     def _act(self, node: int, rng: Random) -> None:
-        """Add many cells, or few; first maybe end the value in one of the ways."""
+        """Maybe delete, overwrite, expire or shrink a CRDT; then mostly add items."""
         clients, chance = self._crdts, rng.random()
         key = clients.key(0)
         if chance < 0.15:
@@ -88,8 +88,8 @@ class PageScenarios:
     @operation
     def delete_while_folding(self, node: int) -> None:
         """
-        One side of a partition adds to a CRDT, and folds its old writers.  The other
-        side has restarted and so folds none; it deletes the CRDT (R34).
+        One side of a partition adds to a CRDT, and merges its old writers.  The other
+        side has restarted and so merges no writers; it deletes the CRDT (R34).
         """
         testbed, crdts, key = self._testbed, self._crdts, self._crdts.key(0)
         for names in NAMES, "y":
@@ -110,7 +110,8 @@ class PageScenarios:
     def change_before_pages_arrive(self, node: int, draw: int) -> None:
         """
         A node changes a CRDT, and misses the next changes.  Then it gets the push of a
-        later change by a third node, and changes the CRDT before it can pull the rest.
+        later change by a third node, and changes the CRDT before it can pull the
+        missed changes.
         """
         rng, testbed, injector = Random(draw), self._testbed, self._injector
         self._act(node, rng)

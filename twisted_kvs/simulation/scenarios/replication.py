@@ -32,7 +32,7 @@ READ_MS = 60
 """The wait for the answer to a read."""
 SLOW_MS = 250
 SUCCESSOR_READY_S = 2.0
-"""The wait until a new replica has asked all other nodes, even over slow links."""
+"""The wait until a new replica has asked all other nodes, even over a slow network."""
 REPLACED_S = 5.0
 """The wait for unreachable replicas to be believed dead and replaced."""
 REPORTED_S = 3.0
@@ -42,9 +42,9 @@ COMPACTED_S = 6.0
 SNAPSHOT_CLOSINGS = 6
 """How often the snapshots are closed while a node copies all data from its peers."""
 WHOLE_READER = 2
-"""The reader of the feed that gets all keys in large pages."""
+"""The reader of the feed that gets all keys in large batches."""
 PAGES = 3
-"""The number of pages that it gets to catch up."""
+"""The number of feed pages that this reader gets to catch up."""
 
 
 class Scenarios:
@@ -216,8 +216,8 @@ class Scenarios:
         )
         if not (replicas and successors and agree and heard and self.monitor.is_strict):
             return
-        # Slow links, so that the data may come after everything else that a successor
-        # waits for.
+        # Slow the network, so that the data may come after everything else that a
+        # successor waits for.
         self.injector.delay(SLOW_MS)
         # A replica that restarted in a partition may be the source of the successors.
         others = [
@@ -266,7 +266,7 @@ class Scenarios:
         at = self.compacting_replica()
         if not proxies or at is None or len(self.names) < 3:
             return
-        # Not the first proxy: it would replace the replica that is away.
+        # Avoid the first proxy: it would replace the replica that is away.
         index = self.names.index(proxies[-1 - node % len(proxies)])
         self.clients.put(0, at, key)
         self.cluster.advance(REPLICATED_S)

@@ -2,8 +2,8 @@
 Redis clients that cache keys until their node invalidates them (R51).
 
 They stay while the next operations of a history write and inject faults.  A cached
-value is *outdated* if the copy that serves the feed shows another one.  For a proxy
-that may be any copy, so all of them must.
+value must be invalidated once the replica that serves the feed shows another value.  A
+proxy may use any replica, so there this holds once all replicas show another value.
 
 Rules: R25, staleness; R51, client-side caching.
 """
@@ -31,10 +31,10 @@ from twisted_kvs.simulation.world.redis_client import (
 from .clients import Clients
 
 INVALIDATION_S = 2 * CHECK_S + 1.0
-"""The promised bound, and a second for a page or reply that is on its way."""
+"""The promised bound, and a second for a feed page or reply that is on its way."""
 STAY_S, READS = 3.0, 8
-"""A client leaves after this time, once none of its values is outdated.  It reads an
-invalidated key again at once, but only so often."""
+"""A client leaves after this time, once none of its values is obsolete.  It reads an
+invalidated key again at once, but at most ``READS`` times in all."""
 
 
 @dataclass(slots=True, eq=False)
@@ -82,7 +82,7 @@ class CachingClients:
                 self._leave(cache)
 
     def finish(self) -> None:
-        """Wait until no cached value is outdated; then the clients leave."""
+        """Wait until no cached value is obsolete; then the clients leave."""
 
         def are_current() -> bool:
             return not any(map(self._obsolete_keys, self._caches))

@@ -282,7 +282,7 @@ class Clients:
 
     def finish(self) -> None:
         """
-        Wait for the answer of each client, at most ``WAIT_TIME_STEPS_MAX`` steps each.
+        Wait for the answer of each client, but not without a limit.
         """
         for session in self.sessions:
             self.until_answered(session)

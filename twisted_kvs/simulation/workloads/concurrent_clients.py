@@ -47,8 +47,8 @@ class ConcurrentClients:
         tick: Callable[[], int] | None = None,
     ) -> None:
         """
-        :param tick: stamps when each call is sent and answered; None: a new counter, so
-            these calls are not ordered against those of other clients.
+        :param tick: gives the time when each call is sent and answered; None: a new
+            counter, so these calls are not ordered against those of other clients.
         """
         self._testbed, self._redis_races = testbed, redis_races
         self._tick = tick or count().__next__
@@ -77,7 +77,7 @@ class ConcurrentClients:
         """
         Let time pass until all pipelines are answered; then disconnect the clients.
 
-        :param on_time_step: called after every step, before the clients send.
+        :param on_time_step: called after every time step, before the clients send.
         :param least_s: the clients stay at least this long.
         """
         cluster = self._testbed.cluster

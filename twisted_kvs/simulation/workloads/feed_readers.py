@@ -4,7 +4,7 @@ Readers of the change feed: they follow a node, leave, and resume at another (R2
 Each keeps a copy of the keys and its last checkpoint, and receives a page after every
 operation of a history.  It is away while its node is dead, suspended or not serving.
 
-Each time that a reader moves, another one with the same copy stays away.  At the end of
+Each time that a reader moves, a clone of it stays disconnected.  At the end of
 a history, all of them continue at every replica.
 
 After a split a reader goes on with the keys of its group, so it needs their graves.
@@ -50,8 +50,8 @@ class Reader:
     copy: dict[str, bytes | None] = field(default_factory=dict)
     checkpoint: Checkpoint | None = None
     groups: int = 1
-    """Those of the node where it last resumed; its checkpoint is not valid with
-    fewer."""
+    """The number of groups of the node where it last resumed; its checkpoint is not
+    valid with fewer."""
     node: Node | None = None
     """The node whose feed the reader follows; None while it is disconnected."""
     feed: Feed = field(default_factory=lambda: Feed(""))

@@ -2,7 +2,7 @@
 Redis clients whose long steps overlap with each other, and with short ones (R52).
 
 A long step is a transaction that uses a key, computes, and uses more keys.  Some also
-lock the *bait*, a key that an HTTP client writes meanwhile: their views then stay
+lock a key that an HTTP client writes meanwhile, so that their snapshots stay
 behind.  The replies must be those of some serial order.
 
 Beside them, a client writes a key of its own whenever the primary begins a commit.
@@ -43,7 +43,7 @@ from .queue_clients import Script, ScriptedClients
 
 _HTTP_KEY, _COMMIT_KEY = "bait", "beside"
 _WRITES = 5
-"""The writes beside a race: one to cause a commit, and then one in each."""
+"""The writes beside a race: one to cause a commit, and then one in each commit."""
 _LARGE_KEYS, _LARGE_BYTES = 5, 6000
 """What a large step writes besides: enough for a stage, if a knob is turned."""
 _BYTES_PER_S = 2000
@@ -78,7 +78,7 @@ class OverlappingSteps(ScriptedClients):
 
     @operation
     def overlap_large_step(self, draw: int) -> None:
-        """The same, beside a step whose writes take long to copy over slow links."""
+        """Like ``overlap_steps``, beside a step whose writes are slow to replicate."""
         self._begin(draw)
         self._cluster.network.faults.bytes_per_s = _BYTES_PER_S
         commands = [("EVAL", LUA["slow"], "0", "0"), *self._draw([_SWAP], 1)]
@@ -138,7 +138,7 @@ class OverlappingSteps(ScriptedClients):
 
     def _check_snapshot(self, snapshot: StepSnapshot) -> None:
         """Check that a step would see no later write, whichever key it read next."""
-        # A view that moves on is up to date only during a slice.
+        # A snapshot that moves on is up to date only during a slice.
         if not snapshot.is_void and (snapshot.is_behind or not snapshot.locks):
             for key in *self._keys, _COMMIT_KEY:
                 for one in snapshot.siblings(key):

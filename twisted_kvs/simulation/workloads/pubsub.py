@@ -139,7 +139,7 @@ class PubSubClients:
         return [*(RaceCall((words,)) for words in before), call]
 
     def _listen(self) -> None:
-        """Receive this step's messages, and read the keys that they announce."""
+        """Receive this time step's messages, and read the keys that they announce."""
         for one in self._subscriptions.values():
             for reply in one.redis.received():
                 if not isinstance(reply, list) or not reply[0].endswith(b"message"):

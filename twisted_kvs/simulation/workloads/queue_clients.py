@@ -132,7 +132,9 @@ class ScriptedClients:
             client.due_at = client.due_at if client.call else 0.0
 
     def on_time_step(self) -> None:
-        """Let all clients take replies and send calls; call this after every step."""
+        """
+        Let all clients take replies and send calls; call this after every time step.
+        """
         now = self._cluster.clock.seconds()
         for client in tuple(self._clients):
             self._receive(client)

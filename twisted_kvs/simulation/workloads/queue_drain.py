@@ -30,7 +30,7 @@ _LISTS = QUEUE, LINE, MOVED
 
 
 class QueueDrain:
-    """The last steps of a history with job queues (R42 to R44, R50)."""
+    """The last operations of a history with job queues (R42 to R44, R50)."""
 
     def __init__(
         self, testbed: Testbed, workers: QueueClients, streams: StreamClients
@@ -103,7 +103,8 @@ class QueueDrain:
 
     def _stored_key(self, kinds: str, *, seals: bool) -> str | None:
         """
-        Describe an internal key of a queue that a replica stores; None if none does.
+        Describe an internal key of a queue that a replica stores; None if there is
+        none.
 
         :param kinds: the first characters of the keys: ``ROWS``, ``RECEIPTS`` or both.
         :param seals: whether the seal of such a key counts, too.

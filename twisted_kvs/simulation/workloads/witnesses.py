@@ -1,9 +1,9 @@
 """
 Redis clients that depend on writes which were answered before their commit (R55).
 
-A *witness* at each node writes a new key, and reads those of all witnesses.
-While its connection is open, it must find each key that it has seen before any disk had
-it.  That ends when its node has settled the write, which is then like any other.
+The operation ``witness`` starts a client at each node, which writes a new key and reads
+the keys of all these clients.  A client may see a key before any disk has it.  It must
+then keep finding the key while its connection is open and the write is unsettled.
 
 Rule: R55, early answers.
 """
@@ -22,15 +22,15 @@ from twisted_kvs.simulation.world.cluster import Process
 from .queue_clients import Script, ScriptedClients, call_of
 
 _PAUSES_S = (0, 0, 0.003, 0.02, 0.1, 0.5)
-"""Before each read of a witness."""
+"""The pause before each read."""
 
 
 class Witnesses(ScriptedClients):
-    """The witnesses, and the checks of what they read."""
+    """These clients, and the checks of what they read."""
 
     @operation
     def witness(self, draw: int) -> None:
-        """A witness begins at each node, and stays for the next operations."""
+        """A client begins at each node, and stays for the next operations."""
         rng, names = Random(draw), self._testbed.names
         keys = [f"w{next(self._jobs)}" for _ in names]
         for node, key in enumerate(keys):

@@ -67,7 +67,7 @@ class ProcessClock(SimulatedClock):
     """A clock whose timers fire only in ``run_due``, so that it can be suspended."""
 
     behind_s = 0.0
-    """How long it has stood still while its virtual machine was paused."""
+    """How long the clock has stood still while its virtual machine was paused."""
     worked_s = 0.0
     """The CPU time that the process has used."""
     _busy_until = -math.inf

@@ -145,7 +145,7 @@ class SimulatedCluster:
         self.latest_us: dict[Name, int] = {}
         """The latest time that the wall clock of each node has shown."""
         self.k_given: dict[Name, int] = {}
-        """The K of each node that is started with another one than the cluster."""
+        """The K of each node that is started with another K than the cluster's."""
         self.speaks: dict[Name, int] = {}
         """The protocol version of each node that is started with an older release."""
         self.seeds: dict[Name, tuple[Name, ...]] = {}
@@ -156,8 +156,8 @@ class SimulatedCluster:
         """The site (``KVS_SITE``) of each node that is started with one."""
         self.placement = Placement(seed)
         self.deaths: list[Exception] = []
-        """Fatal errors and failed checks; the first one is raised by the step in which
-        it came."""
+        """Fatal errors and failed checks; the first one is raised by the time step
+        in which it came."""
         self.after_step: Callable[[], None] = lambda: None
         self.committing: Callable[[Name, Commit], None] = lambda name, commit: None
         """Called when a node begins a commit."""
@@ -410,7 +410,7 @@ class SimulatedCluster:
         """
         Let time pass; nodes gossip at their intervals.
 
-        :param until: checked after every step; ends the wait early.
+        :param until: checked after every time step; ends the wait early.
         :returns: whether ``until`` has ended it.
         :raises Died: if a node failed fatally.
         """
@@ -476,7 +476,7 @@ class SimulatedCluster:
         while not results:
             if (waited_s := self.clock.seconds() - began) > limit_s:
                 raise Died(f"an operation did not end within {limit_s} s")
-            # A long wait, as for a drain, skips the steps in which nothing is due.
+            # A long wait, as for a drain, skips the time steps in which nothing is due.
             left_s = limit_s - waited_s if waited_s > 1 else 0
             self.advance(left_s + STEP_S, until=lambda: bool(results))
         result = results[0]

@@ -36,7 +36,7 @@ def still_kept(
     cluster: SimulatedCluster, keys: Iterable[str], *, deletes: bool = True
 ) -> str | None:
     """
-    Describe a tombstone or past that a replica has not compacted; None if none.
+    Describe a tombstone or past that a replica has not compacted, or return None.
 
     :param deletes: False: look only for pasts.
     """
