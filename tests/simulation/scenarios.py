@@ -51,10 +51,10 @@ def send_only_vectors(sim: Simulation, node: int, key: int) -> None:
     sim.clients.put(1, node, key)
     sim.clients.until_answered(sim.clients.sessions[1])
     sim.scenarios.delete(at, key)
-    direction = (name, sim.testbed.at(at))
-    sim.cluster.network.faults.cuts.discard(direction)
-    _until_said(sim, direction, "HelloAnswer")
-    sim.injector.block(*direction, "one way")
+    pair = (name, sim.testbed.at(at))
+    sim.cluster.network.faults.cuts.discard(pair)
+    _until_said(sim, pair, "HelloAnswer")
+    sim.injector.block(*pair, "one way")
     sim.cluster.advance(_forgets_s(sim))
     sim.injector.heal()
 
@@ -429,13 +429,13 @@ def _proxy(sim: Simulation, node: int) -> int | None:
     return sim.names.index(proxies[node % len(proxies)]) if proxies else None
 
 
-def _until_said(sim: Simulation, direction: tuple[Name, Name], *kinds: str) -> None:
+def _until_said(sim: Simulation, pair: tuple[Name, Name], *kinds: str) -> None:
     """
-    Wait up to ``STRIKE_WAIT_S`` for a peer message of a given type on ``direction``.
+    Wait up to ``STRIKE_WAIT_S`` for a peer message of a given type on ``pair``.
     """
     last_sent = sim.cluster.network.last_sent
-    last_sent.pop(direction, None)
-    sim.cluster.advance(STRIKE_WAIT_S, until=lambda: last_sent.get(direction) in kinds)
+    last_sent.pop(pair, None)
+    sim.cluster.advance(STRIKE_WAIT_S, until=lambda: last_sent.get(pair) in kinds)
 
 
 def _carry(sim: Simulation, node: int, other: int) -> None:

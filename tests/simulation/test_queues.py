@@ -88,7 +88,7 @@ class DuplicateTests(SynchronousTestCase):
             if tenth <= 200:
                 timeline.record(cause, Name(node))
             if tenth == 10 * cut_at:
-                timeline.record(Cause.DISCONNECTED)
+                timeline.record(Cause.BLOCKED)
             faults.on_time_step()
         calls = [
             QueueCall(act, QUEUE, [[b""]], node=at, ended=end, answered=True, jobs=[1])

@@ -23,10 +23,10 @@ class ConsumerGroupChecks(QueueChecks):
 
     def check(self) -> None:
         *_, pending, listed, removal = self._calls
-        for call in self._calls_with(Act.PUSH, Act.POP, Act.CLAIM, Act.ACK):
+        for call in self._of(Act.PUSH, Act.POP, Act.CLAIM, Act.ACK):
             if not call.error.startswith("NOGROUP"):
                 self._check_no_error(call)
-        removals = [one for one in self._calls_with(Act.CLEAR) if one is not removal]
+        removals = [one for one in self._of(Act.CLEAR) if one is not removal]
         if listed.key in self._evicted_at or any(
             one.commands[0][0] == b"DEL" for one in removals
         ):
@@ -35,7 +35,7 @@ class ConsumerGroupChecks(QueueChecks):
         if not removals:
             self._check_deliveries(ids_in(listed), set(ids_in(pending)))
 
-    def _demand_of_entry(
+    def _expect(
         self,
         part: str,
         holds: object,
@@ -48,54 +48,43 @@ class ConsumerGroupChecks(QueueChecks):
 
     def _check_ids(self, listed: QueueCall) -> None:
         """Check that the stream has each acknowledged entry, under an id of its own."""
-        added = Counter(
-            [one for call in self._calls_with(Act.PUSH) for one in ids_in(call)]
-        )
+        added = Counter([one for call in self._of(Act.PUSH) for one in ids_in(call)])
         stored = Counter(ids_in(listed))
         for entry in added | stored:
-            self._demand_of_entry("none skipped", stored[entry], entry, "is lost")
+            self._expect("none skipped", stored[entry], entry, "is lost")
             is_unique = max(added[entry], stored[entry]) == 1
-            self._demand_of_entry("ids", is_unique, entry, "is the id of two entries")
+            self._expect("ids", is_unique, entry, "is the id of two entries")
 
     def _check_deliveries(self, entries: list[str], pending: set[str]) -> None:
         no_group = self._log.journal.loss(self._calls[-1].key, "CREATE")
         for entry in entries:
             reads, claims, acks = (
-                [call for call in self._calls_with(act) if entry in ids_in(call)]
+                [call for call in self._of(act) if entry in ids_in(call)]
                 for act in (Act.POP, Act.CLAIM, Act.ACK)
             )
             # An entry whose reply was lost is only pending.
             is_given = reads or claims or entry in pending
-            self._demand_of_entry(
+            self._expect(
                 "none skipped", is_given, entry, "was never delivered", no_group
             )
             if not acks:
                 what = "is neither acknowledged nor pending"
-                self._demand_of_entry(
-                    "pending", entry in pending, entry, what, no_group
-                )
+                self._expect("pending", entry in pending, entry, what, no_group)
             if reads:
-                excuse = self._excuse_for_redelivery(
-                    min(reads, key=lambda one: one.ended)
-                )
+                excuse = self._why_redelivered(min(reads, key=lambda one: one.ended))
                 what = "was delivered twice"
-                self._demand_of_entry("once", len(reads) == 1, entry, what, excuse)
+                self._expect("once", len(reads) == 1, entry, what, excuse)
                 if any(map(_has_acked_all, acks)) and not (
-                    claims or self._has_unseen_claim()
+                    claims or self._has_lost_claim()
                 ):
                     what = "was acknowledged, and is pending"
-                    self._demand_of_entry(
-                        "once", entry not in pending, entry, what, excuse
-                    )
+                    self._expect("once", entry not in pending, entry, what, excuse)
 
-    def _has_unseen_claim(self) -> bool:
+    def _has_lost_claim(self) -> bool:
         """Return whether a claim may have taken entries that no reply shows."""
-        return any(
-            not c.answered or self._excuse_for_repeat(c)
-            for c in self._calls_with(Act.CLAIM)
-        )
+        return any(not c.answered or self._why_repeated(c) for c in self._of(Act.CLAIM))
 
-    def _excuse_for_redelivery(self, read: QueueCall) -> Cause | None:
+    def _why_redelivered(self, read: QueueCall) -> Cause | None:
         """
         Return a fault that may have kept a delivery from a later primary, or has killed
         the consumer's node before it could confirm the reply.
@@ -105,7 +94,7 @@ class ConsumerGroupChecks(QueueChecks):
         nodes = {read.node, *later}
         until = self._stored_by(read.ended, nodes)
         killed = self._faults.find((Cause.KILL,), read.ended, until, read.node)
-        splits = self._faults_hiding_pop(read.sent, read.ended, nodes, later)
+        splits = self._why_unseen(read.sent, read.ended, nodes, later)
         return next(filter(None, splits), killed)
 
 

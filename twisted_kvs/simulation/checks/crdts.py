@@ -144,7 +144,7 @@ class CrdtChecks:
         model.added |= self._revived(known, siblings)[1] & bounds.may
         model.unsure |= (model.added & bounds.may) - bounds.must
         lacked, paging = (
-            self._in_missing_pages(known, siblings),
+            self._in_lacked_pages(known, siblings),
             paging_of(visible(siblings)),
         )
         # A command cannot replace what is in a page that its node lacks.
@@ -202,7 +202,7 @@ class CrdtChecks:
         shown = visible(siblings, wall_us=applied.wall_us)
         before = numbers_of(self._pages.whole(shown, read))
         # The key exists, although the node may see none of its items.
-        is_open = not before and self._in_missing_pages(self._known(key, vv), siblings)
+        is_open = not before and self._in_lacked_pages(self._known(key, vv), siblings)
         if self._verdicts.judges(
             "merging: replies", Event.PARTITION if is_open else None
         ):
@@ -382,10 +382,7 @@ class CrdtChecks:
         for event, (lost, back) in (
             (Event.CLOCK_ERROR, self._outranked(known)),
             (Event.CLOCK_ERROR, self._too_late(known, [*known, *missing])),
-            (
-                Event.PARTITION,
-                (self._expired_effects(siblings), self._undone(known, siblings)),
-            ),
+            (Event.PARTITION, (self._expired(siblings), self._undone(known, siblings))),
         ):
             unsure |= self._excuse(lost | back, event)
             removed -= back
@@ -428,7 +425,7 @@ class CrdtChecks:
                     gone, added = gone | one.removed | one.unsure, added | one.added
         return gone, added
 
-    def _in_missing_pages(
+    def _in_lacked_pages(
         self, known: Sequence[ModelVersion], siblings: Sequence[Version | Write]
     ) -> set[Effect]:
         """
@@ -442,7 +439,7 @@ class CrdtChecks:
         lacked = {effect for effect in effects if is_in_pages(effect.item, addresses)}
         return self._excuse(lacked, Event.PARTITION)
 
-    def _expired_effects(self, siblings: Sequence[Version | Write]) -> set[Effect]:
+    def _expired(self, siblings: Sequence[Version | Write]) -> set[Effect]:
         """Return the effects of each sibling that had expired when another was made."""
         models = [self._model_of(one.dot) for one in siblings]
         return {
@@ -556,7 +553,7 @@ class CrdtChecks:
             return
         self._judged.add(seen)
         shown, bounds = visible(siblings), self.bounds(known, siblings)
-        lacked = self._in_missing_pages(known, siblings)
+        lacked = self._in_lacked_pages(known, siblings)
         bounds = Bounds(bounds.must - lacked, bounds.may | lacked)
         self._events["head without its pages"] += bool(lacked)
         # The bounds hold also if they leave some effects open.

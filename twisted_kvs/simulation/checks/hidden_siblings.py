@@ -16,7 +16,7 @@ from twisted_kvs.core.causality import Dot
 from twisted_kvs.core.versions import Version
 from twisted_kvs.simulation.model.oracle import Oracle, after, covered
 
-from .sessions import PendingRequest
+from .sessions import OpenRequest
 
 
 def is_hidden(oracle: Oracle, version: Version) -> bool:
@@ -32,7 +32,7 @@ def is_hidden(oracle: Oracle, version: Version) -> bool:
 
 
 def check_hidden(
-    oracle: Oracle, request: PendingRequest, winners: Sequence[Dot]
+    oracle: Oracle, request: OpenRequest, winners: Sequence[Dot]
 ) -> list[Dot]:
     """Check the hidden versions of a bulk load, and return their dots."""
     made: list[Dot] = []

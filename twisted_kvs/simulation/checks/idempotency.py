@@ -47,7 +47,7 @@ class IdempotencyChecks:
         self._events, self._verdicts = facts.events, facts.verdicts
         self._ids: dict[bytes, str] = {}
         """The id of each value's request; empty if the client gave none."""
-        self._retried_without_id: set[bytes] = set()
+        self._repeatable: set[bytes] = set()
         """The values that were retried without an id, and so may be written twice."""
         self._first: dict[str | bytes, _Execution] = {}
         """The first execution, by request id and by written value."""
@@ -69,7 +69,7 @@ class IdempotencyChecks:
             if write.value is None:
                 continue
             if write.value in self._ids and not request_id:
-                self._retried_without_id.add(write.value)
+                self._repeatable.add(write.value)
             self._ids[write.value] = request_id
 
     def sent_command(self, words: Sequence[str]) -> None:
@@ -103,11 +103,7 @@ class IdempotencyChecks:
         heard = meet(self.known(process), replica.applied_vv)
         for version in versions:
             value = version.value
-            if (
-                value is None
-                or value not in self._ids
-                or value in self._retried_without_id
-            ):
+            if value is None or value not in self._ids or value in self._repeatable:
                 continue
             execution = _Execution(version.dot, now)
             first = self._first.setdefault(value, execution)
@@ -191,9 +187,9 @@ class IdempotencyChecks:
             return
         # A second copy of the message may have found a value that came later.
         packed = msgspec.msgpack.encode(request_id)
-        duplicated_requests = any(
-            packed in message for message in self._cluster.network.duplicated_requests
+        duplicates = any(
+            packed in message for message in self._cluster.network.duplicates
         )
         assert not self._judges(
-            not duplicated_requests and self._all_remember(request_id, first)
+            not duplicates and self._all_remember(request_id, first)
         ), f"{request_id} is answered with 404, and has deleted something: {first.dot}"

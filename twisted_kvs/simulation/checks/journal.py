@@ -142,7 +142,7 @@ class JournalChecks:
                 what = f"{name} has only {vv}, and has promised {answers[-1].vv}"
                 self._demand("kept", leq(answers[-1].vv, vv), what)
                 if process.disk.full:
-                    self._timeline.record(Cause.FULL_BEFORE_COMMIT, name)
+                    self._timeline.record(Cause.FULL_PENDING, name)
                 age_s = process.clock.seconds() - answers[0].at
                 if age_s > self.window_s + COMMITS_S and not self._timeline.find(
                     LATE_COMMIT, since=answers[0].at - SETTLED_S, node=name

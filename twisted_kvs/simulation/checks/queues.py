@@ -38,7 +38,7 @@ QUEUED_S, QUEUED_TRIPS = 0.1, 3
 SERVED_S, SERVED_TRIPS = 0.3, 5
 """The time and round trips in which a blocking pop must be answered, once an element
 is there or its timeout has passed."""
-_REPEATS = (*NO_ANSWER, *TWO_WINNERS, Cause.FULL_BEFORE_COMMIT, Cause.DUPLICATE)
+_REPEATS = (*NO_ANSWER, *TWO_WINNERS, Cause.FULL_PENDING, Cause.DUPLICATE)
 _UNDOES = (*NO_WAITING_ORDER, *DELAYS, *HANDOVER, *_REPEATS)
 _REFUSES = (*TWO_WINNERS, Cause.KILL, Cause.FULL_DISK, Cause.NEW_REPLICAS)
 _ABSENT = Cause.DOWN, Cause.REMOVED
@@ -68,18 +68,12 @@ class QueueChecks:
         self._confirmed_s = CONFIRMED_S + SERVED_TRIPS * round_trip_s
         self._confirmed_s += log.journal.window_s
         self._handover_s = REQUEUED_S + 2 * SERVED_TRIPS * round_trip_s
-        self._pushes = {
-            n: call for call in self._calls_with(Act.PUSH) for n in call.jobs
-        }
+        self._pushes = {n: call for call in self._of(Act.PUSH) for n in call.jobs}
         self._pops: dict[int, list[QueueCall]] = {}
         """The calls that have popped each element, in the order of their replies."""
         busy = {n for c in calls if c.commands[0][0] == b"BLMOVE" for n in c.jobs}
-        busy -= {
-            c.jobs[0] for c in self._calls_with(Act.FINISH) if self._has_removed(c)
-        }
-        for call in sorted(
-            self._calls_with(Act.POP, Act.TAKE), key=lambda one: one.ended
-        ):
+        busy -= {c.jobs[0] for c in self._of(Act.FINISH) if self._has_removed(c)}
+        for call in sorted(self._of(Act.POP, Act.TAKE), key=lambda one: one.ended):
             for number in call.jobs:
                 # A moved element rightly stays until its client has removed it.  An
                 # element that no client knows of is lost.
@@ -100,10 +94,10 @@ class QueueChecks:
         for call in blocking:
             self._check_not_stuck(call)
             self._check_timeout(call)
-        for call in self._calls_with(Act.PUSH, Act.POP, Act.TAKE):
+        for call in self._of(Act.PUSH, Act.POP, Act.TAKE):
             self._check_no_error(call)
 
-    def _calls_with(self, *acts: Act) -> list[QueueCall]:
+    def _of(self, *acts: Act) -> list[QueueCall]:
         return [call for call in self._calls if call.act in acts]
 
     def _demand(
@@ -127,18 +121,16 @@ class QueueChecks:
         unordered = self._find([call], NO_ORDER, call.sent - SETTLED_S, call.ended)
         return call.answered and not (call.missed and unordered)
 
-    def _excuse_for_repeat(self, call: QueueCall) -> Cause | None:
+    def _why_repeated(self, call: QueueCall) -> Cause | None:
         """Return a fault that may have made a call run twice, or late."""
         return self._find([call], _REPEATS, call.sent - SETTLED_S, call.ended)
 
-    def _excuse_for_delay(
-        self, start: float, end: float, *calls: QueueCall
-    ) -> Cause | None:
+    def _why_delayed(self, start: float, end: float, *calls: QueueCall) -> Cause | None:
         """Return a fault that may have delayed blocked clients, or reordered them."""
         delay = self._find(calls, DELAYS, start - self._handover_s, end)
-        return self._excuse_for_requeue(start, end, *calls) or delay
+        return self._why_requeued(start, end, *calls) or delay
 
-    def _excuse_for_requeue(
+    def _why_requeued(
         self, start: float, end: float, *calls: QueueCall
     ) -> Cause | None:
         """
@@ -153,8 +145,8 @@ class QueueChecks:
     def _check_kept(self) -> None:
         """Check that each acknowledged element was popped, deleted or evicted."""
         cleared = dict(self._evicted_at)
-        for call in self._calls_with(Act.CLEAR, Act.TAKE):
-            unsure = not call.answered or self._excuse_for_repeat(call)
+        for call in self._of(Act.CLEAR, Act.TAKE):
+            unsure = not call.answered or self._why_repeated(call)
             if unsure or call.act is Act.CLEAR:
                 until = call.ended + (SETTLED_S if unsure else 0)
                 cleared[call.key] = max(until, cleared.get(call.key, 0))
@@ -182,9 +174,9 @@ class QueueChecks:
             is_refused = push.error and not push.error.startswith("UNKNOWN")
             holds = len(pops) == 1 and not is_refused
             details = f"element {number} was handed out too often", push, *pops
-            self._demand("once", holds, self._excuse_for_second_pop(number), *details)
+            self._demand("once", holds, self._why_doubled(number), *details)
 
-    def _excuse_for_second_pop(self, number: int) -> Cause | None:
+    def _why_doubled(self, number: int) -> Cause | None:
         """Return an excuse for an element that was popped twice."""
         return next(filter(None, self._faults_of(number)), None)
 
@@ -192,21 +184,19 @@ class QueueChecks:
         find, pops = self._faults.find, self._pops.get(number, [])
         yield self._log.loss(number)
         if self._log.pushed[number] > 1:
-            yield self._excuse_for_repeat(self._pushes[number])
+            yield self._why_repeated(self._pushes[number])
         primaries = self._log.primaries.get(number, [])
         nodes = {*primaries, *[pop.node for pop in pops[:1]]}
         for pop in pops[:1]:
-            yield from self._faults_hiding_pop(
-                pop.sent, pop.ended, nodes, primaries[1:]
-            )
+            yield from self._why_unseen(pop.sent, pop.ended, nodes, primaries[1:])
             until = self._stored_by(pop.ended, nodes)
             yield find((Cause.KILL,), pop.ended, until, pop.node)
         # Both sides of a partition may undo a pop that no client has got.
         for at in self._log.put_back.get(number, ()):
             if not pops or at < pops[0].ended:
-                yield from self._faults_hiding_pop(at, at, nodes, primaries[1:])
+                yield from self._why_unseen(at, at, nodes, primaries[1:])
 
-    def _faults_hiding_pop(
+    def _why_unseen(
         self, sent: float, at: float, nodes: set[Name | None], later: list[Name]
     ) -> Iterator[Cause | None]:
         """
@@ -222,9 +212,7 @@ class QueueChecks:
         named = list(filter(None, nodes))
         yield faults.find_for(named, TWO_WINNERS, at - SETTLED_S, until)
         # The pop was answered early, and then its commit failed.
-        yield from (
-            faults.find([Cause.FULL_BEFORE_COMMIT], sent, until, n) for n in named
-        )
+        yield from (faults.find([Cause.FULL_PENDING], sent, until, n) for n in named)
         for node in later:
             since, until = at, self._stored_by(at, nodes)
             while (back := faults.end_of(_ABSENT, since, until, node)) > since:
@@ -247,7 +235,7 @@ class QueueChecks:
 
     def _check_put_back(self) -> None:
         """Check that an element is put back only if a pop got no reply."""
-        unanswered = [call for call in self._calls_with(Act.POP) if not call.answered]
+        unanswered = [call for call in self._of(Act.POP) if not call.answered]
         for number, (at, *_) in self._log.put_back.items():
             push = self._pushes[number]
             holds = any(
@@ -256,7 +244,7 @@ class QueueChecks:
                 and push.sent < one.ended + self._served_s
                 for one in unanswered
             )
-            pops = [one for one in self._calls_with(Act.POP) if one.key == push.key]
+            pops = [one for one in self._of(Act.POP) if one.key == push.key]
             excuse = self._find([push, *pops], _UNDOES, push.sent - SETTLED_S, at)
             details = f"element {number} was put back at {at:.3f} s", push
             self._demand("order", holds, excuse, *details)
@@ -272,26 +260,24 @@ class QueueChecks:
 
     def _check_listed_order(self) -> None:
         """Check that each reply lists the elements of one producer in its order."""
-        for call in self._calls_with(Act.READ, Act.POP, Act.TAKE):
+        for call in self._of(Act.READ, Act.POP, Act.TAKE):
             listed = call.jobs if call.left else call.jobs[::-1]
             for jobs in self._by_producer(listed if call.key != MOVED else ()):
                 for one, other in pairwise(jobs):
                     first, last = (self._pushes[n] for n in sorted((one, other)))
-                    excuse = self._excuse_for_position(
-                        first
-                    ) or self._excuse_for_position(last)
+                    excuse = self._why_misplaced(first) or self._why_misplaced(last)
                     holds = one > other if last.left else one < other
                     details = f"element {one} is left of {other}", first, last, call
                     self._demand("order", holds, excuse, *details)
 
-    def _excuse_for_position(self, push: QueueCall) -> Cause | None:
+    def _why_misplaced(self, push: QueueCall) -> Cause | None:
         """
         Return a fault that may have repeated or delayed a push.  It counts only if the
         push did run twice, or a wall clock was wrong.
         """
         has_skew = self._faults.find((Cause.WRONG_CLOCK,), 0, push.ended)
         ran_again = self._log.pushed[push.jobs[0]] > 1
-        return self._excuse_for_repeat(push) if has_skew or ran_again else None
+        return self._why_repeated(push) if has_skew or ran_again else None
 
     def _check_popped_order(self) -> None:
         """Check that no element is popped before its producer's previous one."""
@@ -302,7 +288,7 @@ class QueueChecks:
                 if late.left != last.left:
                     since = first.sent - SETTLED_S
                     excuse = self._find([first, last], NO_ORDER, since, last.ended)
-                    excuse = excuse or self._excuse_for_second_pop(one)
+                    excuse = excuse or self._why_doubled(one)
                     details = (
                         f"element {other} overtook {one}",
                         first,
@@ -319,7 +305,7 @@ class QueueChecks:
             is_behind = queued[one] < other.sent < one.ended
             if is_behind and one.key == other.key and other.jobs:
                 until = self._done_by(other.ended, self._served_s)
-                excuse = self._excuse_for_requeue(other.ended, until, one)
+                excuse = self._why_requeued(other.ended, until, one)
                 details = "a blocked client was overtaken", one, other
                 self._demand("waiting", one.ended <= until, excuse, *details)
 
@@ -332,7 +318,7 @@ class QueueChecks:
 
     def _check_not_stuck(self, call: QueueCall) -> None:
         """Check that a client did not stay blocked while its list had an element."""
-        excuse = self._excuse_for_delay(call.ended, call.ended, call)
+        excuse = self._why_delayed(call.ended, call.ended, call)
         self._verdicts.judges("queues: waiting", excuse)
         for number, (pop, *_) in self._pops.items():
             push = self._pushes[number]
@@ -346,7 +332,7 @@ class QueueChecks:
             end = min(call.ended, pop.ended)
             since = end - self._served_s
             waited = push.answered and push.key == call.key and start < since
-            if waited and not self._excuse_for_delay(since, end, call, push, pop):
+            if waited and not self._why_delayed(since, end, call, push, pop):
                 details = f"a client waited beside element {number}", call, push, pop
                 self._demand("waiting", False, None, *details)
 
@@ -357,7 +343,7 @@ class QueueChecks:
             raise Violation("queues", f"waiting: the timeout came early: {call}")
         if call.ended >= due:
             holds = call.ended < due + 2 * self._served_s
-            excuse = self._excuse_for_delay(due, call.ended, call)
+            excuse = self._why_delayed(due, call.ended, call)
             self._demand("waiting", holds, excuse, "the timeout came late", call)
 
     def _check_no_error(self, call: QueueCall) -> None:

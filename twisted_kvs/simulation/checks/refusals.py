@@ -107,9 +107,7 @@ class RefusalChecks:
         allowed = self._allowed(node, sent, needs)
         if isinstance(result, RefusedCommand) and "cannot be committed" in str(result):
             # It needs early writes on disk, and their primary may be any node (R55).
-            full = self._timeline.find(
-                (Cause.FULL_BEFORE_COMMIT,), since=sent - DISK_RETRY_S
-            )
+            full = self._timeline.find((Cause.FULL_PENDING,), since=sent - DISK_RETRY_S)
             allowed[ErrorKind.FULL] = allowed[ErrorKind.FULL] or full
         if isinstance(result, Overloaded) and not allowed[ErrorKind.TRY_AGAIN]:
             # Only over HTTP: a Redis client waits for a busy node.
@@ -149,7 +147,7 @@ class RefusalChecks:
             paused = find((Cause.PAUSE,), since=sent, node=node)
             again = again or find((Cause.STALL,), since=sent, node=node)
             # A write that is in the journal outlasts its failed commit (R55).
-            unknown = slow or paused or find((Cause.FULL_BEFORE_COMMIT,), since=sent)
+            unknown = slow or paused or find((Cause.FULL_PENDING,), since=sent)
         if Requires.ANSWER in needs:
             unknown = unknown or find(NO_ANSWER, since=sent - SILENT_S)
         if Requires.REPLICA in needs:

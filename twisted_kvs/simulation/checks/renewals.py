@@ -116,20 +116,18 @@ class RenewalChecks:
         """
         oracle = self._oracle
         writes = oracle.by_key.get(write.key, [])
-        at_node = [one for one in writes if covered(one, vv)]
-        renewal, is_first = write, not any(is_same_value(one, write) for one in at_node)
-        if is_first and any(_must_outrank(write, one) for one in at_node):
+        known = [one for one in writes if covered(one, vv)]
+        renewal, is_first = write, not any(is_same_value(one, write) for one in known)
+        if is_first and any(_must_outrank(write, one) for one in known):
             self.raised.add(write.dot)
             renewal = replace(write, ts=write.ts - 1)
-        same_value = [one for one in at_node if is_same_value(one, renewal)]
+        copies = [one for one in known if is_same_value(one, renewal)]
         # A write that is sent again may get the same microsecond.
         is_new = abs(now_us - write.ts) <= STEP_S * 1e6
-        is_same = all(one.expires == write.expires for one in same_value)
-        if same_value and is_new and is_same:
+        is_same = all(one.expires == write.expires for one in copies)
+        if copies and is_new and is_same:
             self.unchanged.add(write.dot)
-        if not same_value or (
-            is_new and (is_same or _is_replaced(same_value, at_node))
-        ):
+        if not copies or (is_new and (is_same or _is_replaced(copies, known))):
             self._demand_no_renewal(write, writes)
             return
         oracle.renewals.add(write.dot)
@@ -138,7 +136,7 @@ class RenewalChecks:
             assert covered(one, vv) or not covered(one, write.past), (
                 f"the renewal {write} replaces {one}, which its node lacks"
             )
-        pasts = [joined(write.past, oracle.upto([one.dot])) for one in same_value]
+        pasts = [joined(write.past, oracle.upto([one.dot])) for one in copies]
         shown = [oracle.winner(write.key, past) for past in pasts]
         assert any(one and is_same_value(one, renewal) for one in shown), (
             f"the renewal {write} replaces {shown[-1] or 'a delete'}"
@@ -176,13 +174,13 @@ class RenewalChecks:
                     assert write.ts <= shown.ts, f"{shown} has undone {write}"
 
 
-def _is_replaced(same_value: Sequence[Write], at_node: Sequence[Write]) -> bool:
+def _is_replaced(copies: Sequence[Write], known: Sequence[Write]) -> bool:
     """
-    Return whether one of a node's writes replaces all of ``same_value``.
+    Return whether one of a node's writes replaces all of ``copies``.
     """
     return any(
-        one not in same_value and all(covered(old, one.past) for old in same_value)
-        for one in at_node
+        one not in copies and all(covered(old, one.past) for old in copies)
+        for one in known
     )
 
 

@@ -52,7 +52,7 @@ class Session:
     """All writes that the client has made or read, with their pasts."""
     etags: dict[str, str] = field(default_factory=dict)
     """The ETag of each key as it was last read."""
-    asking: PendingRequest | None = None
+    asking: OpenRequest | None = None
     repeatable: tuple[Operation, tuple[RequestedWrite, ...], RequestOptions] | None = (
         None
     )
@@ -60,7 +60,7 @@ class Session:
 
 
 @dataclass(slots=True, eq=False)
-class PendingRequest:
+class OpenRequest:
     """An HTTP request that awaits its answer."""
 
     session: Session
@@ -111,7 +111,7 @@ class ReadChecks:
         self.acknowledged: dict[Dot, float] = {}
         """When each write was acknowledged, to check how stale later reads are."""
 
-    def check(self, request: PendingRequest, answer: Answer, *, stale: bool) -> None:
+    def check(self, request: OpenRequest, answer: Answer, *, stale: bool) -> None:
         """Check an answer, and add what it shows to what the client knows."""
         session = request.session
         found = self._fields_by_key(request, answer)
@@ -131,17 +131,13 @@ class ReadChecks:
                 )
         if self._answers_itself(request):
             self._check_siblings(request, found)
-        unambiguous = {
-            key: dots for key, dots in shown.items() if self._is_one_write(dots)
-        }
+        unique = {key: dots for key, dots in shown.items() if self._is_one_write(dots)}
         if request.options.max_staleness_s is not None:
             late_s = float(dict(answer.headers)["KVS-Staleness"])
-            self._check_recent(request, unambiguous, late_s)
+            self._check_recent(request, unique, late_s)
         for key in found:
             twice = (
-                Event.REPEATED_REQUEST
-                if key in shown and key not in unambiguous
-                else None
+                Event.REPEATED_REQUEST if key in shown and key not in unique else None
             )
             self._verdicts.judges("sessions", request.may_be_stale if stale else twice)
         if stale:
@@ -149,11 +145,9 @@ class ReadChecks:
         if request.operation is Operation.DELETE:
             self._check_nothing_left(request)
         # All keys of a list are shown at one moment.
-        knows = joined(
-            session.knows, *joins, *map(self._common_past, unambiguous.values())
-        )
+        knows = joined(session.knows, *joins, *map(self._common_past, unique.values()))
         with checking("sessions"):
-            for key, dots in unambiguous.items():
+            for key, dots in unique.items():
                 self._demand_one(key, knows, dots)
         session.knows = knows
 
@@ -174,11 +168,11 @@ class ReadChecks:
                 return
         self._oracle.demand_shown(key, knows, dots[-1] if dots else None)
 
-    def _answers_itself(self, request: PendingRequest) -> bool:
+    def _answers_itself(self, request: OpenRequest) -> bool:
         """Return whether the asked node has answered a read without forwarding it."""
         return request.forwards == self._cluster.network.forwards[request.node.me]
 
-    def _check_nothing_left(self, request: PendingRequest) -> None:
+    def _check_nothing_left(self, request: OpenRequest) -> None:
         """Check that the payload of a delete's 404 leaves the key no value (R9)."""
         oracle = self._oracle
         left = oracle.winner(request.key, request.session.payload.vector)
@@ -191,9 +185,7 @@ class ReadChecks:
                 "sessions", f"a delete has found nothing, and leaves {left}"
             )
 
-    def _check_siblings(
-        self, request: PendingRequest, keys: Mapping[str, object]
-    ) -> None:
+    def _check_siblings(self, request: OpenRequest, keys: Mapping[str, object]) -> None:
         """Check that a read's payload covers all siblings that its node has (H3)."""
         known, payload = request.node.replica.durable.vv, request.session.payload
         if request.operation is Operation.KEYS and self._timeline.now > request.sent:
@@ -206,7 +198,7 @@ class ReadChecks:
                 )
 
     def _check_recent(
-        self, request: PendingRequest, shown: Mapping[str, Sequence[Dot]], late_s: float
+        self, request: OpenRequest, shown: Mapping[str, Sequence[Dot]], late_s: float
     ) -> None:
         """
         Check that an answer is not more stale than its ``KVS-Staleness`` says (R25).
@@ -242,7 +234,7 @@ class ReadChecks:
         causes = Cause.LOST_DISK, Cause.REMOVED
         return self._timeline.find(causes, since=until, node=actor_name(dot[0]))
 
-    def _earliest(self, request: PendingRequest, claimed_at: float) -> float:
+    def _earliest(self, request: OpenRequest, claimed_at: float) -> float:
         """
         Return the earliest true time that an answer's claim of freshness can mean.
 
@@ -252,15 +244,15 @@ class ReadChecks:
         processes = self._cluster.processes
         for process in processes:
             if process.node is request.node:
-                claimed_at -= self._unnoticed_pause_s(process, claimed_at)
+                claimed_at -= self._unnoticed_s(process, claimed_at)
         if self._answers_itself(request):
             return claimed_at
         others = [process for process in processes if process.node is not request.node]
         return claimed_at - max(
-            (self._unnoticed_pause_s(one, claimed_at) for one in others), default=0.0
+            (self._unnoticed_s(one, claimed_at) for one in others), default=0.0
         )
 
-    def _unnoticed_pause_s(self, process: Process, since: float) -> float:
+    def _unnoticed_s(self, process: Process, since: float) -> float:
         """
         Return the seconds of a virtual machine's pause that neither the monotonic clock
         nor the wall clock of its process shows (R25).
@@ -271,9 +263,7 @@ class ReadChecks:
         steps = self._cluster.set_back.get(process.name, ())
         return min(frozen_s, sum(by_s for at, by_s in steps if at >= since - frozen_s))
 
-    def _fields_by_key(
-        self, request: PendingRequest, answer: Answer
-    ) -> dict[str, Fields]:
+    def _fields_by_key(self, request: OpenRequest, answer: Answer) -> dict[str, Fields]:
         """Return the fields of each key that an answer covers."""
         fields = msgspec.json.decode(answer.body, type=Fields)
         if request.operation is not Operation.KEYS:
@@ -294,7 +284,7 @@ class ReadChecks:
         return {key: found.get(key, {}) for key in keys}
 
     def _joined(
-        self, request: PendingRequest, key: str, fields: Fields, *, stale: bool
+        self, request: OpenRequest, key: str, fields: Fields, *, stale: bool
     ) -> VersionVector:
         """
         Check the value of a CRDT in an answer; return what the client knows from it.

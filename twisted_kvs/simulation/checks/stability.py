@@ -47,13 +47,7 @@ _NOT_MEMBER = (Cause.REMOVED, Cause.NOT_ADDED)
 """With these causes a new replica is no member, so no other node waits for it."""
 _GONE = (Cause.LOST_DISK, Cause.DOWN, Cause.REMOVED)
 """With these causes the replicas that had a write may be gone."""
-_UNREACHED = (
-    Cause.DISCONNECTED,
-    Cause.LOST_MESSAGE,
-    Cause.STALL,
-    Cause.PAUSE,
-    Cause.SPLIT,
-)
+_UNREACHED = (Cause.BLOCKED, Cause.LOST_MESSAGE, Cause.STALL, Cause.PAUSE, Cause.SPLIT)
 """With these causes a new replica may not reach the remaining replicas."""
 
 

@@ -17,7 +17,7 @@ from twisted_kvs.core.versions import Version
 from twisted_kvs.node import Node
 from twisted_kvs.simulation.model.oracle import Oracle, covered, joined
 
-from .sessions import PendingRequest
+from .sessions import OpenRequest
 
 
 class UnseenChecks:
@@ -38,7 +38,7 @@ class UnseenChecks:
             had = joined(had, self._oracle.upto([before]))
         self._had[version.dot] = had
 
-    def check(self, request: PendingRequest, dots: Sequence[Dot]) -> None:
+    def check(self, request: OpenRequest, dots: Sequence[Dot]) -> None:
         """Check the writes of an HTTP request."""
         # A process takes another incarnation if one of its commits fails.
         if dots[0] not in self._had:

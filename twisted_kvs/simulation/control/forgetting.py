@@ -25,21 +25,19 @@ class ForgottenEvictions:
         self._phase = Phase()
         self._met_at = {(a, b): -math.inf for a in REPLICAS for b in REPLICAS}
         """For each pair of replicas on the same side: when they met."""
-        self._knows_eviction: dict[str, set[int]] = defaultdict(set)
+        self._evicted: dict[str, set[int]] = defaultdict(set)
         self._missed_write: dict[str, set[int]] = defaultdict(set)
 
     def entered(self, phase: Phase, now: float) -> None:
         self._phase = phase
         pairs = [(a, b) for side in phase.sides for a in side for b in side]
         self._met_at = {pair: self._met_at.get(pair, now) for pair in pairs}
-        for key, replicas in self._knows_eviction.items():
+        for key, replicas in self._evicted.items():
             for at in sorted(replicas):
                 self.evicted(at, key)
 
     def evicted(self, at: int, key: str) -> None:
-        self._knows_eviction[key].update(
-            *[side for side in self._phase.sides if at in side]
-        )
+        self._evicted[key].update(*[side for side in self._phase.sides if at in side])
 
     def written(self, at: int, key: str, now: float) -> None:
         for other in REPLICAS:
@@ -47,4 +45,4 @@ class ForgottenEvictions:
                 self._missed_write[key].add(other)
 
     def may_be_outdated(self, key: str) -> bool:
-        return not self._knows_eviction[key].isdisjoint(self._missed_write[key])
+        return not self._evicted[key].isdisjoint(self._missed_write[key])

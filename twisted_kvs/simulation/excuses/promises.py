@@ -28,7 +28,7 @@ DISK_RETRY_S = 1.5
 retries a full disk once a second."""
 
 PARTITIONED = (
-    Cause.DISCONNECTED,
+    Cause.BLOCKED,
     Cause.LOST_MESSAGE,
     Cause.STALL,
     Cause.DEATH,
@@ -49,7 +49,7 @@ NO_ORDER = (
     *TWO_WINNERS,
     Cause.KILL,
     Cause.NEW_REPLICAS,
-    Cause.FULL_BEFORE_COMMIT,
+    Cause.FULL_PENDING,
     # Commands that need no decision wait 0.6 s for a takeover, and 0.4 s for a silent
     # primary.
     Cause.SLOW_TAKEOVER,
@@ -70,7 +70,7 @@ LATE_COMMIT = (Cause.KILL, Cause.FULL_DISK, Cause.SLOW_DISK, Cause.PAUSE, Cause.
 """The faults of a node after which it may commit early answers later than promised."""
 
 NO_ANSWER = (
-    Cause.CONNECTIVITY_CHANGE,
+    Cause.BLOCK_CHANGE,
     Cause.LOST_MESSAGE,
     Cause.KILL,
     Cause.SPLIT,
@@ -114,15 +114,15 @@ APART = tuple(
 majority keys need during a view change (R53)."""
 
 NO_VOTE = (
-    *(c for c in STALE if c is not Cause.DISCONNECTED),
-    Cause.CONNECTIVITY_CHANGE,
+    *(c for c in STALE if c is not Cause.BLOCKED),
+    Cause.BLOCK_CHANGE,
     Cause.BUSY,
 )
 """The faults within a side that has the majority, after which it may refuse majority
 keys."""
 
 BELIEVED_DEAD = (
-    Cause.DISCONNECTED,
+    Cause.BLOCKED,
     Cause.LOST_MESSAGE,
     Cause.PAUSE,
     Cause.SLOW_NETWORK,

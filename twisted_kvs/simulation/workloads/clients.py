@@ -29,7 +29,7 @@ from twisted_kvs.core.messages.requests import (
 )
 from twisted_kvs.node import Node
 from twisted_kvs.simulation.checks.refusals import Requires
-from twisted_kvs.simulation.checks.sessions import PendingRequest, Session
+from twisted_kvs.simulation.checks.sessions import OpenRequest, Session
 from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.excuses.promises import CONVERGE_S, STALE
 from twisted_kvs.simulation.testbed import Testbed, operation
@@ -41,7 +41,7 @@ from twisted_kvs.web.api import Answer
 
 from .feed_readers import Readers
 
-WAIT_TIME_STEPS_MAX = 1000
+POLLS_MAX = 1000
 PATIENCE_S = 1.5
 """Seconds after which a client without an answer tries the next node."""
 
@@ -288,7 +288,7 @@ class Clients:
             self.until_answered(session)
 
     def until_answered(self, session: Session) -> None:
-        for _ in range(WAIT_TIME_STEPS_MAX):
+        for _ in range(POLLS_MAX):
             if session.asking is None:
                 return
             self.cluster.advance(STEP_S)
@@ -362,7 +362,7 @@ class Clients:
         assert process is not None
         if any(write.key in process.foreign for write in writes):
             return  # It goes to another group, or is refused for its slots.
-        request = PendingRequest(
+        request = OpenRequest(
             session=session,
             process=process,
             operation=operation,
@@ -396,11 +396,11 @@ class Clients:
         if not network.held_up(process.boot_id, lambda: self._arrive(request)):
             self._arrive(request)
 
-    def _arrive(self, request: PendingRequest) -> None:
+    def _arrive(self, request: OpenRequest) -> None:
         waiting = maybeDeferred(self._operate, request)
         waiting.addBoth(self._answered, request).addErrback(self.testbed.failed)
 
-    def _operate(self, request: PendingRequest) -> Deferred[Answer]:
+    def _operate(self, request: OpenRequest) -> Deferred[Answer]:
         node, payload = request.node, request.node.payloads.decode(request.token)
         operation, options = request.operation, request.options
         if not operation.reads:
@@ -412,7 +412,7 @@ class Clients:
         answer = Answers(node).get(request.key, payload, options)
         return answer if isinstance(answer, Deferred) else succeed(answer)
 
-    def _answered(self, result: Answer | Failure, request: PendingRequest) -> None:
+    def _answered(self, result: Answer | Failure, request: OpenRequest) -> None:
         if request.session.asking is not request or not self.cluster.process(
             request.node
         ):
@@ -438,7 +438,7 @@ class Clients:
             request.may_be_stale = self.may_be_stale(request.sent, request.process, new)
             self.monitor.answered(request, result)
 
-    def try_again(self, request: PendingRequest) -> None:
+    def try_again(self, request: OpenRequest) -> None:
         """Let a client that got no answer send its request again, to the next node."""
         request.session.asking = None
         self.events["tried again"] += 1
@@ -478,7 +478,7 @@ class Clients:
                 session.asking.since += paused_s
 
 
-def _needs(request: PendingRequest) -> Requires:
+def _needs(request: OpenRequest) -> Requires:
     needs = Requires.NOTHING if request.operation.reads else Requires.DISK
     if any(write.expects is not None for write in request.writes):
         needs = Requires.DECISION | Requires.NEAR_PRIMARY

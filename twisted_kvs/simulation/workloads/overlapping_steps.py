@@ -117,9 +117,7 @@ class OverlappingSteps(ScriptedClients):
             after_s = rng.uniform(0, 0.6)
             self._send(self._draw(_COMMANDS, 1), after_s, None)
         if primary in self._nodes:
-            self.connect(
-                primary, self._write_http_key(primary, rng.uniform(0.01, 0.04))
-            )
+            self.connect(primary, self._write_http(primary, rng.uniform(0.01, 0.04)))
             self._primary, self._writes = primary, _WRITES
 
     def on_time_step(self) -> None:
@@ -197,7 +195,7 @@ class OverlappingSteps(ScriptedClients):
                 call.node, error, sent=call.sent, needs=Requires.DECISION, what=call
             )
 
-    def _write_http_key(self, node: int, after_s: float) -> Script:
+    def _write_http(self, node: int, after_s: float) -> Script:
         yield after_s
         if process := self._testbed.awake(node):
             put, value = Answers(process.node).put, b'"%d"' % self._serial()

@@ -40,7 +40,7 @@ class SimulatedClock(Clock):
         assert delay >= 0, "Twisted's reactors refuse this, too"
         at, calls = self.seconds() + delay, self.calls
         call = DelayedCall(
-            at, callable, args, kw, calls.remove, _refuse_reset, self.seconds
+            at, callable, args, kw, calls.remove, _no_reset, self.seconds
         )
         insort(calls, call, key=_time)
         return call
@@ -59,7 +59,7 @@ class SimulatedClock(Clock):
 _time = attrgetter("time")
 
 
-def _refuse_reset(call: DelayedCall) -> None:
+def _no_reset(call: DelayedCall) -> None:
     raise NotImplementedError("a scheduled call cannot be moved")
 
 
