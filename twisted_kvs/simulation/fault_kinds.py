@@ -340,9 +340,7 @@ _ROWS = (
 FAULTS: Mapping[str, Fault] = MappingProxyType({row.name: row for row in _ROWS})
 MODE_FAULTS = (
     Fault("ambush", "a fault strikes at a commit or message", "ambush"),
-    Fault(
-        "late", "a jammed connection delivers a request much later", "delivered late"
-    ),
+    Fault("late", "a jam holds a request back for long", "delivered late"),
     Fault("split", "machines are started with more groups", "split"),
     Fault("move", "a member is moved to the end of the view", "moved"),
     Fault("power-cut", "a journal is shortened or torn", "journal damaged"),

@@ -69,7 +69,7 @@ class Feature(NamedTuple):
     commits: int = 3
     """About how many commits a command causes; it sends twice as many messages.  A
     command with more than three has several clients, so a round has only one."""
-    rounds_max: int = 6
+    rounds: int = 6
     """The most rounds in a history; low if the commands take long."""
     weight: int = 1
     knobs: Knobs = ()
@@ -104,31 +104,29 @@ _JOBS = *_at_all("work_queue"), *_at_node("produce", "clear_queue")
 FEATURES: Mapping[str, Feature] = {
     "plain values": Feature(PLAIN, _HTTP, weight=5),
     "large values": Feature(
-        PLAIN, (_PADDED, *_http("get", "delete")), rounds_max=3, knobs=LARGE_VALUES
+        PLAIN, (_PADDED, *_http("get", "delete")), rounds=3, knobs=LARGE_VALUES
     ),
     "strings and TTLs": _races(PLAIN, "strings", weight=4),
     "bitmaps": _races(PLAIN, "bits"),
     "scripts": _races(PLAIN, "scripts"),
-    "long steps": Feature(PLAIN, _STEPS, commits=12, rounds_max=2),
-    "functions": Feature(PLAIN, _at_node("use_functions"), rounds_max=4),
-    "CRDTs": Feature(MERGING, _at_node("change_crdt"), rounds_max=4, weight=4),
+    "long steps": Feature(PLAIN, _STEPS, commits=12, rounds=2),
+    "functions": Feature(PLAIN, _at_node("use_functions"), rounds=4),
+    "CRDTs": Feature(MERGING, _at_node("change_crdt"), rounds=4, weight=4),
     "counters in order": _races(MERGING, "counters"),
     "sets in order": _races(MERGING, "sets"),
     "HyperLogLogs and ids": Feature(
-        MERGING, _at_all("count_distinct", "take_ids"), commits=6, rounds_max=3
+        MERGING, _at_all("count_distinct", "take_ids"), commits=6, rounds=3
     ),
-    "job queues": Feature(QUEUES, _JOBS, commits=8, rounds_max=3, weight=2),
-    "lists": Feature(QUEUES, _at_node("edit_list", "read_then_trim"), 8, rounds_max=2),
-    "streams": Feature(QUEUES, _at_node("work_stream"), commits=12, rounds_max=1),
+    "job queues": Feature(QUEUES, _JOBS, commits=8, rounds=3, weight=2),
+    "lists": Feature(QUEUES, _at_node("edit_list", "read_then_trim"), 8, rounds=2),
+    "streams": Feature(QUEUES, _at_node("work_stream"), commits=12, rounds=1),
     "evicted values": Feature(EVICTIONS, (_EVICT, *_http("put", "put", "get"))),
     "evicted CRDTs": Feature(
-        EVICTIONS, (_EVICT, *_at_node("change_crdt") * 6), rounds_max=3
+        EVICTIONS, (_EVICT, *_at_node("change_crdt") * 6), rounds=3
     ),
-    "sites": Feature(
-        SITES, (*_HTTP, *_races(SITES, "counters").commands), rounds_max=3
-    ),
-    "majority keys": Feature(MAJORITY, (form("advance", (20, 200)),), 8, rounds_max=2),
-    "early answers": Feature(EARLY, _at_all("witness"), commits=4, rounds_max=2),
+    "sites": Feature(SITES, (*_HTTP, *_races(SITES, "counters").commands), rounds=3),
+    "majority keys": Feature(MAJORITY, (form("advance", (20, 200)),), 8, rounds=2),
+    "early answers": Feature(EARLY, _at_all("witness"), commits=4, rounds=2),
 }
 SMALL_FORMS = [one for feature in FEATURES.values() for one in feature.commands]
 
@@ -158,7 +156,7 @@ def draw_small(
     history += [("watch", reader, rng.choice(NODE), True) for reader in CLIENT]
     history += [one.draw(rng) for one in mode.opening if mode is MAJORITY]
     history += *_commands(rng, feature), ("advance", 50)
-    for _ in range(rng.randint((feature.rounds_max + 1) // 2, feature.rounds_max)):
+    for _ in range(rng.randint((feature.rounds + 1) // 2, feature.rounds)):
         history += _round(rng, feature, strikes, rng.choice(events))
     plan = Plan(
         seed=seed,

@@ -28,14 +28,12 @@ class AppliedBatch:
         self.had_all = replica.has_all()
         self.wall_us = self.ts = process.node.runtime.wall_us()
         """The wall clock that the commands saw, and the versions' timestamp."""
-        self.long_versions: dict[str, Version] = {}
+        self.long: dict[str, Version] = {}
         """The versions of a long step."""
         if (long := batch.long) is not None:
             actor, last = long.last
             for key in before:
-                [self.long_versions[key]] = [
-                    v for v in self._read(key) if v.actor == actor
-                ]
+                [self.long[key]] = [v for v in self._read(key) if v.actor == actor]
             self._read, self.had_all = long.view.siblings, long.view.had_all
             self.vv = joined(long.view.frontier.vv, {actor: last})
             self.wall_us, self.ts = batch.wall_us, long.ts
@@ -47,7 +45,5 @@ class AppliedBatch:
     def siblings_after(self, key: str) -> Antichain:
         """Return the siblings of a written key, without later concurrent writes."""
         return (
-            insert(self.before[key], self.long_versions[key])
-            if self.long_versions
-            else self._read(key)
+            insert(self.before[key], self.long[key]) if self.long else self._read(key)
         )

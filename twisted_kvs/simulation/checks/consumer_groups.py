@@ -74,13 +74,11 @@ class ConsumerGroupChecks(QueueChecks):
                 excuse = self._why_redelivered(min(reads, key=lambda one: one.ended))
                 what = "was delivered twice"
                 self._expect("once", len(reads) == 1, entry, what, excuse)
-                if any(map(_has_acked_all, acks)) and not (
-                    claims or self._has_lost_claim()
-                ):
+                if any(map(_acks_all, acks)) and not (claims or self._lost_claim()):
                     what = "was acknowledged, and is pending"
                     self._expect("once", entry not in pending, entry, what, excuse)
 
-    def _has_lost_claim(self) -> bool:
+    def _lost_claim(self) -> bool:
         """Return whether a claim may have taken entries that no reply shows."""
         return any(not c.answered or self._why_repeated(c) for c in self._of(Act.CLAIM))
 
@@ -98,5 +96,5 @@ class ConsumerGroupChecks(QueueChecks):
         return next(filter(None, splits), killed)
 
 
-def _has_acked_all(ack: QueueCall) -> bool:
+def _acks_all(ack: QueueCall) -> bool:
     return ack.reply == len(ids_in(ack))

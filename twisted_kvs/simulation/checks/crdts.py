@@ -118,19 +118,14 @@ class CrdtChecks:
         :param by_redis: False if the commands stand for an HTTP write.
         """
         write = self._oracle.writes[dot]
-        process, siblings = applied.process, applied.before[write.key]
+        process, siblings, ts = applied.process, applied.before[write.key], applied.ts
         now, stamps = applied.wall_us, [old.ts for old in siblings]
         # The renewal of a key that is read changes nothing, not even the TTL (R45).
-        sent, commands = (
-            commands,
-            [words for words in commands if words[0] != "KVS.KEEP"],
-        )
+        sent, commands = commands, [c for c in commands if c[0] != "KVS.KEEP"]
         kept = (sent != commands or any(map(renews, commands))) and write.ts in stamps
         kept = kept or dot in self._oracle.evictions
         raised = is_plain(write) and write.ts - 1 in stamps
-        assert kept or raised or write.ts == applied.ts, (
-            f"{write} was made at {applied.ts}"
-        )
+        assert kept or raised or write.ts == ts, f"{write} was made at {ts}"
         if self._has_many_writers(self._oracle.by_key[write.key]):
             self._raised_actors.update(both_actors(write.actor))
         if write.key not in KEYS:
@@ -143,10 +138,8 @@ class CrdtChecks:
         bounds = self.bounds(known, siblings)
         model.added |= self._revived(known, siblings)[1] & bounds.may
         model.unsure |= (model.added & bounds.may) - bounds.must
-        lacked, paging = (
-            self._in_lacked_pages(known, siblings),
-            paging_of(visible(siblings)),
-        )
+        lacked = self._in_lacked_pages(known, siblings)
+        paging = paging_of(visible(siblings))
         # A command cannot replace what is in a page that its node lacks.
         model.unsure |= {
             e for e in lacked if e.item in replaced_items(commands)

@@ -32,13 +32,13 @@ def is_hidden(oracle: Oracle, version: Version) -> bool:
 
 
 def check_hidden(
-    oracle: Oracle, request: OpenRequest, winners: Sequence[Dot]
+    oracle: Oracle, load: OpenRequest, winners: Sequence[Dot]
 ) -> list[Dot]:
     """Check the hidden versions of a bulk load, and return their dots."""
     made: list[Dot] = []
     for won in map(oracle.writes.__getitem__, winners):
         siblings = [won]
-        for wanted in (request.options.hidden or {}).get(won.key, ()):
+        for wanted in (load.options.hidden or {}).get(won.key, ()):
             # If the request was executed twice, there are later matches, too.
             found = [
                 write

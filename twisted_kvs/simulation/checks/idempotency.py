@@ -132,10 +132,8 @@ class IdempotencyChecks:
         Return whether a request may arrive twice: it has an id, so its client may
         retry, or a fault may have made a proxy or the network repeat it.
         """
-        causes = (*STALE, Cause.DUPLICATE)
-        return bool(
-            request_id or self._timeline.find(causes, since=first.at - SETTLED_S)
-        )
+        causes, since = (*STALE, Cause.DUPLICATE), first.at - SETTLED_S
+        return bool(request_id or self._timeline.find(causes, since=since))
 
     def _judges(self, remembered: bool) -> bool:
         excuse = None if remembered else Event.REPEATED_REQUEST

@@ -56,7 +56,7 @@ class JournalChecks:
         self._timeline, self._verdicts = facts.timeline, facts.verdicts
         self._events = facts.events
         self.window_s = facts.cluster.settings.redis_commit_ms / 1000
-        self._early_answers: dict[Name, list[_EarlyAnswer]] = {}
+        self._answers: dict[Name, list[_EarlyAnswer]] = {}
         self._ever_on_disk: VersionVector = {}
         """All writes that were ever on a disk."""
         self.lost: set[Dot] = set()
@@ -102,7 +102,7 @@ class JournalChecks:
             self._cluster.deaths.append(Violation("journal", what))
 
     def _uncommitted(self, name: Name) -> list[_EarlyAnswer]:
-        answers = self._early_answers.setdefault(name, [])
+        answers = self._answers.setdefault(name, [])
         while answers and leq(answers[0].vv, vv_on(self._cluster.disks[name])):
             del answers[0]
         return answers
@@ -153,7 +153,7 @@ class JournalChecks:
         """Record that only the beginning of a node's journal is left."""
         self._record_disks()
         promised = self.promised(name)
-        self._early_answers[name] = [
+        self._answers[name] = [
             p for p in self._uncommitted(name) if p.end <= kept_bytes
         ]
         kept = joined(self._ever_on_disk, self.promised(name))

@@ -101,10 +101,10 @@ class QueueChecks:
         return [call for call in self._calls if call.act in acts]
 
     def _demand(
-        self, part: str, holds: object, excuse: Cause | None, *details: object
+        self, part: str, holds: object, excuse: Cause | None, *what: object
     ) -> None:
         if self._verdicts.judges(f"queues: {part}", excuse) and not holds:
-            raise Violation("queues", f"{part}: " + "\n  ".join(map(str, details)))
+            raise Violation("queues", f"{part}: " + "\n  ".join(map(str, what)))
 
     def _find(
         self,
@@ -152,9 +152,9 @@ class QueueChecks:
                 cleared[call.key] = max(until, cleared.get(call.key, 0))
         for number, push in self._pushes.items():
             if push.answered and push.sent > cleared.get(push.key, 0):
-                details = f"element {number} is lost", push
+                what = f"element {number} is lost", push
                 holds = number in self._pops or self._was_moved_and_evicted(number)
-                self._demand("none lost", holds, self._log.loss(number), *details)
+                self._demand("none lost", holds, self._log.loss(number), *what)
 
     def _was_moved_and_evicted(self, number: int) -> bool:
         """Return whether a move without a reply may have put it in an evicted list."""
@@ -173,8 +173,8 @@ class QueueChecks:
             push = self._pushes[number]
             is_refused = push.error and not push.error.startswith("UNKNOWN")
             holds = len(pops) == 1 and not is_refused
-            details = f"element {number} was handed out too often", push, *pops
-            self._demand("once", holds, self._why_doubled(number), *details)
+            what = f"element {number} was handed out too often", push, *pops
+            self._demand("once", holds, self._why_doubled(number), *what)
 
     def _why_doubled(self, number: int) -> Cause | None:
         """Return an excuse for an element that was popped twice."""
@@ -246,8 +246,8 @@ class QueueChecks:
             )
             pops = [one for one in self._of(Act.POP) if one.key == push.key]
             excuse = self._find([push, *pops], _UNDOES, push.sent - SETTLED_S, at)
-            details = f"element {number} was put back at {at:.3f} s", push
-            self._demand("order", holds, excuse, *details)
+            what = f"element {number} was put back at {at:.3f} s", push
+            self._demand("order", holds, excuse, *what)
 
     def _by_producer(self, jobs: Sequence[int]) -> list[list[int]]:
         """Group the acknowledged jobs that were not put back by their connection."""
@@ -267,8 +267,8 @@ class QueueChecks:
                     first, last = (self._pushes[n] for n in sorted((one, other)))
                     excuse = self._why_misplaced(first) or self._why_misplaced(last)
                     holds = one > other if last.left else one < other
-                    details = f"element {one} is left of {other}", first, last, call
-                    self._demand("order", holds, excuse, *details)
+                    what = f"element {one} is left of {other}", first, last, call
+                    self._demand("order", holds, excuse, *what)
 
     def _why_misplaced(self, push: QueueCall) -> Cause | None:
         """
@@ -289,14 +289,8 @@ class QueueChecks:
                     since = first.sent - SETTLED_S
                     excuse = self._find([first, last], NO_ORDER, since, last.ended)
                     excuse = excuse or self._why_doubled(one)
-                    details = (
-                        f"element {other} overtook {one}",
-                        first,
-                        last,
-                        late,
-                        early,
-                    )
-                    self._demand("order", early.sent <= late.ended, excuse, *details)
+                    what = f"element {other} overtook {one}", first, last, late, early
+                    self._demand("order", early.sent <= late.ended, excuse, *what)
 
     def _check_waiting_order(self, blocking: list[QueueCall]) -> None:
         """Check that no blocked client overtakes an earlier one of the same key."""
@@ -306,8 +300,8 @@ class QueueChecks:
             if is_behind and one.key == other.key and other.jobs:
                 until = self._done_by(other.ended, self._served_s)
                 excuse = self._why_requeued(other.ended, until, one)
-                details = "a blocked client was overtaken", one, other
-                self._demand("waiting", one.ended <= until, excuse, *details)
+                what = "a blocked client was overtaken", one, other
+                self._demand("waiting", one.ended <= until, excuse, *what)
 
     def _done_by(self, start: float, seconds: float) -> float:
         """Return when work of ``seconds`` must have ended, allowing for delays."""
@@ -333,8 +327,8 @@ class QueueChecks:
             since = end - self._served_s
             waited = push.answered and push.key == call.key and start < since
             if waited and not self._why_delayed(since, end, call, push, pop):
-                details = f"a client waited beside element {number}", call, push, pop
-                self._demand("waiting", False, None, *details)
+                what = f"a client waited beside element {number}", call, push, pop
+                self._demand("waiting", False, None, *what)
 
     def _check_timeout(self, call: QueueCall) -> None:
         """Check that a blocking command timed out neither early nor late."""

@@ -67,7 +67,7 @@ class RenewalChecks:
     def executed(
         self,
         write: Write,
-        commands: Sequence[Words],
+        ran: Sequence[Words],
         siblings: Antichain,
         *,
         wall_us: int,
@@ -78,8 +78,8 @@ class RenewalChecks:
         :param write: the version that the commands have made.
         :param siblings: the versions that its key has now.
         """
-        self._executed.update(commands)
-        changes = [words for words in commands if words[0] not in _READS]
+        self._executed.update(ran)
+        changes = [words for words in ran if words[0] not in _READS]
         has_value = write.value is not None and write.expires != EMPTIED
         shown = visible(siblings)
         if changes and _is_simple_renewal(changes[-1]) and has_value:

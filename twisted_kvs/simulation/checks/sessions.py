@@ -136,10 +136,8 @@ class ReadChecks:
             late_s = float(dict(answer.headers)["KVS-Staleness"])
             self._check_recent(request, unique, late_s)
         for key in found:
-            twice = (
-                Event.REPEATED_REQUEST if key in shown and key not in unique else None
-            )
-            self._verdicts.judges("sessions", request.may_be_stale if stale else twice)
+            why = Event.REPEATED_REQUEST if key in shown and key not in unique else None
+            self._verdicts.judges("sessions", request.may_be_stale if stale else why)
         if stale:
             return
         if request.operation is Operation.DELETE:
@@ -234,7 +232,7 @@ class ReadChecks:
         causes = Cause.LOST_DISK, Cause.REMOVED
         return self._timeline.find(causes, since=until, node=actor_name(dot[0]))
 
-    def _earliest(self, request: OpenRequest, claimed_at: float) -> float:
+    def _earliest(self, request: OpenRequest, claim: float) -> float:
         """
         Return the earliest true time that an answer's claim of freshness can mean.
 
@@ -244,12 +242,12 @@ class ReadChecks:
         processes = self._cluster.processes
         for process in processes:
             if process.node is request.node:
-                claimed_at -= self._unnoticed_s(process, claimed_at)
+                claim -= self._unnoticed_s(process, claim)
         if self._answers_itself(request):
-            return claimed_at
+            return claim
         others = [process for process in processes if process.node is not request.node]
-        return claimed_at - max(
-            (self._unnoticed_s(one, claimed_at) for one in others), default=0.0
+        return claim - max(
+            (self._unnoticed_s(one, claim) for one in others), default=0.0
         )
 
     def _unnoticed_s(self, process: Process, since: float) -> float:

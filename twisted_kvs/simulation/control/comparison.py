@@ -244,10 +244,8 @@ class Comparison:
         listed, size = self.tested.listing(at)
         unsure = 0
         for key in self._keys:
-            exists, excuse = (
-                got[reads_of(at, key)[0]] != _MISSING,
-                self._why_expired(key),
-            )
+            exists = got[reads_of(at, key)[0]] != _MISSING
+            excuse = self._why_expired(key)
             # A head without items is listed until it is swept (R47).
             if self._forgotten.may_be_outdated(key) or (key in paged and not exists):
                 excuse, unsure = Event.PARTITION, unsure + 1

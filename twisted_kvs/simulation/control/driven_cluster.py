@@ -132,8 +132,7 @@ class DrivenCluster:
             for command, reply in zip(sent[at], replies, strict=True):
                 got[command] = _comparable(command.name, reply)
         while any(node.early_answers.owed for node in self.cluster.nodes.values()):
-            # Only the commit of early answers fills ``written``.
-            self.cluster.advance(0.005)
+            self.cluster.advance(0.005)  # Only a commit fills ``written``.
         return got
 
     def listing(self, at: int) -> Listing:

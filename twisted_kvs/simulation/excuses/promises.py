@@ -70,7 +70,7 @@ LATE_COMMIT = (Cause.KILL, Cause.FULL_DISK, Cause.SLOW_DISK, Cause.PAUSE, Cause.
 """The faults of a node after which it may commit early answers later than promised."""
 
 NO_ANSWER = (
-    Cause.BLOCK_CHANGE,
+    Cause.NEW_BLOCK,
     Cause.LOST_MESSAGE,
     Cause.KILL,
     Cause.SPLIT,
@@ -113,11 +113,7 @@ APART = tuple(
 """The faults after which the members may not all reach each other in time, which
 majority keys need during a view change (R53)."""
 
-NO_VOTE = (
-    *(c for c in STALE if c is not Cause.BLOCKED),
-    Cause.BLOCK_CHANGE,
-    Cause.BUSY,
-)
+NO_VOTE = (*(c for c in STALE if c is not Cause.BLOCKED), Cause.NEW_BLOCK, Cause.BUSY)
 """The faults within a side that has the majority, after which it may refuse majority
 keys."""
 

@@ -55,7 +55,7 @@ UNDIVIDED = frozenset({"rejoin_with_empty_disk", "remove_all_replicas"})
 as many groups for them, or they cannot reach each other."""
 
 
-class _Scheduled(NamedTuple):
+class _Split(NamedTuple):
     at: float
     name: Name
     groups: int
@@ -71,7 +71,7 @@ class GroupSplits:
         self._cluster = testbed.cluster
         self._wanted = 1
         """The number of groups that all machines have after the last split."""
-        self._scheduled: list[_Scheduled] = []
+        self._queue: list[_Split] = []
         self._awaited: list[tuple[str, int, int]] = []
         """The arguments of each ``split_at_state`` that still waits."""
         self._is_postponed = False
@@ -98,10 +98,8 @@ class GroupSplits:
         self._wanted, now = max(self._wanted, groups), self._cluster.clock.seconds()
         for offset in range(len(self._testbed.names)):
             at = now + offset * gap_ms / 1000
-            self._scheduled.append(
-                _Scheduled(at, self._testbed.at(node + offset), groups)
-            )
-        self._scheduled.sort()
+            self._queue.append(_Split(at, self._testbed.at(node + offset), groups))
+        self._queue.sort()
         self.on_time_step()
 
     @operation
@@ -123,10 +121,8 @@ class GroupSplits:
             if found is not None and awaited in self._awaited:
                 self._awaited.remove(awaited)
                 self.split_all(names.index(found.name), groups, gap_ms)
-        while (
-            self._scheduled and self._scheduled[0].at <= self._cluster.clock.seconds()
-        ):
-            _, name, groups = self._scheduled.pop(0)
+        while self._queue and self._queue[0].at <= self._cluster.clock.seconds():
+            _, name, groups = self._queue.pop(0)
             if self._clients.observe is not None:
                 self._clients.observe(f"  {name} is started with {groups} groups")
             self.split_one(names.index(name), groups)
@@ -142,7 +138,7 @@ class GroupSplits:
 
     def finish(self) -> None:
         """Split the remaining machines."""
-        self._scheduled, self._awaited = [], []
+        self._queue, self._awaited = [], []
         self._split_up_to(self._wanted)
 
     def _split_up_to(self, groups: int) -> None:

@@ -73,10 +73,8 @@ class RaceCall:
     def wire(self) -> tuple[Words, ...]:
         """Return the commands to send; the reply to the last is that of the call."""
         return tuple(
-            (name, LUA[arguments[0]], *arguments[1:])
-            if name == "EVAL"
-            else (name, *arguments)
-            for name, *arguments in self._framed()
+            (name, LUA[args[0]], *args[1:]) if name == "EVAL" else (name, *args)
+            for name, *args in self._framed()
         )
 
     def _framed(self) -> tuple[Words, ...]:
@@ -315,17 +313,17 @@ def demand_order(
     ]
     while left:
         done, state = left.pop()
-        next_calls = {
+        pending = {
             client: calls[done[client]]
             for client, calls in enumerate(clients)
             if done[client] < len(calls)
         }
-        if not next_calls:
+        if not pending:
             return
         assert len(seen) < STATES_MAX, f"no order found in {STATES_MAX} states"
-        deadline = min(deadlines[client][done[client]] for client in next_calls)
+        deadline = min(deadlines[client][done[client]] for client in pending)
         ready = {
-            client: call for client, call in next_calls.items() if call.sent <= deadline
+            client: call for client, call in pending.items() if call.sent <= deadline
         }
         for client, later in _moves(state, ready, may_abort=may_abort):
             step = (*done[:client], done[client] + 1, *done[client + 1 :]), later

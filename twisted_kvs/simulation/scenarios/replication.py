@@ -206,30 +206,28 @@ class Scenarios:
         nodes = self.cluster.nodes
         replicas = [n for n in self.names if n in nodes and nodes[n].standing.serves]
         # Roles at the last gossip round: a cut-off node has served on its side.
-        successors = [
+        promoted = [
             n for n in self.names if n in nodes and not nodes[n].standing.was_replica
         ]
         agree = len({node.members.view for node in nodes.values()}) == 1
         # A successor does not wait for a replica that was silent, as after a pause.
         heard = all(
-            nodes[h].members.heard_lately(r) for h in successors for r in replicas
+            nodes[h].members.heard_lately(r) for h in promoted for r in replicas
         )
-        if not (replicas and successors and agree and heard and self.monitor.is_strict):
+        if not (replicas and promoted and agree and heard and self.monitor.is_strict):
             return
         # Slow the network, so that the data may come after everything else that a
         # successor waits for.
         self.injector.delay(SLOW_MS)
         # A replica that restarted in a partition may be the source of the successors.
-        others = [
-            one for name, one in nodes.items() if name not in (*replicas, *successors)
-        ]
+        others = [n for name, n in nodes.items() if name not in (*replicas, *promoted)]
         sources = [n for n in others if not all(map(n.members.heard_lately, replicas))]
         sources += [nodes[name] for name in replicas]
         had = functools.reduce(meet, (one.replica.durable.vv for one in sources))
         for name in replicas:
-            self.injector.view(self.names.index(successors[0]), self.names.index(name))
-            self._watch_successors(successors, had, seconds=READ_MS / 1000)
-        self._watch_successors(successors, had, seconds=SUCCESSOR_READY_S)
+            self.injector.view(self.names.index(promoted[0]), self.names.index(name))
+            self._watch_successors(promoted, had, seconds=READ_MS / 1000)
+        self._watch_successors(promoted, had, seconds=SUCCESSOR_READY_S)
         self.injector.end_noise()
 
     def _watch_successors(

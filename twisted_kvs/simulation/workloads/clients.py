@@ -413,9 +413,8 @@ class Clients:
         return answer if isinstance(answer, Deferred) else succeed(answer)
 
     def _answered(self, result: Answer | Failure, request: OpenRequest) -> None:
-        if request.session.asking is not request or not self.cluster.process(
-            request.node
-        ):
+        is_running = self.cluster.process(request.node) is not None
+        if request.session.asking is not request or not is_running:
             return  # Too late: the client has given up, or its node has died.
         request.session.asking = None
         if self.observe is not None:

@@ -86,9 +86,7 @@ class PubSubClients:
         earlier = len(self._messages)
         for process in rng.choices(awake, k=PUBLISHERS):
             client, forms = self._serial(), rng.choices(_FORMS, k=PIPELINES)
-            crowd.add(
-                process, [self._pipeline(form, process, client) for form in forms]
-            )
+            crowd.add(process, [self._pipeline(f, process, client) for f in forms])
         # Publishers do not wait for other sites, whose subscribers read, too.
         crowd.run(self._listen, least_s=3 * self._testbed.cluster.network.round_trip_s)
         self._check_round([*self._messages.values()][earlier:], began)
@@ -132,10 +130,9 @@ class PubSubClients:
             call = RaceCall((write, publish), is_transaction=True)
         elif form == "script":
             call = RaceCall((("EVAL", "announce", "1", key, text, CHANNEL),))
-        announced = None if form == "alone" else key
-        self._messages[text] = Message(
-            text, call, process.boot_id, client, number, announced
-        )
+        written = None if form == "alone" else key
+        message = Message(text, call, process.boot_id, client, number, written)
+        self._messages[text] = message
         return [*(RaceCall((words,)) for words in before), call]
 
     def _listen(self) -> None:

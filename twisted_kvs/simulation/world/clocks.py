@@ -39,9 +39,7 @@ class SimulatedClock(Clock):
         """Schedule a call; of two for the same moment the first one runs first."""
         assert delay >= 0, "Twisted's reactors refuse this, too"
         at, calls = self.seconds() + delay, self.calls
-        call = DelayedCall(
-            at, callable, args, kw, calls.remove, _no_reset, self.seconds
-        )
+        call = DelayedCall(at, callable, args, kw, calls.remove, _refuse, self.seconds)
         insort(calls, call, key=_time)
         return call
 
@@ -59,7 +57,7 @@ class SimulatedClock(Clock):
 _time = attrgetter("time")
 
 
-def _no_reset(call: DelayedCall) -> None:
+def _refuse(call: DelayedCall) -> None:
     raise NotImplementedError("a scheduled call cannot be moved")
 
 
