@@ -138,8 +138,7 @@ class CrdtChecks:
         bounds = self.bounds(known, siblings)
         model.added |= self._revived(known, siblings)[1] & bounds.may
         model.unsure |= (model.added & bounds.may) - bounds.must
-        lacked = self._in_lacked_pages(known, siblings)
-        paging = paging_of(visible(siblings))
+        lacked, paging = self._lacked(known, siblings), paging_of(visible(siblings))
         # A command cannot replace what is in a page that its node lacks.
         model.unsure |= {
             e for e in lacked if e.item in replaced_items(commands)
@@ -195,7 +194,7 @@ class CrdtChecks:
         shown = visible(siblings, wall_us=applied.wall_us)
         before = numbers_of(self._pages.whole(shown, read))
         # The key exists, although the node may see none of its items.
-        is_open = not before and self._in_lacked_pages(self._known(key, vv), siblings)
+        is_open = not before and self._lacked(self._known(key, vv), siblings)
         if self._verdicts.judges(
             "merging: replies", Event.PARTITION if is_open else None
         ):
@@ -418,7 +417,7 @@ class CrdtChecks:
                     gone, added = gone | one.removed | one.unsure, added | one.added
         return gone, added
 
-    def _in_lacked_pages(
+    def _lacked(
         self, known: Sequence[ModelVersion], siblings: Sequence[Version | Write]
     ) -> set[Effect]:
         """
@@ -546,7 +545,7 @@ class CrdtChecks:
             return
         self._judged.add(seen)
         shown, bounds = visible(siblings), self.bounds(known, siblings)
-        lacked = self._in_lacked_pages(known, siblings)
+        lacked = self._lacked(known, siblings)
         bounds = Bounds(bounds.must - lacked, bounds.may | lacked)
         self._events["head without its pages"] += bool(lacked)
         # The bounds hold also if they leave some effects open.

@@ -27,7 +27,7 @@ class GroupChecks:
         state, groups = process.node.replica.applied, process.slot_range.groups
         with checking("groups"):
             for actor in (*state.vv, *state.clock):
-                # An actor is first seen at its own process, whose count this records.
+                # An actor is first seen at its own process, which gives its groups.
                 finer = self._groups.setdefault(actor, groups) > groups
                 assert not finer, f"{process.name} has not split, and names {actor}"
             if groups > 1:

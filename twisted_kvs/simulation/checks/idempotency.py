@@ -62,9 +62,7 @@ class IdempotencyChecks:
         learned of an execution."""
 
     def sent(self, writes: tuple[Write, ...], request_id: str) -> None:
-        """
-        Record that a client sends or retries a request, whose id is ``request_id``.
-        """
+        """Record that a client sends or retries a request."""
         for write in writes:
             if write.value is None:
                 continue
@@ -177,8 +175,6 @@ class IdempotencyChecks:
         """
         Check that a DELETE that got 404 had not deleted the key in an earlier try; a
         retry must get the first result while the replicas remember it.
-
-        :param request_id: the request's id.
         """
         first = self._first.get(request_id)
         if first is None:

@@ -5,7 +5,7 @@ With an early answer, a primary lets Redis clients see writes before their commi
 
 * Each later state and commit of that store has these writes, also after a kill or a
   rollback.
-* Those that are not durable were answered within ``KVS_REDIS_COMMIT_MS``, and a healthy
+* All uncommitted writes were answered within one ``KVS_REDIS_COMMIT_MS``, and a healthy
   node commits them in that time.
 * A power cut loses exactly the writes from the first damaged byte of the journal on.
 * No causal payload names a write before a disk has it.

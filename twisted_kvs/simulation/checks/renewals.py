@@ -175,9 +175,7 @@ class RenewalChecks:
 
 
 def _is_replaced(copies: Sequence[Write], known: Sequence[Write]) -> bool:
-    """
-    Return whether one of a node's writes replaces all of ``copies``.
-    """
+    """Return whether one of the ``known`` writes replaces all of ``copies``."""
     return any(
         one not in copies and all(covered(old, one.past) for old in copies)
         for one in known

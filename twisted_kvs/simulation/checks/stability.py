@@ -306,9 +306,7 @@ class StabilityChecks:
         return reduce(meet, least, self._at_all_replicas)
 
     def _owed_after_view_change(self) -> dict[int, VersionVector]:
-        """
-        Return by boot id what each process with a new view must get if promoted.
-        """
+        """Return by boot id what each process with a new view must get if promoted."""
         owed = {}
         for process in self._cluster.processes:
             view = process.node.members.view

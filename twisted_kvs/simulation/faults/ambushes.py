@@ -40,9 +40,7 @@ class Ambushes:
     def __init__(
         self, testbed: Testbed, injector: FaultInjector, is_well: Callable[[], bool]
     ) -> None:
-        """
-        :param is_well: returns whether all nodes agree, and have all writes.
-        """
+        """:param is_well: returns whether all nodes agree, and have all writes."""
         self._testbed, self._injector, self._is_well = (testbed, injector, is_well)
         self._cluster, self._network = testbed.cluster, testbed.cluster.network
         self._waiting: list[_Ambush] = []
@@ -68,7 +66,7 @@ class Ambushes:
 
     @operation
     def recover(self, milliseconds: int) -> None:
-        """The ambushes end, and the cluster gets at most this long to recover."""
+        """Let the faults of ``ambush`` end; wait at most this long for recovery."""
         cluster = self._cluster
         if self._waiting:
             cluster.advance(_AWAITED_S, until=lambda: not self._waiting)

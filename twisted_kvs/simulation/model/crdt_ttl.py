@@ -164,7 +164,7 @@ class BeforeCommands(NamedTuple):
 def ttls_after(
     commands: Sequence[Words], before: BeforeCommands, write: Write, wall_us: int
 ) -> set[Ttl]:
-    """Return the allowed TTLs after the commands ``commands``, which made ``write``."""
+    """Return the allowed TTLs after ``commands``, which made ``write``."""
     ttls, lingers = before.ttls, before.keeps_head
     must, may = ({effect.item for effect in some} for some in before.bounds)
     for words in commands:

@@ -281,9 +281,7 @@ class Clients:
             self.get(client, node + offset, key)
 
     def finish(self) -> None:
-        """
-        Wait for the answer of each client, but not without a limit.
-        """
+        """Wait for the answer of each client, at most ``POLLS_MAX`` ms for each."""
         for session in self.sessions:
             self.until_answered(session)
 
