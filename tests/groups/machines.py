@@ -13,7 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.memory_network import MemoryNetwork, MemoryTransport
 from tests.startup import configured
-from twisted_kvs.groups.connections import Links
+from twisted_kvs.groups.connections import GroupConnections
 from twisted_kvs.groups.processes.child import GroupProcess
 from twisted_kvs.groups.processes.layout import lay_out
 from twisted_kvs.slots import SlotRange
@@ -102,25 +102,29 @@ class Machine:
             KVS_REDIS_LISTEN=f"{host}:{REDIS_PORT}",
             **settings,
         )
-        self.links: list[Links] = []
+        self.connections: list[GroupConnections] = []
         self.ends: dict[tuple[int, int], MemoryTransport] = {}
-        """Of the link from one group to another."""
+        """Of the connection from one group to another."""
         self.services = []
         if machine.groups == 1:
             self.services.append(node_service(machine, reactor))
         else:
             for configuration, slot_range, http, _ in lay_out(machine, reactor):
-                self.links.append(Links(network, slot_range))
+                self.connections.append(GroupConnections(network, slot_range))
                 at = f"tcp:{PORT + 100 * slot_range.number}:interface={http.interface}"
                 listen = partial(strports.service, at, reactor=reactor)
-                group = GroupProcess(self.links[-1], listen)
+                group = GroupProcess(self.connections[-1], listen)
                 self.services.append(node_service(configuration, reactor, group=group))
         for service in self.services:
             service.startService()
-        for a, b in combinations(range(len(self.links)), 2):
-            far = Factory.forProtocol(partial(self.links[b].by_group.__getitem__, a))
-            network.listen("link", 0, far)
-            self.ends[a, b] = network.connect("link", 0, self.links[a].by_group[b])
+        for a, b in combinations(range(len(self.connections)), 2):
+            far = Factory.forProtocol(
+                partial(self.connections[b].by_group.__getitem__, a)
+            )
+            network.listen("group", 0, far)
+            self.ends[a, b] = network.connect(
+                "group", 0, self.connections[a].by_group[b]
+            )
             self.ends[b, a] = self.ends[a, b].other
         network.flush()
 

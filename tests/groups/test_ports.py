@@ -72,7 +72,7 @@ class KeyTests(MachinesCase):
         self.assertEqual([self.stored(machine, n) for n in (0, 1)], [set(), expected])
 
     def stored(self, machine: Machine, group: int) -> set[str]:
-        looking = machine.links[group].call(group, LOOK, ("", RequestOptions()))
+        looking = machine.connections[group].call(group, LOOK, ("", RequestOptions()))
         self.network.flush()
         return {entry.key for entry in self.successResultOf(looking)[0].entries}
 

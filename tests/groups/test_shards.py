@@ -7,7 +7,7 @@ from typing import Any
 
 from twisted.internet.task import deferLater
 
-from twisted_kvs.groups import connections as links
+from twisted_kvs.groups import connections
 from twisted_kvs.groups.connections import CALL_S
 from twisted_kvs.requests import pubsub
 from twisted_kvs.resp.subscriptions import channels
@@ -220,12 +220,12 @@ class BurstTests(GroupClientsCase):
         self.assertEqual([sender.received() for sender in senders], [[1]] * 12)
 
     def test_clogged_link(self) -> None:
-        """The refusals of a link do not prolong the wait for a silent group."""
+        """The refusals of a connection do not prolong the wait for a silent group."""
         machine = self.alone(2)
         first, second = GroupClient(machine), GroupClient(machine)
         silence(machine, 1)
         first.send(["PUBLISH", "c", "m"])
-        self.patch(links, "UNSENT_BYTES_MAX", -1)
+        self.patch(connections, "UNSENT_BYTES_MAX", -1)
         for _ in range(8):
             second.ask("PUBLISH", "c", "m")
             self.network.advance(0.1)

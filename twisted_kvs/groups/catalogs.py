@@ -14,27 +14,27 @@ from twisted_kvs.commands.table import CATALOG, MERGE
 from twisted_kvs.core.errors import KVSError, Unanswered
 from twisted_kvs.requests.api import NodeApi
 
-from .connections import Links, Procedure
+from .connections import GroupConnections, Procedure
 
 # Its limit outlasts a failover.
 _MERGE: Procedure[str, None] = Procedure("merge", str, None, limit_s=15)
 
 
-def serve_catalog(links: Links, node: NodeApi) -> None:
+def serve_catalog(connections: GroupConnections, node: NodeApi) -> None:
     """Let all processes add to the catalog of this group."""
 
     async def merge(records: str) -> None:
         await _run(node, MERGE, records)
 
-    links.serve(_MERGE, merge)
+    connections.serve(_MERGE, merge)
 
 
-async def spread_catalog(links: Links, node: NodeApi) -> None:
+async def spread_catalog(connections: GroupConnections, node: NodeApi) -> None:
     """Merge the whole catalog of this group into those of all groups."""
     try:
         records = await _run(node, CATALOG)
         assert isinstance(records, bytes), records
-        await links.call_all(_MERGE, records.decode())
+        await connections.call_all(_MERGE, records.decode())
     except KVSError as error:
         raise Unanswered(
             f"some groups may lack this change of functions, so send it again: {error}"

@@ -87,7 +87,7 @@ _Served = dict[str, tuple[Procedure[Any, Any], Callable[[Any], Any]]]
 
 
 @implementer(IPushProducer)
-class Link(Protocol):
+class GroupConnection(Protocol):
     """
     The RPC connection to the process of one other group of this machine.
 
@@ -228,7 +228,7 @@ class Link(Protocol):
             self._sweeping = self._clock.callLater(SWEEP_S, self._sweep)
 
 
-class Links:
+class GroupConnections:
     """The RPC connections of one group's process to all others of its machine."""
 
     def __init__(self, clock: IReactorTime, slot_range: SlotRange) -> None:
@@ -237,7 +237,7 @@ class Links:
         self.tickets = count(slot_range.number, slot_range.groups)
         """Yields ids for relayed commands that no other process of the machine uses."""
         self.by_group = {
-            group: Link(clock, group, self._served)
+            group: GroupConnection(clock, group, self._served)
             for group in range(slot_range.groups)
             if group != slot_range.number
         }

@@ -31,7 +31,7 @@ from twisted_kvs.requests.feed.watching import CATCH_UP_S, CHECKPOINT_S, Watch
 from twisted_kvs.web.messages.bodies import CheckpointLine, ResetLine, to_json
 from twisted_kvs.web.messages.feed import FeedLines
 
-from .connections import CALL_S, Links, Procedure, gather
+from .connections import CALL_S, GroupConnections, Procedure, gather
 from .parts import CHECKPOINT, GroupParts
 
 PAGE_S = CHECKPOINT_S + 2 * CATCH_UP_S + CALL_S
@@ -68,14 +68,14 @@ CLOSE: Procedure[str, None] = Procedure("close feed", str, None)
 class GroupFeeds:
     """Serves this group's change feed to all processes of the machine."""
 
-    def __init__(self, links: Links, node: NodeApi) -> None:
+    def __init__(self, connections: GroupConnections, node: NodeApi) -> None:
         self._node, self._lines = node, FeedLines(node.tokens)
         self._watches: dict[str, Watch | None] = {}
         """The open feed of each reader; None while the feed is being opened."""
         self._awaited: dict[str, Deferred[GroupPage | None]] = {}
-        links.serve(OPEN, self._open)
-        links.serve(NEXT, self._next)
-        links.serve(CLOSE, self._close)
+        connections.serve(OPEN, self._open)
+        connections.serve(NEXT, self._next)
+        connections.serve(CLOSE, self._close)
 
     async def _open(self, opening: Opening) -> GroupPage | None:
         reader, watch_options, token, ends = opening
@@ -116,7 +116,7 @@ class MergedFeed:
 
     def __init__(
         self,
-        links: Links,
+        connections: GroupConnections,
         parts: GroupParts,
         watch_options: WatchOptions,
         *,
@@ -124,9 +124,9 @@ class MergedFeed:
         ends: bool,
     ) -> None:
         """:raises KVSError: if a causal payload is invalid, or has too many groups."""
-        self._links, self._parts = links, parts
+        self._connections, self._parts = connections, parts
         self._watch_options, self._ends = watch_options, ends
-        self._groups = range(links.slot_range.groups)
+        self._groups = range(connections.slot_range.groups)
         self._given = parts.cut(tokens)
         self._reader = ""
         self._pages: DeferredQueue[tuple[int, GroupPage | Failure | None]]
@@ -151,7 +151,7 @@ class MergedFeed:
             watch_options = replace(self._watch_options, since=places.get(group, ""))
             token = self._given.get(group, "")
             opening = Opening(self._reader, watch_options, token, self._ends)
-            calls.append(self._links.call(group, OPEN, opening))
+            calls.append(self._connections.call(group, OPEN, opening))
         try:
             pages = await gather(calls)
         except BaseException:
@@ -186,7 +186,7 @@ class MergedFeed:
 
     def _take(self, group: int, page: GroupPage) -> bytes:
         pages, self._last[group] = self._pages, page.end
-        asked = self._links.call(group, NEXT, self._reader)
+        asked = self._connections.call(group, NEXT, self._reader)
         asked.addBoth(lambda found: pages.put((group, found)))
         if len(self._last) < len(self._groups):
             return page.lines
@@ -202,4 +202,4 @@ class MergedFeed:
     def close(self) -> None:
         reader, self._reader = self._reader, ""
         for group in self._groups if reader else ():
-            self._links.notify(group, CLOSE, reader)
+            self._connections.notify(group, CLOSE, reader)

@@ -32,7 +32,7 @@ from twisted_kvs.slots import SlotRange, slot_of_key
 from twisted_kvs.web.bulk.target import BatchResult, NodeTarget
 
 from .catalogs import spread_catalog
-from .connections import Links, Procedure, gather
+from .connections import GroupConnections, Procedure, gather
 from .parts import GroupParts
 
 _T = TypeVar("_T")
@@ -58,7 +58,7 @@ IMPORT: Procedure[tuple[Library, bool], bool] = Procedure(
 )
 
 
-def serve_lists(links: Links, node: NodeApi) -> None:
+def serve_lists(connections: GroupConnections, node: NodeApi) -> None:
     """Let all processes list and load the keys of this group."""
 
     async def look(asked: tuple[str, RequestOptions]) -> tuple[Listed, str]:
@@ -71,19 +71,19 @@ def serve_lists(links: Links, node: NodeApi) -> None:
         return replace(found, payload=EMPTY_PAYLOAD), node.tokens.encode(found.payload)
 
     async def load(batch: LoadedBatch) -> tuple[BatchResult, str, bool]:
-        assert all(links.slot_range.has(write.key) for write in batch.writes)
+        assert all(connections.slot_range.has(write.key) for write in batch.writes)
         target = NodeTarget(node, node.payloads.decode(batch.token))
         written = await target.change(batch.writes, batch.hidden, batch.name)
         return written, target.token(), target.stale
 
     async def import_(asked: tuple[Library, bool]) -> bool:
         is_stored = await NodeTarget(node, EMPTY_PAYLOAD).put_library(*asked)
-        await spread_catalog(links, node)
+        await spread_catalog(connections, node)
         return is_stored
 
-    links.serve(IMPORT, import_)
-    links.serve(LOOK, look)
-    links.serve(LOAD, load)
+    connections.serve(IMPORT, import_)
+    connections.serve(LOOK, look)
+    connections.serve(LOAD, load)
 
 
 class AllGroups:
@@ -93,13 +93,17 @@ class AllGroups:
 
     def __init__(
         self,
-        links: Links,
+        connections: GroupConnections,
         parts: GroupParts,
         tokens: Sequence[str],
         client_left: Callable[[], bool] = bool,
     ) -> None:
         """:raises KVSError: if a causal payload is invalid, or has too many groups."""
-        self._links, self._parts, self._client_left = links, parts, client_left
+        self._connections, self._parts, self._client_left = (
+            connections,
+            parts,
+            client_left,
+        )
         self._tokens = parts.cut(tokens)
         self.stale = False
 
@@ -115,7 +119,7 @@ class AllGroups:
 
     async def look(self, options: RequestOptions) -> Listed:
         """Return a page of keys merged from the groups; ``token`` has the payload."""
-        wanted, slot_range = options.selection, self._links.slot_range
+        wanted, slot_range = options.selection, self._connections.slot_range
         asked = dict.fromkeys(range(slot_range.groups), options)
         if wanted.keys:
             asked = {
@@ -123,7 +127,7 @@ class AllGroups:
                 for group, keys in _by_group(slot_range, wanted.keys, str).items()
             }
         sent = {group: self._tokens.get(group, "") for group in asked}
-        calls = [self._links.call(n, LOOK, (sent[n], asked[n])) for n in asked]
+        calls = [self._connections.call(n, LOOK, (sent[n], asked[n])) for n in asked]
         found = dict(zip(asked, await gather(calls), strict=True))
         for group, (_, token) in found.items():
             self._advance(group, sent[group], token)
@@ -133,7 +137,7 @@ class AllGroups:
 
     def divide(self, writes: tuple[Write, ...]) -> Iterable[tuple[Write, ...]]:
         return _by_group(
-            self._links.slot_range, writes, lambda write: write.key
+            self._connections.slot_range, writes, lambda write: write.key
         ).values()
 
     async def change(
@@ -144,16 +148,16 @@ class AllGroups:
     ) -> BatchResult:
         if self._client_left():
             raise Overloaded("the client no longer waits")
-        group = self._links.slot_range.owner(slot_of_key(writes[0].key))
+        group = self._connections.slot_range.owner(slot_of_key(writes[0].key))
         batch = LoadedBatch(self._tokens.get(group, ""), writes, dict(hidden), name)
-        written, token, stale = await self._links.call(group, LOAD, batch)
+        written, token, stale = await self._connections.call(group, LOAD, batch)
         self._advance(group, batch.token, token)
         self.stale |= stale
         return written
 
     async def put_library(self, library: Library, only_new: bool) -> bool:
-        own = self._links.slot_range.number
-        return await self._links.call(own, IMPORT, (library, only_new))
+        own = self._connections.slot_range.number
+        return await self._connections.call(own, IMPORT, (library, only_new))
 
 
 def _by_group(

@@ -26,7 +26,7 @@ from twisted_kvs.web.operators.conflicts_api import LostWrites
 from twisted_kvs.web.operators.group_metrics import join_metrics
 from twisted_kvs.web.port.request import HttpRequest
 
-from .connections import Links, Procedure, gather
+from .connections import GroupConnections, Procedure, gather
 from .relay import HTTP, LONG_HTTP, Relayed, relay
 from .reports import machine_activity, machine_status
 from .router import OfMachine
@@ -39,13 +39,13 @@ _Merge: TypeAlias = Callable[[list[Answer]], Answer]
 _Operation: TypeAlias = Callable[[HttpRequest], Deferred[Answer]]
 
 
-def machine_operations(links: Links) -> OfMachine:
+def machine_operations(connections: GroupConnections) -> OfMachine:
     """
     Return, by path, the HTTP operations that ask all groups and merge the answers.
     """
-    ask_all, report = partial(_ask_all, links), partial(_report, links)
+    ask_all, report = partial(_ask_all, connections), partial(_report, connections)
     # A view change that fails in some groups can be repeated in all.
-    update_view = partial(_one_or_all, links, partial(ask_all, _first))
+    update_view = partial(_one_or_all, connections, partial(ask_all, _first))
     return {
         b"/health/live": partial(ask_all, _first),
         b"/health/ready": partial(ask_all, _first),
@@ -54,37 +54,44 @@ def machine_operations(links: Links) -> OfMachine:
         b"/kv-store/get_all_replicas": partial(ask_all, _replicas),
         b"/kv-store/update_view": update_view,
         b"/kv-store/update-view": update_view,
-        b"/kvs/status": partial(_one_or_all, links, partial(report, _BRIEF, _status)),
+        b"/kvs/status": partial(
+            _one_or_all, connections, partial(report, _BRIEF, _status)
+        ),
         b"/kvs/activity": partial(report, _BRIEF, _activity),
         b"/kvs/conflicts": partial(ask_all, _conflicts),
-        b"/kvs/console": partial(_console, links),
+        b"/kvs/console": partial(_console, connections),
         b"/metrics": partial(report, HTTP, _metrics),
     }
 
 
 def _one_or_all(
-    links: Links, of_all: _Operation, request: HttpRequest
+    connections: GroupConnections, of_all: _Operation, request: HttpRequest
 ) -> Deferred[Answer]:
-    group = parse_group(request.query, range(links.slot_range.groups))
-    return of_all(request) if group is None else relay(links, group, request)
+    group = parse_group(request.query, range(connections.slot_range.groups))
+    return of_all(request) if group is None else relay(connections, group, request)
 
 
-def _console(links: Links, request: HttpRequest) -> Deferred[Answer]:
-    group = parse_group(request.query, range(links.slot_range.groups))
-    return relay(links, group or 0, request, LONG_HTTP)
+def _console(connections: GroupConnections, request: HttpRequest) -> Deferred[Answer]:
+    group = parse_group(request.query, range(connections.slot_range.groups))
+    return relay(connections, group or 0, request, LONG_HTTP)
 
 
-def _ask_all(links: Links, merge: _Merge, request: HttpRequest) -> Deferred[Answer]:
+def _ask_all(
+    connections: GroupConnections, merge: _Merge, request: HttpRequest
+) -> Deferred[Answer]:
     def answer(answers: list[Answer]) -> Answer:
         failed = [one for one in answers if one.status != _OK]
         return failed[0] if failed else merge(answers)
 
-    asked = [relay(links, group, request) for group in range(links.slot_range.groups)]
+    asked = [
+        relay(connections, group, request)
+        for group in range(connections.slot_range.groups)
+    ]
     return gather(asked).addCallback(answer)
 
 
 def _report(
-    links: Links,
+    connections: GroupConnections,
     procedure: Procedure[Relayed, Answer],
     merge: _Merge,
     request: HttpRequest,
@@ -103,10 +110,12 @@ def _report(
 
     def answer(answers: list[Answer]) -> Answer:
         is_known = any(one.status == _OK for one in answers)
-        return merge(answers) if is_known else answers[links.slot_range.number]
+        return merge(answers) if is_known else answers[connections.slot_range.number]
 
-    groups = range(links.slot_range.groups)
-    asked = [relay(links, n, request, procedure).addErrback(silent) for n in groups]
+    groups = range(connections.slot_range.groups)
+    asked = [
+        relay(connections, n, request, procedure).addErrback(silent) for n in groups
+    ]
     return gather(asked).addCallback(answer)
 
 

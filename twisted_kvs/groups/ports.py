@@ -22,7 +22,7 @@ from twisted_kvs.web.port.request import HttpRequest
 from twisted_kvs.web.port.site import Site
 
 from .catalogs import serve_catalog
-from .connections import Links
+from .connections import GroupConnections
 from .feeds import GroupFeeds, MergedFeed
 from .lists import AllGroups, serve_lists
 from .machine_api import machine_operations
@@ -38,7 +38,7 @@ group's own port, the number of that group."""
 class LinkedGroups(NamedTuple):
     """Gives the HTTP API access to the keys and feeds of the machine's other groups."""
 
-    links: Links
+    connections: GroupConnections
     parts: GroupParts
 
     def pass_on(
@@ -51,38 +51,40 @@ class LinkedGroups(NamedTuple):
                 f"{one} and {other} have different slots; with groups, keys that are "
                 "written together need the same tag, as {user1} in {user1}:name"
             )
-        slot_range = self.links.slot_range
+        slot_range = self.connections.slot_range
         owner = slot_range.owner(min(slots, default=slot_range.slots[0]))
         if owner == slot_range.number:
             return None
-        return relay_commands(self.links, owner, request)
+        return relay_commands(self.connections, owner, request)
 
     def all_keys(
         self, tokens: Sequence[str], client_left: Callable[[], bool] = bool
     ) -> AllGroups:
-        return AllGroups(self.links, self.parts, tokens, client_left)
+        return AllGroups(self.connections, self.parts, tokens, client_left)
 
     async def watch(
         self, watch_options: WatchOptions, tokens: Sequence[str], *, ends: bool
     ) -> Stream:
         feed = MergedFeed(
-            self.links, self.parts, watch_options, tokens=tokens, ends=ends
+            self.connections, self.parts, watch_options, tokens=tokens, ends=ends
         )
         await feed.begin()
         return Stream(feed, LINES)
 
 
-def make_ports(node: NodeApi, site: Site, links: Links) -> tuple[Site, Site]:
+def make_ports(
+    node: NodeApi, site: Site, connections: GroupConnections
+) -> tuple[Site, Site]:
     """
     Return the sites for the group's port and the public port; serve the other groups.
 
     :param site: has the routes of this group, with ``LinkedGroups``.
     """
-    serve_relayed(links, site)
-    serve_lists(links, node)
-    serve_catalog(links, node)
-    GroupFeeds(links, node)
-    router = GroupRouter(links, site.match, machine_operations(links))
-    line = f"{GROUPS_HEADER}: {links.slot_range.groups}; {node.me}"
-    own = site.beside(router.match_own, f"{line}; {links.slot_range.number}\r\n")
+    serve_relayed(connections, site)
+    serve_lists(connections, node)
+    serve_catalog(connections, node)
+    GroupFeeds(connections, node)
+    router = GroupRouter(connections, site.match, machine_operations(connections))
+    line = f"{GROUPS_HEADER}: {connections.slot_range.groups}; {node.me}"
+    own = site.beside(router.match_own, f"{line}; {connections.slot_range.number}\r\n")
     return own, site.beside(router.match_public, f"{line}\r\n")

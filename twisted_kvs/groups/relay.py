@@ -22,7 +22,7 @@ from twisted_kvs.web.port.answering import refusal, respond
 from twisted_kvs.web.port.connections import Connections
 from twisted_kvs.web.port.request import HttpRequest, Right
 
-from .connections import CALL_S, Links, Procedure
+from .connections import CALL_S, GroupConnections, Procedure
 
 
 class Relayed(NamedTuple):
@@ -61,7 +61,7 @@ SENT: Procedure[tuple[int, bool], None] = Procedure("sent", tuple[int, bool], No
 
 
 def relay(
-    links: Links,
+    connections: GroupConnections,
     group: int,
     request: HttpRequest,
     procedure: Procedure[Relayed, Answer] = HTTP,
@@ -70,20 +70,24 @@ def relay(
     Relay an HTTP request to a group; fail with a ``KVSError`` if it cannot answer.
     """
     is_large = len(request.body) > LARGE_BYTES
-    return links.call(group, LONG_HTTP if is_large else procedure, Relayed.of(request))
+    return connections.call(
+        group, LONG_HTTP if is_large else procedure, Relayed.of(request)
+    )
 
 
-def relay_commands(links: Links, group: int, request: HttpRequest) -> Deferred[Answer]:
+def relay_commands(
+    connections: GroupConnections, group: int, request: HttpRequest
+) -> Deferred[Answer]:
     """
     Relay an HTTP request with Redis commands to another group.
 
     If they pop, this process reports whether it has sent the response to the client.
     The group then confirms or undoes the pops (R43).
     """
-    ticket = next(links.tickets)
+    ticket = next(connections.tickets)
 
     def tell(sent: bool) -> None:
-        links.notify(group, SENT, (ticket, sent))
+        connections.notify(group, SENT, (ticket, sent))
 
     def answered(result: tuple[Answer, bool]) -> Answer:
         answer, has_popped = result
@@ -96,11 +100,11 @@ def relay_commands(links: Links, group: int, request: HttpRequest) -> Deferred[A
             tell(False)
         return failure
 
-    calling = links.call(group, COMMANDS, (ticket, Relayed.of(request)))
+    calling = connections.call(group, COMMANDS, (ticket, Relayed.of(request)))
     return calling.addCallbacks(answered, failed)
 
 
-def serve_relayed(links: Links, site: Connections) -> None:
+def serve_relayed(connections: GroupConnections, site: Connections) -> None:
     """Answer the HTTP requests that other groups relay, with this group's routes."""
     state = site.state
     unsent: dict[int, HttpRequest] = {}
@@ -143,6 +147,6 @@ def serve_relayed(links: Links, site: Connections) -> None:
             request.settle(sent)
 
     for procedure in HTTP, LONG_HTTP:
-        links.serve(procedure, lambda relayed: answer(relayed.request()))
-    links.serve(COMMANDS, run)
-    links.serve(SENT, lambda told: settle(*told))
+        connections.serve(procedure, lambda relayed: answer(relayed.request()))
+    connections.serve(COMMANDS, run)
+    connections.serve(SENT, lambda told: settle(*told))

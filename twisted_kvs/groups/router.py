@@ -20,7 +20,7 @@ from twisted_kvs.slots import slot_of_key
 from twisted_kvs.web.api import Answer
 from twisted_kvs.web.port.request import HttpRequest, Match, Route
 
-from .connections import Links
+from .connections import GroupConnections
 from .relay import relay
 
 OfMachine: TypeAlias = Mapping[bytes, Callable[[HttpRequest], Deferred[Answer]]]
@@ -30,15 +30,17 @@ OfMachine: TypeAlias = Mapping[bytes, Callable[[HttpRequest], Deferred[Answer]]]
 class GroupRouter:
     """Routes an HTTP request to this group, to the group of its key, or to all."""
 
-    def __init__(self, links: Links, match: Match, of_machine: OfMachine) -> None:
+    def __init__(
+        self, connections: GroupConnections, match: Match, of_machine: OfMachine
+    ) -> None:
         """:param match: finds the routes of this group."""
         self._slot_range, self._match, self._of_machine = (
-            links.slot_range,
+            connections.slot_range,
             match,
             of_machine,
         )
         self._relays = [
-            partial(relay, links, n) for n in range(links.slot_range.groups)
+            partial(relay, connections, n) for n in range(connections.slot_range.groups)
         ]
 
     def match_own(self, request: HttpRequest) -> Route:

@@ -27,7 +27,7 @@ from twisted_kvs.resp.topology.master import PROBE_KEPT_S, QUESTION_S, Address, 
 from twisted_kvs.resp.topology.shards import Shard, Shards
 
 from .catalogs import spread_catalog
-from .connections import Links, Procedure, gather
+from .connections import GroupConnections, Procedure, gather
 
 SHARD: Procedure[Address, Shard] = Procedure("shard", Address, Shard)
 PUBLISH: Procedure[tuple[bytes, bytes], int] = Procedure(
@@ -46,25 +46,29 @@ _A = TypeVar("_A")
 _R = TypeVar("_R")
 
 
-class LinkedShards(Shards):
+class ConnectedShards(Shards):
     """Answers CLUSTER, PUBLISH and PUBSUB by asking the processes of all groups."""
 
     def __init__(
-        self, links: Links, node: NodeApi, master: Master, session: RedisSession
+        self,
+        connections: GroupConnections,
+        node: NodeApi,
+        master: Master,
+        session: RedisSession,
     ) -> None:
         super().__init__(node, master, session)
-        self._links, self.slot_range = links, links.slot_range
-        self._skipped_until = dict.fromkeys(links.by_group, 0.0)
+        self._connections, self.slot_range = connections, connections.slot_range
+        self._skipped_until = dict.fromkeys(connections.by_group, 0.0)
         """For each silent group, until when no client waits for it, unless it
         answers."""
-        self._answered_at = dict.fromkeys(links.by_group, 0.0)
+        self._answered_at = dict.fromkeys(connections.by_group, 0.0)
         self._described: LruCache[Address, tuple[float, list[Shard]]] = LruCache(
             ADDRESSES_MAX, size=lambda *_: 1
         )
         publish = super().publish
-        links.serve(SHARD, self._own_shard)
-        links.serve(PUBLISH, lambda message: publish(*message))
-        links.serve(SUBSCRIBERS, super().count)
+        connections.serve(SHARD, self._own_shard)
+        connections.serve(PUBLISH, lambda message: publish(*message))
+        connections.serve(SUBSCRIBERS, super().count)
 
     async def describe(self, reached: Address) -> list[Shard]:
         """Return the nodes of each group; the result is cached for ``PROBE_KEPT_S``."""
@@ -78,7 +82,7 @@ class LinkedShards(Shards):
         own = await self._master.shard(reached)
         shards = [
             told or self._guess(own, group)
-            for group, told in zip(self._links.by_group, await asked, strict=True)
+            for group, told in zip(self._connections.by_group, await asked, strict=True)
         ]
         shards.insert(number, own)
         self._described.put(reached, (now() + PROBE_KEPT_S, shards))
@@ -119,7 +123,7 @@ class LinkedShards(Shards):
         return total
 
     async def spread_catalog(self) -> None:
-        await spread_catalog(self._links, self._node)
+        await spread_catalog(self._connections, self._node)
 
     def _ask_all(
         self,
@@ -136,8 +140,8 @@ class LinkedShards(Shards):
         """
         return gather(
             [
-                self._wait(n, self._links.call(n, procedure, argument(n)), wait_s)
-                for n in self._links.by_group
+                self._wait(n, self._connections.call(n, procedure, argument(n)), wait_s)
+                for n in self._connections.by_group
             ]
         )
 
@@ -184,9 +188,11 @@ class LinkedShards(Shards):
         return waiting
 
 
-def shards_of(links: Links | None) -> Callable[[NodeApi, Master, RedisSession], Shards]:
+def shards_of(
+    connections: GroupConnections | None,
+) -> Callable[[NodeApi, Master, RedisSession], Shards]:
     """Return the factory of a Redis port's ``Shards``; without groups, pass None."""
-    return partial(LinkedShards, links) if links else Shards
+    return partial(ConnectedShards, connections) if connections else Shards
 
 
 def _above(address: Address, distance: int) -> Address:

@@ -48,7 +48,7 @@ SCRIPTS = (
 """The JavaScript files of the web UI, concatenated in this order into one scope."""
 
 
-class Page(NamedTuple):
+class WebUi(NamedTuple):
     """The page as bytes, and the headers that must come with it."""
 
     body: bytes
@@ -56,7 +56,7 @@ class Page(NamedTuple):
 
 
 @lru_cache(maxsize=2)
-def build_web_ui(nodes: tuple[str, ...] = ()) -> Page:
+def build_web_ui(nodes: tuple[str, ...] = ()) -> WebUi:
     """
     Assemble the web UI into one HTML page with its security headers.
 
@@ -84,7 +84,7 @@ def build_web_ui(nodes: tuple[str, ...] = ()) -> Page:
         ("X-Content-Type-Options", "nosniff"),
         ("Referrer-Policy", "no-referrer"),
     )
-    return Page(text.encode(), headers)
+    return WebUi(text.encode(), headers)
 
 
 def _read(name: str) -> str:

@@ -29,7 +29,7 @@ from twisted.internet.task import LoopingCall, deferLater
 from twisted.logger import globalLogBeginner
 
 from twisted_kvs.core.errors import KVSError
-from twisted_kvs.groups.connections import Link, Links, Procedure
+from twisted_kvs.groups.connections import GroupConnection, GroupConnections, Procedure
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.service.configuration.options import Configuration
 from twisted_kvs.service.lifecycle import ANSWER_S, Close, KVSService, one_line
@@ -55,9 +55,9 @@ _STAYS: Procedure[None, bool] = Procedure("stays", None, bool, limit_s=2.5)
 
 
 class GroupProcess(NamedTuple):
-    """What a group's node needs beyond a usual one: its links and the public port."""
+    """What a group's node needs beyond a usual one: its connections and the public port."""
 
-    links: Links
+    links: GroupConnections
     listen: Callable[[Factory], IService]
     """Returns the service that listens on the public port."""
 
@@ -84,26 +84,28 @@ class SharedPort(Service):
         return maybeDeferred(self._port.stopListening)
 
 
-class _LinkFactory(Factory):
+class _ConnectionFactory(Factory):
     noisy = False
 
-    def __init__(self, link: Link) -> None:
-        self._link = link
+    def __init__(self, connection: GroupConnection) -> None:
+        self._connection = connection
 
-    def buildProtocol(self, addr: object) -> Link:
-        return self._link
+    def buildProtocol(self, addr: object) -> GroupConnection:
+        return self._connection
 
 
-def _connect_links(reactor: Any, links: Links) -> None:
+def _adopt_sockets(reactor: Any, connections: GroupConnections) -> None:
     """Take over the sockets that the launcher has given to this process."""
-    for group, link in links.by_group.items():
+    for group, connection in connections.by_group.items():
         with socket.socket(fileno=GROUP_SOCKET_FD + group) as end:
             end.setblocking(False)
-            reactor.adoptStreamConnection(end.fileno(), end.family, _LinkFactory(link))
+            reactor.adoptStreamConnection(
+                end.fileno(), end.family, _ConnectionFactory(connection)
+            )
 
 
 def close_together(
-    links: Links, close: Close, state: PortState, clock: IReactorTime
+    connections: GroupConnections, close: Close, state: PortState, clock: IReactorTime
 ) -> Close:
     """
     Return a function that closes this process's client connections, and waits until the
@@ -125,10 +127,10 @@ def close_together(
         is_closed = True
         # A process that has ended or hangs has no requests.
         with suppress(KVSError):
-            while True in await links.call_all(_STAYS, None):
+            while True in await connections.call_all(_STAYS, None):
                 pass
 
-    links.serve(_STAYS, lambda _: ensureDeferred(stays()))
+    connections.serve(_STAYS, lambda _: ensureDeferred(stays()))
     return lambda: ensureDeferred(close_all())
 
 
@@ -150,14 +152,14 @@ def run_child(
     style = replace(layout.configuration.log, form="json")
     observers = [style.observer(sys.stdout, log)]
     globalLogBeginner.beginLoggingTo(observers, redirectStandardIO=False)
-    links = Links(reactor, layout.slot_range)
-    group = GroupProcess(links, partial(SharedPort, reactor, layout.http))
+    connections = GroupConnections(reactor, layout.slot_range)
+    group = GroupProcess(connections, partial(SharedPort, reactor, layout.http))
     try:
         service = build(layout.configuration, group)
     except (KVSError, OSError) as error:
         raise SystemExit(f"kvs: {one_line(error)}") from None
     service.startService()
-    _connect_links(reactor, links)
+    _adopt_sockets(reactor, connections)
     _take_signals(service, reactor)
     reactor.addSystemEventTrigger("before", "shutdown", service.stopService)
     reactor.run(installSignalHandlers=False)

@@ -61,7 +61,7 @@ def check_process(groups: int) -> None:
 
     It needs enough file descriptors, and access to Python and this code.
     """
-    # At once: the ends of all links, and three pipes to each child.
+    # At once: the ends of all connections, and three pipes to each child.
     needed = groups * (groups - 1) + 3 * groups + _SPARE_FILES
     allowed, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if allowed != resource.RLIM_INFINITY and allowed < needed:

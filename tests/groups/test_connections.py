@@ -20,7 +20,7 @@ from twisted_kvs.groups.connections import (
     LATE_S,
     SWEEP_S,
     UNSENT_BYTES_MAX,
-    Links,
+    GroupConnections,
     Procedure,
 )
 from twisted_kvs.slots import SlotRange
@@ -29,12 +29,14 @@ ECHO: Procedure[bytes, bytes] = Procedure("echo", bytes, bytes)
 NOTE: Procedure[bytes, None] = Procedure("note", bytes, None)
 
 
-class LinkTests(SynchronousTestCase):
+class GroupConnectionTests(SynchronousTestCase):
     """Two processes."""
 
     def setUp(self) -> None:
         self.network = MemoryNetwork()
-        self.near, self.far = (Links(self.network, one) for one in SlotRange.all_of(2))
+        self.near, self.far = (
+            GroupConnections(self.network, one) for one in SlotRange.all_of(2)
+        )
         self.got: list[bytes] = []
         self.far.serve(ECHO, self.echo)
         self.far.serve(NOTE, self.got.append)
