@@ -11,7 +11,7 @@ from typing import cast
 from tests.web.fakes import FakeOperations, match_of
 from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
 from twisted_kvs.core.messages.requests import RequestOptions
-from twisted_kvs.groups.lists import LOOK
+from twisted_kvs.groups.lists import LIST_KEYS
 from twisted_kvs.web.dispatch import Dispatcher
 from twisted_kvs.web.port.request import Right
 
@@ -72,7 +72,9 @@ class KeyTests(MachinesCase):
         self.assertEqual([self.stored(machine, n) for n in (0, 1)], [set(), expected])
 
     def stored(self, machine: Machine, group: int) -> set[str]:
-        looking = machine.connections[group].call(group, LOOK, ("", RequestOptions()))
+        looking = machine.connections[group].call(
+            group, LIST_KEYS, ("", RequestOptions())
+        )
         self.network.flush()
         return {entry.key for entry in self.successResultOf(looking)[0].entries}
 

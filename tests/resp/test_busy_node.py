@@ -26,7 +26,7 @@ COUNT = (
     "local n = (redis.call('get', KEYS[1]) or 0) + 1 "
     "redis.call('set', KEYS[1], n) return n"
 )
-LOOK = "return redis.call('exists', KEYS[1])"
+LIST_KEYS = "return redis.call('exists', KEYS[1])"
 
 
 class BusyCase(RedisCase):
@@ -110,7 +110,7 @@ class ScriptTests(BusyCase):
         lines = self.lines(30)
         began = self.cluster.clock.seconds()
         for line in lines:
-            line.send("EVAL_RO", LOOK, 1, "n")
+            line.send("EVAL_RO", LIST_KEYS, 1, "n")
         self.assertLess(self.cluster.clock.seconds() - began, 2 * SCRIPT_S)
         self.assertEqual(self.replies(lines), [[0]] * 30)
         self.assertLess(self.longest_turn_s, 2 * SCRIPT_S)
@@ -152,7 +152,7 @@ class ScriptTests(BusyCase):
     def test_an_http_read_keeps_its_second(self) -> None:
         """It is refused if it waits behind too many scripts that only read."""
         for line in self.lines(30):
-            line.send("EVAL_RO", LOOK, 1, "n")
+            line.send("EVAL_RO", LIST_KEYS, 1, "n")
         reads = self.node(0).reads
         self.assert_overloaded(
             reads.look(Operation.VERSIONS, "n", EMPTY_PAYLOAD, RequestOptions())

@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.selection import slow
 from twisted_kvs.commands import meter
 from twisted_kvs.limits.admission import PortState
-from twisted_kvs.limits.connection_limit import SURPLUS_MAX
+from twisted_kvs.limits.connection_limit import OVER_LIMIT_MAX
 from twisted_kvs.resp.connection.closing import FINISH_S
 from twisted_kvs.resp.connection.connection import COMMAND_S, RedisConnection
 from twisted_kvs.resp.connection.input_memory import PATIENCE_S
@@ -167,7 +167,7 @@ class LimitTests(OneNodeCase):
         for line in lines[1:]:
             line.write(b"*1\r\n")
         new.write(b"*1\r\n")
-        surplus = [self.connect() for _ in range(SURPLUS_MAX + 1)]
+        surplus = [self.connect() for _ in range(OVER_LIMIT_MAX + 1)]
         self.assert_refused(surplus[0].received()[0], "max number of clients")
         self.assertTrue(surplus[0].closed)
 

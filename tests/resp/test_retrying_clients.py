@@ -113,7 +113,7 @@ class ClosingTests(OneNodeCase):
     def test_suspended(self) -> None:
         """After a pause of the node, the rest of a pipeline is answered."""
         self.line.write(INCR + PING + INCR)
-        side_of(self.line).outlive_pause()
+        side_of(self.line).after_suspension()
         self.cluster.advance(0.5)
         self.assertEqual(codes(self.line.received()), ["1", "PONG", "TRYAGAIN"])
         self.assertTrue(self.line.closed)

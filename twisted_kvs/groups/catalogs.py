@@ -16,12 +16,12 @@ from twisted_kvs.requests.api import NodeApi
 
 from .connections import GroupConnections, Procedure
 
-# Its limit outlasts a failover.
+# The time limit outlasts a failover.
 _MERGE: Procedure[str, None] = Procedure("merge", str, None, limit_s=15)
 
 
 def serve_catalog(connections: GroupConnections, node: NodeApi) -> None:
-    """Let all processes add to the catalog of this group."""
+    """Let all processes add function libraries to this group."""
 
     async def merge(records: str) -> None:
         await _run(node, MERGE, records)
@@ -30,7 +30,7 @@ def serve_catalog(connections: GroupConnections, node: NodeApi) -> None:
 
 
 async def spread_catalog(connections: GroupConnections, node: NodeApi) -> None:
-    """Merge the whole catalog of this group into those of all groups."""
+    """Merge all function libraries of this group into those of every group."""
     try:
         records = await _run(node, CATALOG)
         assert isinstance(records, bytes), records

@@ -3,8 +3,8 @@ Remote procedure calls between the group processes of one machine, over one sock
 for each two processes (G4).
 
 Invariants: every call gets its result or a ``KVSError``.  A call that has waited for
-``LATE_S`` is not begun.  Calls begin in the order in which they were made.  A link is
-never made again: if one process ends, all do (G3).
+``LATE_S`` is not begun.  Calls begin in the order in which they were made.  A lost
+connection is never reopened: if one process ends, all do (G3).
 
 Rules: G3, a machine lives and dies as a whole; G4, relay.
 """
@@ -42,7 +42,7 @@ LATE_S = 1.0
 written at another node."""
 CALL_S = 2.5
 """The default timeout: ``LATE_S``, and the second in which a node answers."""
-SWEEP_S = 0.25
+EXPIRY_CHECK_S = 0.25
 UNSENT_BYTES_MAX = 64 * MIB
 """If the other process has left this much unread, calls in both directions fail."""
 
@@ -64,14 +64,14 @@ class Procedure(Generic[_A, _R]):
         self.decode_result = msgspec.msgpack.Decoder(result).decode
 
 
-class _Frame(msgspec.Struct, array_like=True, gc=False):
+class _Message(msgspec.Struct, array_like=True, gc=False):
     number: int
     """The number of the call; negated in its answer, and 0 if the call needs no
     answer."""
     name: str
     """The name of the procedure; in an answer the code of an error, or empty."""
     sent: float
-    """When the frame was sent; all processes of a machine have the same clock."""
+    """When the message was sent; all processes of a machine have the same clock."""
     content: msgspec.Raw
 
 
@@ -81,7 +81,7 @@ class _OpenCall(NamedTuple):
     until: float
 
 
-_decode_frames = msgspec.msgpack.Decoder(list[_Frame]).decode
+_decode_messages = msgspec.msgpack.Decoder(list[_Message]).decode
 _decode_error = msgspec.msgpack.Decoder(tuple[str, int | None]).decode
 _Served = dict[str, tuple[Procedure[Any, Any], Callable[[Any], Any]]]
 
@@ -100,39 +100,42 @@ class GroupConnection(Protocol):
     def __init__(self, clock: IReactorTime, group: int, served: _Served) -> None:
         self._clock, self._group, self._served = clock, group, served
         self._numbers = count(1)
-        self._waiting: dict[int, _OpenCall] = {}
-        self._sweeping: IDelayedCall | None = None
+        self._open_calls: dict[int, _OpenCall] = {}
+        self._expiry_timer: IDelayedCall | None = None
         self._input = bytearray()
-        self._output: list[_Frame] = []
-        self._unsent = 0
+        self._output: list[_Message] = []
+        self._unsent_bytes = 0
         self._is_full = False
-        self._absent: str | None = "is starting"
+        self._why_unavailable: str | None = "is starting"
 
     def connectionMade(self) -> None:
         """
-        Send a first list of frames, even an empty one, to show that this end serves.
+        Send a first list of messages, even an empty one, to show that this end is
+        ready.
         """
         self.transport.registerProducer(self, True)
         self._flush()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        self._absent = "has stopped"
-        if self._sweeping is not None:
-            self._sweeping.cancel()
-        self._sweep()
+        self._why_unavailable = "has stopped"
+        if self._expiry_timer is not None:
+            self._expiry_timer.cancel()
+        self._expire_calls()
 
     def call(self, procedure: Procedure[_A, _R], argument: _A) -> Deferred[_R]:
-        if self._absent:
-            absent = f"the process of group {self._group} {self._absent}"
+        if self._why_unavailable:
+            absent = f"the process of group {self._group} {self._why_unavailable}"
             return fail(NotServing(f"{absent}; ask another node"))
-        if self._unsent > UNSENT_BYTES_MAX:
-            return fail(self._clogged())
+        if self._unsent_bytes > UNSENT_BYTES_MAX:
+            return fail(self._overloaded_error())
         number, until = next(self._numbers), self._clock.seconds() + procedure.limit_s
         answered: Deferred[_R] = Deferred()
         self.send(number, procedure.name, argument)
-        self._waiting[number] = _OpenCall(answered, procedure, until)
-        if self._sweeping is None:
-            self._sweeping = self._clock.callLater(SWEEP_S, self._sweep)
+        self._open_calls[number] = _OpenCall(answered, procedure, until)
+        if self._expiry_timer is None:
+            self._expiry_timer = self._clock.callLater(
+                EXPIRY_CHECK_S, self._expire_calls
+            )
         return answered
 
     def send(self, number: int, name: str, content: object) -> None:
@@ -140,59 +143,59 @@ class GroupConnection(Protocol):
         if not self._output:
             self._clock.callLater(0, self._flush)
         self._output.append(
-            _Frame(number, name, self._clock.seconds(), msgspec.Raw(packed))
+            _Message(number, name, self._clock.seconds(), msgspec.Raw(packed))
         )
-        self._unsent += len(packed)
+        self._unsent_bytes += len(packed)
 
     def _flush(self) -> None:
         data, self._output = _encode(self._output), []
         self.transport.write(_LENGTH.pack(len(data)) + data)
         if not self._is_full:
-            self._unsent = 0
+            self._unsent_bytes = 0
 
     def pauseProducing(self) -> None:
         self._is_full = True
 
     def resumeProducing(self) -> None:
-        self._is_full, self._unsent = False, 0
+        self._is_full, self._unsent_bytes = False, 0
 
     def stopProducing(self) -> None:
         """Do nothing; Twisted calls ``connectionLost`` next."""
 
-    def _clogged(self) -> KVSError:
+    def _overloaded_error(self) -> KVSError:
         return Overloaded(f"overloaded: the process of group {self._group} is behind")
 
     def dataReceived(self, data: bytes) -> None:
-        held, self._absent = self._input, None
-        held += data
-        while len(held) >= _LENGTH.size:
-            end = _LENGTH.size + _LENGTH.unpack_from(held)[0]
-            if len(held) < end:
+        buffer, self._why_unavailable = self._input, None
+        buffer += data
+        while len(buffer) >= _LENGTH.size:
+            end = _LENGTH.size + _LENGTH.unpack_from(buffer)[0]
+            if len(buffer) < end:
                 break
-            frames = _decode_frames(held[_LENGTH.size : end])
-            del held[:end]
-            for frame in frames:
-                if frame.number >= 0:
-                    self._serve(frame)
-                elif waiting := self._waiting.pop(-frame.number, None):
-                    self._take(frame, waiting)
+            messages = _decode_messages(buffer[_LENGTH.size : end])
+            del buffer[:end]
+            for message in messages:
+                if message.number >= 0:
+                    self._serve(message)
+                elif call := self._open_calls.pop(-message.number, None):
+                    self._take_answer(message, call)
 
-    def _take(self, frame: _Frame, waiting: _OpenCall) -> None:
-        if frame.name:
-            message, at = _decode_error(frame.content)
-            waiting.answered.errback(error_of(frame.name)(message, at=at))
+    def _take_answer(self, message: _Message, call: _OpenCall) -> None:
+        if message.name:
+            text, at = _decode_error(message.content)
+            call.answered.errback(error_of(message.name)(text, at=at))
         else:
-            waiting.answered.callback(waiting.procedure.decode_result(frame.content))
+            call.answered.callback(call.procedure.decode_result(message.content))
 
-    def _serve(self, frame: _Frame) -> None:
-        number = frame.number
+    def _serve(self, message: _Message) -> None:
+        number = message.number
         try:
-            if number and self._clock.seconds() - frame.sent > LATE_S:
+            if number and self._clock.seconds() - message.sent > LATE_S:
                 raise Overloaded("overloaded: the request has waited too long")
-            if number and self._unsent > UNSENT_BYTES_MAX:
-                raise self._clogged()
-            procedure, function = self._served[frame.name]
-            result = function(procedure.decode_argument(frame.content))
+            if number and self._unsent_bytes > UNSENT_BYTES_MAX:
+                raise self._overloaded_error()
+            procedure, function = self._served[message.name]
+            result = function(procedure.decode_argument(message.content))
         except Exception:
             self._refuse(Failure(), number)
             return
@@ -216,16 +219,20 @@ class GroupConnection(Protocol):
             message = str(error).encode(errors="backslashreplace").decode()
             self.send(-number, error.code, (message, error.at))
 
-    def _sweep(self) -> None:
-        now, self._sweeping = self._clock.seconds(), None
+    def _expire_calls(self) -> None:
+        now, self._expiry_timer = self._clock.seconds(), None
         late = [
-            n for n, one in self._waiting.items() if self._absent or one.until < now
+            n
+            for n, call in self._open_calls.items()
+            if self._why_unavailable or call.until < now
         ]
-        for answered in [self._waiting.pop(number).answered for number in late]:
-            silent = f"the process of group {self._group} did not answer"
-            answered.errback(Unanswered(silent))
-        if self._waiting and self._sweeping is None:
-            self._sweeping = self._clock.callLater(SWEEP_S, self._sweep)
+        for answered in [self._open_calls.pop(number).answered for number in late]:
+            text = f"the process of group {self._group} did not answer"
+            answered.errback(Unanswered(text))
+        if self._open_calls and self._expiry_timer is None:
+            self._expiry_timer = self._clock.callLater(
+                EXPIRY_CHECK_S, self._expire_calls
+            )
 
 
 class GroupConnections:
@@ -234,14 +241,15 @@ class GroupConnections:
     def __init__(self, clock: IReactorTime, slot_range: SlotRange) -> None:
         self.slot_range = slot_range
         self._served: _Served = {}
-        self.tickets = count(slot_range.number, slot_range.groups)
-        """Yields ids for relayed commands that no other process of the machine uses."""
+        self.relay_ids = count(slot_range.number, slot_range.groups)
+        """Yields ids for relayed commands; they are unique on the machine."""
         self.by_group = {
             group: GroupConnection(clock, group, self._served)
             for group in range(slot_range.groups)
             if group != slot_range.number
         }
-        """The link to each other group; connect them once all procedures are served."""
+        """The connection to each other group; attach the sockets once all procedures
+        are served."""
 
     def serve(
         self, procedure: Procedure[_A, _R], function: Callable[[_A], _R | Awaitable[_R]]

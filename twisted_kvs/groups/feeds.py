@@ -1,9 +1,10 @@
 """
 Merges the change feeds of all groups of a machine into one (G6).
 
-Invariants: pages are interleaved whole.  A checkpoint has a part for each group, and is
-live only if all of them are.  If one group resets, all do, and the reader sees one
-reset.  A reader has at most one page of each group that it has not taken.
+Each group sends its feed in batches (``GroupBatch``), which are interleaved whole.
+Invariants: a checkpoint has a part for each group, and says ``live`` only if all parts
+do.  If the feed of one group resets, all feeds do, and the reader sees one reset.  For
+each reader, at most one unread batch of each group is buffered.
 
 Rule: G6, several keys.
 """
@@ -34,11 +35,11 @@ from twisted_kvs.web.messages.feed import FeedLines
 from .connections import CALL_S, GroupConnections, Procedure, gather
 from .parts import CHECKPOINT, GroupParts
 
-PAGE_S = CHECKPOINT_S + 2 * CATCH_UP_S + CALL_S
-"""The timeout for a group's next page; a serving group always answers within it."""
+BATCH_S = CHECKPOINT_S + 2 * CATCH_UP_S + CALL_S
+"""The timeout for a group's next batch; a serving group always answers within it."""
 
 
-class Opening(NamedTuple):
+class OpenFeed(NamedTuple):
     """A request to open the change feed of one group for one reader."""
 
     reader: str
@@ -48,19 +49,19 @@ class Opening(NamedTuple):
     ends: bool
 
 
-class GroupPage(NamedTuple):
-    """A page of one group's change feed: its encoded lines and its checkpoint."""
+class GroupBatch(NamedTuple):
+    """A batch of one group's change feed: its encoded lines and its checkpoint."""
 
     reset: bool
     lines: bytes
     end: CheckpointLine
 
 
-OPEN: Procedure[Opening, GroupPage | None] = Procedure(
-    "open feed", Opening, GroupPage | None, limit_s=PAGE_S
+OPEN: Procedure[OpenFeed, GroupBatch | None] = Procedure(
+    "open feed", OpenFeed, GroupBatch | None, limit_s=BATCH_S
 )
-NEXT: Procedure[str, GroupPage | None] = Procedure(
-    "next page", str, GroupPage | None, limit_s=PAGE_S
+NEXT: Procedure[str, GroupBatch | None] = Procedure(
+    "next page", str, GroupBatch | None, limit_s=BATCH_S
 )
 CLOSE: Procedure[str, None] = Procedure("close feed", str, None)
 
@@ -72,13 +73,13 @@ class GroupFeeds:
         self._node, self._lines = node, FeedLines(node.tokens)
         self._watches: dict[str, Watch | None] = {}
         """The open feed of each reader; None while the feed is being opened."""
-        self._awaited: dict[str, Deferred[GroupPage | None]] = {}
+        self._pending_reads: dict[str, Deferred[GroupBatch | None]] = {}
         connections.serve(OPEN, self._open)
         connections.serve(NEXT, self._next)
         connections.serve(CLOSE, self._close)
 
-    async def _open(self, opening: Opening) -> GroupPage | None:
-        reader, watch_options, token, ends = opening
+    async def _open(self, request: OpenFeed) -> GroupBatch | None:
+        reader, watch_options, token, ends = request
         self._watches[reader] = None
         payload = self._node.payloads.decode(token)
         watch = await self._node.watch(watch_options, payload, ends=ends)
@@ -88,24 +89,24 @@ class GroupFeeds:
         self._watches[reader] = watch
         return await self._read(watch)
 
-    def _next(self, reader: str) -> Deferred[GroupPage | None]:
+    def _next(self, reader: str) -> Deferred[GroupBatch | None]:
         watch = self._watches[reader]
         assert watch is not None
-        self._awaited[reader] = ensureDeferred(self._read(watch))
-        return self._awaited[reader]
+        self._pending_reads[reader] = ensureDeferred(self._read(watch))
+        return self._pending_reads[reader]
 
-    async def _read(self, watch: Watch) -> GroupPage | None:
+    async def _read(self, watch: Watch) -> GroupBatch | None:
         try:
-            page = await watch.next()
+            batch = await watch.next()
         except CancelledError:
             return None
-        if page is None:
+        if batch is None:
             return None
-        return GroupPage(page.reset, *self._lines.parts_of(page))
+        return GroupBatch(batch.reset, *self._lines.parts_of(batch))
 
     def _close(self, reader: str) -> None:
         watch = self._watches.pop(reader, None)
-        if awaited := self._awaited.pop(reader, None):
+        if awaited := self._pending_reads.pop(reader, None):
             awaited.cancel()
         if watch is not None:
             watch.close()
@@ -127,77 +128,87 @@ class MergedFeed:
         self._connections, self._parts = connections, parts
         self._watch_options, self._ends = watch_options, ends
         self._groups = range(connections.slot_range.groups)
-        self._given = parts.cut(tokens)
+        self._client_payloads = parts.split_payloads(tokens)
         self._reader = ""
-        self._pages: DeferredQueue[tuple[int, GroupPage | Failure | None]]
-        self._last: dict[int, CheckpointLine] = {}
-        self._ended = 0
-        self._resets = False
+        self._batches: DeferredQueue[tuple[int, GroupBatch | Failure | None]]
+        self._checkpoints: dict[int, CheckpointLine] = {}
+        self._ended_count = 0
+        self._must_send_reset = False
 
     async def begin(self) -> None:
-        """Read the first page of each group; raise a ``KVSError`` if one has none."""
+        """
+        Read the first batch of each group; raise ``KVSError`` if a group has none.
+        """
         since, prefix = self._watch_options.since, self._watch_options.prefix
-        places = dict.fromkeys(self._groups, since)
+        since_by_group = dict.fromkeys(self._groups, since)
         if since not in ("", NOW):
-            places = self._parts.split_checkpoint(since, prefix=prefix)
-        await self._open(places if len(places) == len(self._groups) else {})
+            since_by_group = self._parts.split_checkpoint(since, prefix=prefix)
+        await self._open(
+            since_by_group if len(since_by_group) == len(self._groups) else {}
+        )
 
-    async def _open(self, places: dict[int, str]) -> None:
+    async def _open(self, since_by_group: dict[int, str]) -> None:
         self.close()
-        self._reader, self._pages = secrets.token_hex(8), DeferredQueue()
-        self._last, self._ended, self._resets = {}, 0, not any(places.values())
+        self._reader, self._batches = secrets.token_hex(8), DeferredQueue()
+        self._checkpoints, self._ended_count, self._must_send_reset = (
+            {},
+            0,
+            not any(since_by_group.values()),
+        )
         calls = []
         for group in self._groups:
-            watch_options = replace(self._watch_options, since=places.get(group, ""))
-            token = self._given.get(group, "")
-            opening = Opening(self._reader, watch_options, token, self._ends)
-            calls.append(self._connections.call(group, OPEN, opening))
+            watch_options = replace(
+                self._watch_options, since=since_by_group.get(group, "")
+            )
+            token = self._client_payloads.get(group, "")
+            request = OpenFeed(self._reader, watch_options, token, self._ends)
+            calls.append(self._connections.call(group, OPEN, request))
         try:
-            pages = await gather(calls)
+            batches = await gather(calls)
         except BaseException:
             self.close()
             raise
-        for group, page in enumerate(pages):
-            if page is None:
+        for group, batch in enumerate(batches):
+            if batch is None:
                 self.close()
                 raise NotServing(f"the feed of group {group} has ended; try again")
-            # The reader gets one reset for all.
-            self._pages.put(
-                (group, page._replace(reset=False) if self._resets else page)
+            # The reader gets one reset for all groups.
+            self._batches.put(
+                (group, batch._replace(reset=False) if self._must_send_reset else batch)
             )
 
     async def next(self) -> bytes | None:
         while True:
-            if self._resets:
-                self._resets = False
+            if self._must_send_reset:
+                self._must_send_reset = False
                 return to_json(ResetLine())
-            group, page = await self._pages.get()
-            if isinstance(page, Failure):
-                page.raiseException()
-            elif page is None:
-                self._ended += 1
-                is_complete = self._ends and self._last[group].live
-                if not is_complete or self._ended == len(self._groups):
+            group, batch = await self._batches.get()
+            if isinstance(batch, Failure):
+                batch.raiseException()
+            elif batch is None:
+                self._ended_count += 1
+                is_complete = self._ends and self._checkpoints[group].live
+                if not is_complete or self._ended_count == len(self._groups):
                     return None
-            elif page.reset:
+            elif batch.reset:
                 await self._open({})
-            elif piece := self._take(group, page):
+            elif piece := self._encode_batch(group, batch):
                 return piece
 
-    def _take(self, group: int, page: GroupPage) -> bytes:
-        pages, self._last[group] = self._pages, page.end
-        asked = self._connections.call(group, NEXT, self._reader)
-        asked.addBoth(lambda found: pages.put((group, found)))
-        if len(self._last) < len(self._groups):
-            return page.lines
-        last, glue = self._last.items(), self._parts.glue
+    def _encode_batch(self, group: int, batch: GroupBatch) -> bytes:
+        batches, self._checkpoints[group] = self._batches, batch.end
+        call = self._connections.call(group, NEXT, self._reader)
+        call.addBoth(lambda result: batches.put((group, result)))
+        if len(self._checkpoints) < len(self._groups):
+            return batch.lines
+        last, combine = self._checkpoints.items(), self._parts.combine
         end = CheckpointLine(
-            checkpoint=glue({n: one.checkpoint for n, one in last}, CHECKPOINT),
-            live=all(one.live for _, one in last),
-            causal_payload=glue({n: one.causal_payload for n, one in last}),
-            stale=any(one.stale is True for _, one in last) or msgspec.UNSET,
+            checkpoint=combine({n: line.checkpoint for n, line in last}, CHECKPOINT),
+            live=all(line.live for _, line in last),
+            causal_payload=combine({n: line.causal_payload for n, line in last}),
+            stale=any(line.stale is True for _, line in last) or msgspec.UNSET,
         )
-        return page.lines + to_json(end)
+        return batch.lines + to_json(end)
 
     def close(self) -> None:
         reader, self._reader = self._reader, ""

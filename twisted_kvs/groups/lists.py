@@ -1,8 +1,8 @@
 """
 Key listings and bulk loads across all groups of a machine (G6).
 
-Invariant: a merged page leaves out no key up to its ``next``.  It shows each group at
-one moment, but not all at the same one.
+Invariant: a merged page of a listing leaves out no key up to its ``next``.  It shows a
+snapshot of each group, but these snapshots are taken at different moments.
 
 Rule: G6, several keys.
 """
@@ -47,7 +47,7 @@ class LoadedBatch(NamedTuple):
     name: str
 
 
-LOOK: Procedure[tuple[str, RequestOptions], tuple[Listed, str]] = Procedure(
+LIST_KEYS: Procedure[tuple[str, RequestOptions], tuple[Listed, str]] = Procedure(
     "look", tuple[str, RequestOptions], tuple[Listed, str]
 )
 LOAD: Procedure[LoadedBatch, tuple[BatchResult, str, bool]] = Procedure(
@@ -61,14 +61,16 @@ IMPORT: Procedure[tuple[Library, bool], bool] = Procedure(
 def serve_lists(connections: GroupConnections, node: NodeApi) -> None:
     """Let all processes list and load the keys of this group."""
 
-    async def look(asked: tuple[str, RequestOptions]) -> tuple[Listed, str]:
-        token, options = asked
+    async def look(argument: tuple[str, RequestOptions]) -> tuple[Listed, str]:
+        token, options = argument
         payload = node.payloads.decode(token)
-        found = await node.reads.look(Operation.KEYS, "", payload, options)
-        if isinstance(found, Rejected):
-            raise found.error
-        assert isinstance(found, Listed), found
-        return replace(found, payload=EMPTY_PAYLOAD), node.tokens.encode(found.payload)
+        result = await node.reads.look(Operation.KEYS, "", payload, options)
+        if isinstance(result, Rejected):
+            raise result.error
+        assert isinstance(result, Listed), result
+        return replace(result, payload=EMPTY_PAYLOAD), node.tokens.encode(
+            result.payload
+        )
 
     async def load(batch: LoadedBatch) -> tuple[BatchResult, str, bool]:
         assert all(connections.slot_range.has(write.key) for write in batch.writes)
@@ -76,13 +78,13 @@ def serve_lists(connections: GroupConnections, node: NodeApi) -> None:
         written = await target.change(batch.writes, batch.hidden, batch.name)
         return written, target.token(), target.stale
 
-    async def import_(asked: tuple[Library, bool]) -> bool:
-        is_stored = await NodeTarget(node, EMPTY_PAYLOAD).put_library(*asked)
+    async def import_(argument: tuple[Library, bool]) -> bool:
+        is_stored = await NodeTarget(node, EMPTY_PAYLOAD).put_library(*argument)
         await spread_catalog(connections, node)
         return is_stored
 
     connections.serve(IMPORT, import_)
-    connections.serve(LOOK, look)
+    connections.serve(LIST_KEYS, look)
     connections.serve(LOAD, load)
 
 
@@ -104,34 +106,37 @@ class AllGroups:
             parts,
             client_left,
         )
-        self._tokens = parts.cut(tokens)
+        self._tokens = parts.split_payloads(tokens)
         self.stale = False
 
     def token(self) -> str:
-        return self._parts.glue(self._tokens)
+        return self._parts.combine(self._tokens)
 
     def _advance(self, group: int, sent: str, received: str) -> None:
-        if (held := self._tokens.get(group, "")) != sent:
+        if (current := self._tokens.get(group, "")) != sent:
             # Another batch of the load was answered meanwhile.
-            both = [self._parts.glue({group: one}) for one in (held, received)]
-            received = self._parts.cut(both).get(group, "")
-        self._tokens[group] = received or held
+            both = [self._parts.combine({group: part}) for part in (current, received)]
+            received = self._parts.split_payloads(both).get(group, "")
+        self._tokens[group] = received or current
 
     async def look(self, options: RequestOptions) -> Listed:
         """Return a page of keys merged from the groups; ``token`` has the payload."""
-        wanted, slot_range = options.selection, self._connections.slot_range
-        asked = dict.fromkeys(range(slot_range.groups), options)
-        if wanted.keys:
-            asked = {
-                group: replace(options, selection=replace(wanted, keys=keys))
-                for group, keys in _by_group(slot_range, wanted.keys, str).items()
+        selection, slot_range = options.selection, self._connections.slot_range
+        options_of = dict.fromkeys(range(slot_range.groups), options)
+        if selection.keys:
+            options_of = {
+                group: replace(options, selection=replace(selection, keys=keys))
+                for group, keys in _by_group(slot_range, selection.keys, str).items()
             }
-        sent = {group: self._tokens.get(group, "") for group in asked}
-        calls = [self._connections.call(n, LOOK, (sent[n], asked[n])) for n in asked]
-        found = dict(zip(asked, await gather(calls), strict=True))
-        for group, (_, token) in found.items():
+        sent = {group: self._tokens.get(group, "") for group in options_of}
+        calls = [
+            self._connections.call(n, LIST_KEYS, (sent[n], options_of[n]))
+            for n in options_of
+        ]
+        results = dict(zip(options_of, await gather(calls), strict=True))
+        for group, (_, token) in results.items():
             self._advance(group, sent[group], token)
-        page = merge_pages([page for page, _ in found.values()], wanted)
+        page = merge_pages([page for page, _ in results.values()], selection)
         self.stale |= not page.fresh
         return page
 
@@ -163,37 +168,38 @@ class AllGroups:
 def _by_group(
     slot_range: SlotRange, items: Iterable[_T], key_of: Callable[[_T], str]
 ) -> dict[int, tuple[_T, ...]]:
-    found = defaultdict(list)
+    by_group = defaultdict(list)
     for item in items:
-        found[slot_range.owner(slot_of_key(key_of(item)))].append(item)
-    return {group: tuple(some) for group, some in found.items()}
+        by_group[slot_range.owner(slot_of_key(key_of(item)))].append(item)
+    return {group: tuple(members) for group, members in by_group.items()}
 
 
-def merge_pages(pages: Sequence[Listed], wanted: Selection) -> Listed:
+def merge_pages(pages: Sequence[Listed], selection: Selection) -> Listed:
     """
-    Merge the pages of several groups into one.
+    Merge the groups' pages of a listing into one page.
 
-    :raises TooLarge: if the client has named the keys, and they do not fit into one.
+    :raises TooLarge: if the client has named the keys, and they do not fit into a page.
     """
     entries = {entry.key: entry for page in pages for entry in page.entries}
     folders = {folder for page in pages for folder in page.folders}
     # Beyond the end of its page, a group may have keys that it has left out.
     last = min((page.next for page in pages if page.next is not None), default=None)
     if last is not None:
-        # It may be a deleted key of a folder that another group shows.
+        # End at the folder if ``last`` is in one that another group lists; ``last`` may
+        # be a deleted key.
         last = next(filter(last.startswith, folders), last)
-    names = wanted.keys or sorted(
+    names = selection.keys or sorted(
         name for name in {*entries, *folders} if last is None or name <= last
     )
-    room = PAGE_BYTES_MAX
+    bytes_left = PAGE_BYTES_MAX
     for at, name in enumerate(names):
-        room -= len(name) + len(entries.get(name, Entry(name)).value or b"")
-        if wanted.keys and at and room < 0:
+        bytes_left -= len(name) + len(entries.get(name, Entry(name)).value or b"")
+        if selection.keys and at and bytes_left < 0:
             raise TooLarge(
                 f"these keys have more than {PAGE_BYTES_MAX} bytes together, so ask "
                 "for fewer keys, or with values=false"
             )
-        if not wanted.keys and at and (room < 0 or at == wanted.limit):
+        if not selection.keys and at and (bytes_left < 0 or at == selection.limit):
             names, last = names[:at], names[at - 1]
             break
     ages = [page.staleness_s for page in pages if page.staleness_s is not None]

@@ -1,8 +1,8 @@
 """
 The operators' routes at the public port, which combine all groups (G3, G6).
 
-Invariant: a group that does not answer makes a check or a change fail.  In a report it
-is named, and does not hide the others.
+Invariant: a group that does not answer makes a check or a change fail.  The status, the
+activity and the metrics are still answered, with what the other groups know.
 
 Rules: G3, a machine lives and dies as a whole; G6, several keys.
 """
@@ -27,40 +27,45 @@ from twisted_kvs.web.operators.group_metrics import join_metrics
 from twisted_kvs.web.port.request import HttpRequest
 
 from .connections import GroupConnections, Procedure, gather
-from .relay import HTTP, LONG_HTTP, Relayed, relay
+from .relay import HTTP, LONG_HTTP, RelayedRequest, relay
 from .reports import machine_activity, machine_status
-from .router import OfMachine
+from .router import MachineOperations
 
 _OK = 200
-_BRIEF: Procedure[Relayed, Answer] = Procedure(HTTP.name, Relayed, Answer, limit_s=0.7)
-"""The HTTP relay with a short time limit, for reports.  Clients give up on a node after
-a second, and would not learn which group is silent."""
+_SHORT_HTTP: Procedure[RelayedRequest, Answer] = Procedure(
+    HTTP.name, RelayedRequest, Answer, limit_s=0.7
+)
+"""The HTTP relay with a short time limit, for the status and the activity.  Clients
+give up on a node after a second, and would not learn which group is silent."""
 _Merge: TypeAlias = Callable[[list[Answer]], Answer]
 _Operation: TypeAlias = Callable[[HttpRequest], Deferred[Answer]]
 
 
-def machine_operations(connections: GroupConnections) -> OfMachine:
+def machine_operations(connections: GroupConnections) -> MachineOperations:
     """
     Return, by path, the HTTP operations that ask all groups and merge the answers.
     """
-    ask_all, report = partial(_ask_all, connections), partial(_report, connections)
+    ask_all, ask_tolerantly = (
+        partial(_ask_all, connections),
+        partial(_ask_tolerantly, connections),
+    )
     # A view change that fails in some groups can be repeated in all.
-    update_view = partial(_one_or_all, connections, partial(ask_all, _first))
+    update_view = partial(_one_or_all, connections, partial(ask_all, _first_answer))
     return {
-        b"/health/live": partial(ask_all, _first),
-        b"/health/ready": partial(ask_all, _first),
-        b"/health/primary": partial(ask_all, _first),
+        b"/health/live": partial(ask_all, _first_answer),
+        b"/health/ready": partial(ask_all, _first_answer),
+        b"/health/primary": partial(ask_all, _first_answer),
         b"/kv-store/get_node_details": partial(ask_all, _details),
         b"/kv-store/get_all_replicas": partial(ask_all, _replicas),
         b"/kv-store/update_view": update_view,
         b"/kv-store/update-view": update_view,
         b"/kvs/status": partial(
-            _one_or_all, connections, partial(report, _BRIEF, _status)
+            _one_or_all, connections, partial(ask_tolerantly, _SHORT_HTTP, _status)
         ),
-        b"/kvs/activity": partial(report, _BRIEF, _activity),
+        b"/kvs/activity": partial(ask_tolerantly, _SHORT_HTTP, _activity),
         b"/kvs/conflicts": partial(ask_all, _conflicts),
         b"/kvs/console": partial(_console, connections),
-        b"/metrics": partial(report, HTTP, _metrics),
+        b"/metrics": partial(ask_tolerantly, HTTP, _metrics),
     }
 
 
@@ -83,55 +88,55 @@ def _ask_all(
         failed = [one for one in answers if one.status != _OK]
         return failed[0] if failed else merge(answers)
 
-    asked = [
+    calls = [
         relay(connections, group, request)
         for group in range(connections.slot_range.groups)
     ]
-    return gather(asked).addCallback(answer)
+    return gather(calls).addCallback(answer)
 
 
-def _report(
+def _ask_tolerantly(
     connections: GroupConnections,
-    procedure: Procedure[Relayed, Answer],
+    procedure: Procedure[RelayedRequest, Answer],
     merge: _Merge,
     request: HttpRequest,
 ) -> Deferred[Answer]:
     """
-    Ask all groups for a report, and merge their answers.
+    Ask all groups, and merge their answers even if some groups fail.
 
     :param merge: also gets the errors of groups.  If all have failed, this group's
         error is returned instead.
     """
 
-    def silent(failure: Failure) -> Answer:
+    def to_answer(failure: Failure) -> Answer:
         if not isinstance(failure.value, KVSError):
             failure.raiseException()
         return error_answer(failure.value)
 
     def answer(answers: list[Answer]) -> Answer:
-        is_known = any(one.status == _OK for one in answers)
-        return merge(answers) if is_known else answers[connections.slot_range.number]
+        has_answer = any(one.status == _OK for one in answers)
+        return merge(answers) if has_answer else answers[connections.slot_range.number]
 
     groups = range(connections.slot_range.groups)
-    asked = [
-        relay(connections, n, request, procedure).addErrback(silent) for n in groups
+    calls = [
+        relay(connections, n, request, procedure).addErrback(to_answer) for n in groups
     ]
-    return gather(asked).addCallback(answer)
+    return gather(calls).addCallback(answer)
 
 
-def _first(answers: list[Answer]) -> Answer:
+def _first_answer(answers: list[Answer]) -> Answer:
     return answers[0]
 
 
 def _details(answers: list[Answer]) -> Answer:
     """Merge the groups' node details: a replica in any group counts as a replica."""
-    found = [msgspec.json.decode(one.body, type=NodeDetails) for one in answers]
-    return Answer(_OK, to_json(max(found, key=lambda one: one.replica == "Yes")))
+    bodies = [msgspec.json.decode(one.body, type=NodeDetails) for one in answers]
+    return Answer(_OK, to_json(max(bodies, key=lambda one: one.replica == "Yes")))
 
 
 def _replicas(answers: list[Answer]) -> Answer:
-    found = [msgspec.json.decode(one.body, type=Replicas) for one in answers]
-    names = {name: None for one in found for name in one.replicas}
+    bodies = [msgspec.json.decode(one.body, type=Replicas) for one in answers]
+    names = {name: None for one in bodies for name in one.replicas}
     return Answer(_OK, to_json(Replicas(list(names))))
 
 
@@ -144,18 +149,18 @@ def _status(answers: list[Answer]) -> Answer:
 
 
 def _activity(answers: list[Answer]) -> Answer:
-    bodies = [one.body for one in answers if one.status == _OK]
-    found = [msgspec.json.decode(body, type=RecentActivity) for body in bodies]
-    activity = machine_activity(found, whole=len(found) == len(answers))
+    texts = [one.body for one in answers if one.status == _OK]
+    bodies = [msgspec.json.decode(body, type=RecentActivity) for body in texts]
+    activity = machine_activity(bodies, is_complete=len(bodies) == len(answers))
     return Answer(_OK, to_json(activity))
 
 
 def _conflicts(answers: list[Answer]) -> Answer:
-    found = [msgspec.json.decode(one.body, type=LostWrites) for one in answers]
-    lost = [write for one in found for write in one.lost]
+    bodies = [msgspec.json.decode(one.body, type=LostWrites) for one in answers]
+    lost = [write for one in bodies for write in one.lost]
     lost.sort(key=lambda write: float(write.timestamp), reverse=True)
-    until = max([one.dropped_until for one in found], key=lambda ts: float(ts or 0))
-    silent = sorted({name for one in found for name in one.unanswered})
+    until = max([one.dropped_until for one in bodies], key=lambda ts: float(ts or 0))
+    silent = sorted({name for one in bodies for name in one.unanswered})
     return Answer(_OK, to_json(LostWrites(lost, until, silent)))
 
 

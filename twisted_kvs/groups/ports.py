@@ -73,18 +73,21 @@ class LinkedGroups(NamedTuple):
 
 
 def make_ports(
-    node: NodeApi, site: Site, connections: GroupConnections
+    node: NodeApi, port: Site, connections: GroupConnections
 ) -> tuple[Site, Site]:
     """
-    Return the sites for the group's port and the public port; serve the other groups.
+    Return the factories of the group's port and the public port; serve the other
+    groups.
 
-    :param site: has the routes of this group, with ``LinkedGroups``.
+    :param port: has the routes of this group, with ``LinkedGroups``.
     """
-    serve_relayed(connections, site)
+    serve_relayed(connections, port)
     serve_lists(connections, node)
     serve_catalog(connections, node)
     GroupFeeds(connections, node)
-    router = GroupRouter(connections, site.match, machine_operations(connections))
+    router = GroupRouter(connections, port.match, machine_operations(connections))
     line = f"{GROUPS_HEADER}: {connections.slot_range.groups}; {node.me}"
-    own = site.beside(router.match_own, f"{line}; {connections.slot_range.number}\r\n")
-    return own, site.beside(router.match_public, f"{line}\r\n")
+    own = port.with_routes(
+        router.match_own, f"{line}; {connections.slot_range.number}\r\n"
+    )
+    return own, port.with_routes(router.match_public, f"{line}\r\n")

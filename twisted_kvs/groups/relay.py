@@ -1,8 +1,9 @@
 """
 Relays HTTP requests to the process of the group that has their key (G4).
 
-Invariants: a request is passed on at most once.  The process that answers it checks its
-access token and its own limits again; the one that has the client counts it.
+Invariants: a request is passed on at most once.  The answering process checks the
+access token and its own limits again.  The process with the client's connection counts
+the request.
 
 Rules: R43, pops; G4, relay.
 """
@@ -25,7 +26,7 @@ from twisted_kvs.web.port.request import HttpRequest, Right
 from .connections import CALL_S, GroupConnections, Procedure
 
 
-class Relayed(NamedTuple):
+class RelayedRequest(NamedTuple):
     """An HTTP request with its whole body, as sent to the process of another group."""
 
     method: bytes
@@ -35,7 +36,7 @@ class Relayed(NamedTuple):
     body: bytes
 
     @classmethod
-    def of(cls, request: HttpRequest) -> Relayed:
+    def of(cls, request: HttpRequest) -> RelayedRequest:
         return cls(
             request.method, request.path, request.query, request.headers, request.body
         )
@@ -46,32 +47,35 @@ class Relayed(NamedTuple):
         return HttpRequest(method, path, query, headers, len(body), body)
 
 
-HTTP: Procedure[Relayed, Answer] = Procedure("http", Relayed, Answer)
-LONG_HTTP: Procedure[Relayed, Answer] = Procedure(
-    "long http", Relayed, Answer, limit_s=CALL_S + Settings().long_read_s
+HTTP: Procedure[RelayedRequest, Answer] = Procedure("http", RelayedRequest, Answer)
+LONG_HTTP: Procedure[RelayedRequest, Answer] = Procedure(
+    "long http", RelayedRequest, Answer, limit_s=CALL_S + Settings().long_read_s
 )
 """The HTTP relay with a longer time limit, for large values."""
-COMMANDS: Procedure[tuple[int, Relayed], tuple[Answer, bool]] = Procedure(
-    "commands", tuple[int, Relayed], tuple[Answer, bool], limit_s=LONG_HTTP.limit_s
+COMMANDS: Procedure[tuple[int, RelayedRequest], tuple[Answer, bool]] = Procedure(
+    "commands",
+    tuple[int, RelayedRequest],
+    tuple[Answer, bool],
+    limit_s=LONG_HTTP.limit_s,
 )
-"""The HTTP relay for commands, with a ticket.  It also returns whether they have
-popped, which ``SENT`` must then confirm."""
+"""The HTTP relay for Redis commands, with an id.  It also returns whether the commands
+have popped elements; ``SENT`` must then follow."""
 SENT: Procedure[tuple[int, bool], None] = Procedure("sent", tuple[int, bool], None)
-"""Says whether the answer for a ticket was sent, to confirm or undo its pops (R43)."""
+"""Says whether the answer with this id was sent, to confirm or undo its pops (R43)."""
 
 
 def relay(
     connections: GroupConnections,
     group: int,
     request: HttpRequest,
-    procedure: Procedure[Relayed, Answer] = HTTP,
+    procedure: Procedure[RelayedRequest, Answer] = HTTP,
 ) -> Deferred[Answer]:
     """
     Relay an HTTP request to a group; fail with a ``KVSError`` if it cannot answer.
     """
     is_large = len(request.body) > LARGE_BYTES
     return connections.call(
-        group, LONG_HTTP if is_large else procedure, Relayed.of(request)
+        group, LONG_HTTP if is_large else procedure, RelayedRequest.of(request)
     )
 
 
@@ -84,36 +88,36 @@ def relay_commands(
     If they pop, this process reports whether it has sent the response to the client.
     The group then confirms or undoes the pops (R43).
     """
-    ticket = next(connections.tickets)
+    relay_id = next(connections.relay_ids)
 
-    def tell(sent: bool) -> None:
-        connections.notify(group, SENT, (ticket, sent))
+    def notify_sent(sent: bool) -> None:
+        connections.notify(group, SENT, (relay_id, sent))
 
     def answered(result: tuple[Answer, bool]) -> Answer:
         answer, has_popped = result
         if has_popped:
-            request.when_sent(tell)
+            request.when_sent(notify_sent)
         return answer
 
     def failed(failure: Failure) -> Failure:
         if failure.check(Unanswered):
-            tell(False)
+            notify_sent(False)
         return failure
 
-    calling = connections.call(group, COMMANDS, (ticket, Relayed.of(request)))
+    calling = connections.call(group, COMMANDS, (relay_id, RelayedRequest.of(request)))
     return calling.addCallbacks(answered, failed)
 
 
-def serve_relayed(connections: GroupConnections, site: Connections) -> None:
+def serve_relayed(connections: GroupConnections, port: Connections) -> None:
     """Answer the HTTP requests that other groups relay, with this group's routes."""
-    state = site.state
+    state = port.state
     unsent: dict[int, HttpRequest] = {}
 
     def answer(request: HttpRequest) -> Answer | Deferred[Answer]:
-        request.route = route = site.match(request)
+        request.route = route = port.match(request)
         try:
-            if site.client_gate is not None:
-                site.client_gate.check(request)
+            if port.client_gate is not None:
+                port.client_gate.check(request)
             if route.right is not Right.NONE:
                 state.turn.check()
                 state.clients.check(len(request.body))
@@ -131,22 +135,22 @@ def serve_relayed(connections: GroupConnections, site: Connections) -> None:
         assert isinstance(reply, Answer), "streams are not passed on"
         return reply
 
-    async def run(asked: tuple[int, Relayed]) -> tuple[Answer, bool]:
-        ticket, relayed = asked
-        unsent[ticket] = request = relayed.request()
+    async def run(argument: tuple[int, RelayedRequest]) -> tuple[Answer, bool]:
+        relay_id, relayed = argument
+        unsent[relay_id] = request = relayed.request()
         reply = answer(request)
         result = await reply if isinstance(reply, Deferred) else reply
-        if ticket not in unsent:
+        if relay_id not in unsent:
             request.settle(False)  # The other process has stopped waiting.
         elif request.on_sent is None:
-            del unsent[ticket]
-        return result, ticket in unsent
+            del unsent[relay_id]
+        return result, relay_id in unsent
 
-    def settle(ticket: int, sent: bool) -> None:
-        if request := unsent.pop(ticket, None):
+    def settle(relay_id: int, sent: bool) -> None:
+        if request := unsent.pop(relay_id, None):
             request.settle(sent)
 
     for procedure in HTTP, LONG_HTTP:
         connections.serve(procedure, lambda relayed: answer(relayed.request()))
     connections.serve(COMMANDS, run)
-    connections.serve(SENT, lambda told: settle(*told))
+    connections.serve(SENT, lambda argument: settle(*argument))

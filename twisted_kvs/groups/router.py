@@ -23,7 +23,7 @@ from twisted_kvs.web.port.request import HttpRequest, Match, Route
 from .connections import GroupConnections
 from .relay import relay
 
-OfMachine: TypeAlias = Mapping[bytes, Callable[[HttpRequest], Deferred[Answer]]]
+MachineOperations: TypeAlias = Mapping[bytes, Callable[[HttpRequest], Deferred[Answer]]]
 """The HTTP operations that answer for the whole machine, by path."""
 
 
@@ -31,17 +31,13 @@ class GroupRouter:
     """Routes an HTTP request to this group, to the group of its key, or to all."""
 
     def __init__(
-        self, connections: GroupConnections, match: Match, of_machine: OfMachine
+        self, connections: GroupConnections, match: Match, operations: MachineOperations
     ) -> None:
         """:param match: finds the routes of this group."""
-        self._slot_range, self._match, self._of_machine = (
-            connections.slot_range,
-            match,
-            of_machine,
-        )
-        self._relays = [
-            partial(relay, connections, n) for n in range(connections.slot_range.groups)
-        ]
+        self._slot_range = connections.slot_range
+        self._match, self._machine_operations = match, operations
+        groups = range(self._slot_range.groups)
+        self._relays = [partial(relay, connections, group) for group in groups]
 
     def match_own(self, request: HttpRequest) -> Route:
         """Return the route of a request at the group's own port."""
@@ -59,5 +55,5 @@ class GroupRouter:
         path = request.path
         if request.key in RESERVED:
             path = b"/kv-store/" + request.key.encode()
-        operation = self._of_machine.get(path)
+        operation = self._machine_operations.get(path)
         return route if operation is None else route._replace(operation=operation)

@@ -37,7 +37,8 @@ SUBSCRIBERS: Procedure[CountSubscribers, dict[bytes, int]] = Procedure(
     "subscribers", CountSubscribers, dict[bytes, int]
 )
 MARGIN_S = 0.2
-"""How much longer a process waits for another group than that for a silent peer."""
+"""How much longer a process waits for another group than that group waits for a silent
+peer."""
 ADDRESSES_MAX = 16
 """Cache size for the shard list that Redis Cluster clients get: it is kept for each
 local address at which clients connect, up to this many."""
@@ -59,10 +60,10 @@ class ConnectedShards(Shards):
         super().__init__(node, master, session)
         self._connections, self.slot_range = connections, connections.slot_range
         self._skipped_until = dict.fromkeys(connections.by_group, 0.0)
-        """For each silent group, until when no client waits for it, unless it
-        answers."""
+        """For each silent group, the time until which clients do not wait for it.  Any
+        answer of the group resets the time."""
         self._answered_at = dict.fromkeys(connections.by_group, 0.0)
-        self._described: LruCache[Address, tuple[float, list[Shard]]] = LruCache(
+        self._shards_cache: LruCache[Address, tuple[float, list[Shard]]] = LruCache(
             ADDRESSES_MAX, size=lambda *_: 1
         )
         publish = super().publish
@@ -73,19 +74,23 @@ class ConnectedShards(Shards):
     async def describe(self, reached: Address) -> list[Shard]:
         """Return the nodes of each group; the result is cached for ``PROBE_KEPT_S``."""
         now, number = self._node.runtime.now, self.slot_range.number
-        until, shards = self._described.get(reached) or (0.0, [])
+        until, shards = self._shards_cache.get(reached) or (0.0, [])
         if now() < until:
             return shards
-        asked = self._ask_all(
-            SHARD, lambda group: _above(reached, group - number), wait_s=QUESTION_S
+        calls = self._ask_all(
+            SHARD,
+            lambda group: _with_port_offset(reached, group - number),
+            wait_s=QUESTION_S,
         )
         own = await self._master.shard(reached)
         shards = [
-            told or self._guess(own, group)
-            for group, told in zip(self._connections.by_group, await asked, strict=True)
+            shard or self._guess(own, group)
+            for group, shard in zip(
+                self._connections.by_group, await calls, strict=True
+            )
         ]
         shards.insert(number, own)
-        self._described.put(reached, (now() + PROBE_KEPT_S, shards))
+        self._shards_cache.put(reached, (now() + PROBE_KEPT_S, shards))
         return shards
 
     async def _own_shard(self, reached: Address) -> Shard:
@@ -99,7 +104,7 @@ class ConnectedShards(Shards):
         """
         others = [name for name in own if name != self._node.me]
         distance = group - self.slot_range.number
-        return {name: _above(own[name], distance) for name in others or own}
+        return {name: _with_port_offset(own[name], distance) for name in others or own}
 
     def publish(self, channel: bytes, text: bytes) -> Awaitable[int]:
         """Let each group deliver to its subscribers; return the number of receivers."""
@@ -107,10 +112,10 @@ class ConnectedShards(Shards):
         # message.
         here = super().publish(channel, text)
         wait_s = self._node.settings.read_try_s
-        asked = self._ask_all(PUBLISH, lambda _: (channel, text), wait_s=wait_s)
+        calls = self._ask_all(PUBLISH, lambda _: (channel, text), wait_s=wait_s)
 
         async def add_up() -> int:
-            return await here + sum(filter(None, await asked))
+            return await here + sum(filter(None, await calls))
 
         return add_up()
 
@@ -118,8 +123,10 @@ class ConnectedShards(Shards):
         """Add up the subscribers of all groups that answer."""
         total = await super().count(question)
         wait_s = self._node.settings.read_try_s
-        for told in await self._ask_all(SUBSCRIBERS, lambda _: question, wait_s=wait_s):
-            total.update(told)
+        for counts in await self._ask_all(
+            SUBSCRIBERS, lambda _: question, wait_s=wait_s
+        ):
+            total.update(counts)
         return total
 
     async def spread_catalog(self) -> None:
@@ -148,11 +155,15 @@ class ConnectedShards(Shards):
     def _wait(
         self, group: int, call: Deferred[_R], wait_s: float
     ) -> Deferred[_R | None]:
-        """Wait for a call while the group answers others, which may be ahead of it."""
+        """
+        Return the result of a call; None if the group is silent.  Each answer to
+        another call extends the wait, because that call may have been ahead in the
+        queue.
+        """
         runtime, limit_s = self._node.runtime, wait_s + MARGIN_S
         waiting: Deferred[_R | None] = Deferred()
         timer: IDelayedCall | None = None
-        is_sent = not call.called  # A clogged link refuses at once.
+        is_sent = not call.called  # An overloaded connection refuses at once.
 
         def expire(since: float) -> None:
             nonlocal timer
@@ -195,6 +206,6 @@ def shards_of(
     return partial(ConnectedShards, connections) if connections else Shards
 
 
-def _above(address: Address, distance: int) -> Address:
+def _with_port_offset(address: Address, distance: int) -> Address:
     """Return the Redis address of a higher group: their ports are consecutive (G2)."""
     return address[0], address[1] + distance

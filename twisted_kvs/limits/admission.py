@@ -38,9 +38,9 @@ LOADS_MAX = 16
 """Limit for concurrent bulk loads, whose bodies are read while they arrive.  Each takes
 a few MiB, and more of them at once would not be faster."""
 TOO_LATE = "overloaded: this node gets more requests than it can answer in time"
-TURN_LEAST_S = 0.025
-"""The least time for serving HTTP clients in one reactor turn, to which lasting
-overload shrinks it."""
+TURN_MIN_S = 0.025
+"""The least time for serving HTTP clients in one reactor turn, under lasting
+overload."""
 TURN_S = 0.2
 """The most time for serving HTTP clients in one reactor turn; later requests get 503.
 A request may wait for one turn, for the rest of the next, and for the disk.  With 0.5 s
@@ -51,25 +51,25 @@ assert 2 * VALUE_BYTES_MAX < ANSWER_BYTES_MAX
 class BoundedCounter:
     """Counts the use of a resource, and raises ``Overloaded`` above its limit."""
 
-    def __init__(self, most: int, what: str) -> None:
-        """:param what: names the unit in the error message."""
-        self._most = most
-        self._what = what
+    def __init__(self, limit: int, unit: str) -> None:
+        """:param unit: names the unit in the error message."""
+        self._limit = limit
+        self._unit = unit
         self.used = 0
 
-    def check(self, more: int) -> None:
-        """Raise ``Overloaded`` if ``more`` would exceed the limit."""
-        if self.used + more > self._most:
+    def check(self, amount: int) -> None:
+        """Raise ``Overloaded`` if ``amount`` would exceed the limit."""
+        if self.used + amount > self._limit:
             raise Overloaded(
-                f"overloaded: the limit of {self._most} {self._what} is reached"
+                f"overloaded: the limit of {self._limit} {self._unit} is reached"
             )
 
-    def take(self, more: int) -> None:
-        self.check(more)
-        self.used += more
+    def take(self, amount: int) -> None:
+        self.check(amount)
+        self.used += amount
 
-    def give_back(self, fewer: int) -> None:
-        self.used -= fewer
+    def give_back(self, amount: int) -> None:
+        self.used -= amount
         assert self.used >= 0
 
 
@@ -92,13 +92,13 @@ class LoadShedder:
         """
         Admit a request, or raise ``Overloaded`` if this turn's time is used up.
 
-        The first request of a reactor turn starts its clock.
+        A turn's time counts from its first request.
         """
         now = self._clock.seconds()
         if self._began is None:
             self._began = now
             # Runs before the reactor polls its sockets again.
-            self._clock.callLater(0, self._over)
+            self._clock.callLater(0, self._end_turn)
         elif now - self._began > self._budget_s:
             raise Overloaded(TOO_LATE)
 
@@ -110,11 +110,11 @@ class LoadShedder:
         """
         self._is_overloaded = True
 
-    def _over(self) -> None:
+    def _end_turn(self) -> None:
         # A burst is served in one long turn.  Under lasting overload, short turns serve
         # as many requests, and none of them waits for long.
         if self.spent or self._is_overloaded:
-            self._budget_s = max(self._budget_s / 2, TURN_LEAST_S)
+            self._budget_s = max(self._budget_s / 2, TURN_MIN_S)
         else:
             self._budget_s = min(self._budget_s * 1.25, TURN_S)
         self._began, self._is_overloaded = None, False
@@ -124,9 +124,9 @@ class RequestBudget:
     """Limits for the requests in flight, either of clients or of peers."""
 
     def __init__(
-        self, requests_max: int, body_bytes_max: int, what: str = "requests at once"
+        self, requests_max: int, body_bytes_max: int, unit: str = "requests at once"
     ) -> None:
-        self.requests = BoundedCounter(requests_max, what)
+        self.requests = BoundedCounter(requests_max, unit)
         """The requests in flight, each from the end of its headers to its answer."""
         self.body_bytes = BoundedCounter(body_bytes_max, "bytes for request bodies")
         """The bytes of request bodies in flight: received, or announced by
@@ -163,7 +163,7 @@ class PortState:
     def __init__(self, settings: Settings, clock: IReactorTime) -> None:
         self.settings = settings
         self.turn = LoadShedder(clock)
-        self.heads = BoundedCounter(
+        self.header_bytes = BoundedCounter(
             HEAD_BYTES_MAX, "bytes for incomplete request headers"
         )
         self.answers = BoundedCounter(ANSWER_BYTES_MAX, "bytes for unread answers")
@@ -196,7 +196,7 @@ class PortState:
 
         Unlike ``admit``, it ignores how long this reactor turn has taken.
         """
-        if self.connection_limit.surplus:
+        if self.connection_limit.over_limit:
             self.connection_limit.check(connection)
         if self.answers.used:
             self.answers.check(1)
@@ -225,7 +225,7 @@ class PortState:
         yield gauge(
             "kvs_connections",
             "Open connections to this node's port.",
-            self.connection_limit.taken,
+            self.connection_limit.open_count,
         )
         yield gauge(
             "kvs_streams", "Streams that are open to clients.", self.streams.used

@@ -5,10 +5,11 @@ Invariant: clients never use up the file descriptors of the process.  So a node 
 always connect to its peers, accept their connections and open its files.
 
 Above the limit a new connection replaces the client's connection that has been idle
-longest, as in nginx.  If none is idle, the new one is *surplus*: its first request gets
-503, unless a verified peer sends it or it needs no right (``Right.NONE``).  Connections
-of peers do not count, and are never closed to make room for a client.  Surplus
-connections have a limit, too; above it the oldest is closed.
+longest, as in nginx.  If no connection is idle, the new one stays above the limit: its
+first request gets 503, unless a verified peer sends it or it needs no right
+(``Right.NONE``).  Connections of peers do not count, and are never closed to make room
+for a client.  At most ``OVER_LIMIT_MAX`` connections stay above the limit; then the
+oldest of them is closed.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from typing import Protocol
 
 from twisted_kvs.core.errors import Overloaded
 
-SURPLUS_MAX = 128
+OVER_LIMIT_MAX = 128
 
 
 class Activity(enum.Enum):
@@ -42,7 +43,7 @@ class CountedConnection(Protocol):
     def check(self, now: float) -> None:
         """Close the connection if it exceeds a time limit."""
 
-    def outlive_pause(self) -> None:
+    def after_suspension(self) -> None:
         """
         React to a suspension of the process, after which requests may be outdated.
 
@@ -55,11 +56,11 @@ class CountedConnection(Protocol):
     def close(self) -> None:
         """Close now if idle, else after the answer to the request in progress."""
 
-    def give_way(self) -> None:
+    def close_for_new(self) -> None:
         """Close this idle connection, to make room for a new one."""
 
-    def turn_away(self) -> None:
-        """Close this surplus connection with an error, even during a request."""
+    def close_over_limit(self) -> None:
+        """Close this connection above the limit with an error, even in a request."""
 
     def abort(self) -> None:
         """Close now, without an answer."""
@@ -72,18 +73,18 @@ class ConnectionLimit:
         self._connections_max = connections_max
         self._clients: dict[CountedConnection, None] = {}
         self._peers: dict[CountedConnection, None] = {}
-        self.surplus: dict[CountedConnection, None] = {}
-        """The surplus connections, the oldest first."""
-        # The one that has been idle longest comes first.
+        self.over_limit: dict[CountedConnection, None] = {}
+        """The connections above the limit, the oldest first."""
+        # The connection that has been idle longest comes first.
         self._idle: dict[CountedConnection, None] = {}
 
     @property
-    def taken(self) -> int:
-        return len(self._clients) + len(self._peers) + len(self.surplus)
+    def open_count(self) -> int:
+        return len(self._clients) + len(self._peers) + len(self.over_limit)
 
     @property
     def clients(self) -> int:
-        """The number of connections that count: neither peers' nor surplus ones."""
+        """The number of client connections within the limit."""
         return len(self._clients)
 
     @property
@@ -99,19 +100,19 @@ class ConnectionLimit:
         if longest_idle is not None:
             self.leave(longest_idle)
             self._clients[connection] = None
-            longest_idle.give_way()
+            longest_idle.close_for_new()
             return
-        if len(self.surplus) >= SURPLUS_MAX:
-            oldest = next(iter(self.surplus))
+        if len(self.over_limit) >= OVER_LIMIT_MAX:
+            oldest = next(iter(self.over_limit))
             self.leave(oldest)
-            oldest.turn_away()
-        self.surplus[connection] = None
+            oldest.close_over_limit()
+        self.over_limit[connection] = None
 
     def leave(self, connection: CountedConnection) -> None:
-        for among in (self._clients, self._peers, self.surplus, self._idle):
-            among.pop(connection, None)
+        for connections in (self._clients, self._peers, self.over_limit, self._idle):
+            connections.pop(connection, None)
 
-    def idles(self, connection: CountedConnection, idle: bool) -> None:
+    def set_idle(self, connection: CountedConnection, idle: bool) -> None:
         self._idle.pop(connection, None)
         if idle:
             self._idle[connection] = None
@@ -120,12 +121,12 @@ class ConnectionLimit:
         """Exempt a connection from the clients' limit: a verified peer uses it."""
         if connection not in self._peers:
             self._clients.pop(connection, None)
-            self.surplus.pop(connection, None)
+            self.over_limit.pop(connection, None)
             self._peers[connection] = None
 
     def check(self, connection: CountedConnection) -> None:
-        """Raise ``Overloaded`` if the connection is surplus."""
-        if connection in self.surplus:
+        """Raise ``Overloaded`` if the connection is above the limit."""
+        if connection in self.over_limit:
             raise Overloaded(
                 f"overloaded: the limit of {self._connections_max} connections is "
                 "reached"

@@ -20,15 +20,15 @@ from .outbox import Outbox, reading_limit_s
 POLL_S = 0.05
 """How often the send buffers are checked while they hold the reply to a pop."""
 RESET_S = 0.3
-"""A closed socket answers data with a TCP reset within this time.  Nothing else tells
-it from a client that has only ended its input, and still reads."""
+"""A closed socket answers data with a TCP reset within this time.  Only that reset
+distinguishes it from a client that has only ended its input, and still reads."""
 
 
 class _Delivery(Struct):
     """The unconfirmed pops of one reply."""
 
     outcome: object
-    settle: Callable[[bool], None]
+    on_sent: Callable[[bool], None]
     end: int = 0
     """The offset after the reply in the socket's output.  Until the reply is written,
     it counts back from the end of the replies that are written with it."""
@@ -45,14 +45,14 @@ class Deliveries:
         self.unwritten: list[_Delivery] = []
         self._written: deque[_Delivery] = deque()
         self._timer: IDelayedCall | None = None
-        self._then: Callable[[], None] | None = None
+        self._on_delivered: Callable[[], None] | None = None
         self._has_probed = False
 
-    def add(self, outcome: object, settle: Callable[[bool], None]) -> None:
-        """Track a reply with pops; ``settle`` is told once whether it arrived."""
-        self.unwritten.append(_Delivery(outcome, settle))
+    def add(self, outcome: object, on_sent: Callable[[bool], None]) -> None:
+        """Track a reply with pops; tell ``on_sent`` once whether it arrived."""
+        self.unwritten.append(_Delivery(outcome, on_sent))
 
-    def place(self, outcomes: Sequence[object], sizes: Sequence[int]) -> None:
+    def record_ends(self, outcomes: Sequence[object], sizes: Sequence[int]) -> None:
         """
         Record where each reply of a pipeline ends.
 
@@ -62,13 +62,14 @@ class Deliveries:
         ends, end = {}, -sum(sizes)
         for outcome, size in zip(outcomes, sizes, strict=True):
             ends[id(outcome)] = end = end + size
-        for one in self.unwritten:
-            one.end = ends.get(id(one.outcome), 0)
+        for delivery in self.unwritten:
+            delivery.end = ends.get(id(delivery.outcome), 0)
 
     def probe(self, replies: bytes, then: Callable[[], None]) -> bytes:
         """
-        Send only the first byte of replies to a client whose input has ended, and hold
-        the outbox for ``RESET_S``.  Return the rest; once is enough for a connection.
+        Find out whether a client whose input has ended is gone: send only the first
+        byte of the replies, and pause the outbox for ``RESET_S``.  Return the remaining
+        bytes.  A connection is probed only once.
 
         A load balancer acknowledges the first write for a client that is gone, and
         resets the connection only at the second.
@@ -80,25 +81,28 @@ class Deliveries:
         outbox = self._outbox
         outbox.put(replies[:1])
         outbox.send()
-        self._has_probed = outbox.is_held = True
+        self._has_probed = outbox.is_paused = True
 
         def release() -> None:
-            outbox.is_held = False
+            outbox.is_paused = False
             then()
 
         self._clock.callLater(RESET_S, release)
         return replies[1:]
 
     def send(self, replies: bytes) -> None:
-        """Send replies, and poll the socket until those to pops have arrived."""
+        """Send replies, and poll the socket until the replies to pops have arrived."""
         outbox, now = self._outbox, self._clock.seconds()
         not_before = now + RESET_S if outbox.closed_by_peer() else 0.0
         outbox.put(replies, counted=len(replies))
         outbox.send()
         written, unsent = outbox.socket.written, outbox.socket.undelivered_bytes()
-        for one in self.unwritten:
-            one.end += written
-            one.not_before, one.deadline = not_before, now + reading_limit_s(unsent)
+        for delivery in self.unwritten:
+            delivery.end += written
+            delivery.not_before, delivery.deadline = (
+                not_before,
+                now + reading_limit_s(unsent),
+            )
         self._written += self.unwritten
         self.unwritten = []
         if self._timer is None:
@@ -111,27 +115,27 @@ class Deliveries:
         socket, now = self._outbox.socket, self._clock.seconds()
         sent = socket.written - socket.undelivered_bytes()
         while self._written:
-            one = self._written[0]
-            if one.end > sent or one.not_before:
+            delivery = self._written[0]
+            if delivery.end > sent or delivery.not_before:
                 if socket.was_reset():
                     self.abandon()
                     return
-                if one.end > sent or now < one.not_before:
+                if delivery.end > sent or now < delivery.not_before:
                     return
-            self._written.popleft().settle(True)
+            self._written.popleft().on_sent(True)
 
     def _poll(self) -> None:
         self._timer = None
         self.confirm_sent()
         if self._written:
             self._timer = self._clock.callLater(POLL_S, self._poll)
-        elif self._then is not None:
-            self._then()
+        elif self._on_delivered is not None:
+            self._on_delivered()
 
-    def when_settled(self, then: Callable[[], None]) -> None:
+    def when_delivered(self, then: Callable[[], None]) -> None:
         """Call ``then`` as soon as no reply to a pop is on its way."""
         if self._written:
-            self._then = then
+            self._on_delivered = then
         else:
             then()
 
@@ -141,8 +145,8 @@ class Deliveries:
 
     def abandon(self) -> None:
         """Let the primary undo the unconfirmed pops, because the connection is gone."""
-        for one in (*self._written, *self.unwritten):
-            one.settle(False)
+        for delivery in (*self._written, *self.unwritten):
+            delivery.on_sent(False)
         self._written, self.unwritten = deque(), []
         if self._timer is not None:
             self._timer.cancel()

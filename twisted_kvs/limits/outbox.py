@@ -5,7 +5,7 @@ All answers of one turn of the reactor are sent at its end: one system call for 
 connection, and no further turn if the kernel takes them at once.
 
 Invariant: the bytes of a client's answers count from ``put`` until the client has read
-them all, or ``forget``.
+them all, or until ``release_unread``.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class Outbox:
         self._send, self.closed_by_peer = sender.send, sender.closed_by_peer
         self.socket = sender.sender if isinstance(sender, TlsConnection) else sender
         """The sender below TLS, which knows how much TCP has delivered."""
-        self._all, self._now = unread, now
+        self._all_unread, self._now = unread, now
         self._waiting: list[bytes] = []
         self._full_since = 0.0
         self.unread_bytes = 0
@@ -53,7 +53,7 @@ class Outbox:
         self.full = False
         """Whether the socket's send buffer is full, because the client does not
         read."""
-        self.is_held = False
+        self.is_paused = False
         """Whether ``send`` must leave the answers in the buffer for now."""
 
     def put(self, *pieces: bytes, counted: int = 0) -> bool:
@@ -66,33 +66,33 @@ class Outbox:
         """
         if counted:
             self.unread_bytes += counted
-            self._all.used += counted
+            self._all_unread.used += counted
         first = not self._waiting
         self._waiting += pieces
         return first
 
     def send(self) -> None:
-        if self._waiting and not self.is_held:
+        if self._waiting and not self.is_paused:
             data, self._waiting = b"".join(self._waiting), []
             was_full = self.full
             self._send(data)
             if not self.full:
-                self.forget()
+                self.release_unread()
             elif not was_full:
                 self._full_since = self._now()
 
-    def send_alone(self, answer: bytes) -> None:
-        """Do ``put`` and ``send`` in one step, if all earlier answers have left."""
+    def send_now(self, answer: bytes) -> None:
+        """Do ``put`` and ``send`` together; all earlier answers must have left."""
         self._send(answer)
         if self.full:
             self.unread_bytes += len(answer)
-            self._all.used += len(answer)
+            self._all_unread.used += len(answer)
             self._full_since = self._now()
 
-    def forget(self) -> None:
+    def release_unread(self) -> None:
         """Release the unread bytes: the client has read them, or has disconnected."""
         if self.unread_bytes:
-            self._all.used -= self.unread_bytes
+            self._all_unread.used -= self.unread_bytes
             self.unread_bytes = 0
 
     def is_overdue(self, sent_bytes: int = 0) -> bool:

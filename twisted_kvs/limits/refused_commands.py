@@ -1,10 +1,10 @@
 """
 Counts the errors that Redis clients get, by command, and logs each refusal once.
 
-A *refusal* is an error that Redis itself might not have given: the command is not
-supported, exceeds a limit, is not allowed, or the node has no room for it.  Cache
-libraries hide such errors, so a trial run would seem to work.  Any other error, such as
-WRONGTYPE, is a *failure*.
+A command counts as refused if Redis itself might have run it: the command is not
+supported, exceeds a limit or is not allowed, or the node is overloaded or full.  Cache
+libraries hide such errors, so a trial run would seem to work.  With any other error,
+such as WRONGTYPE, the command counts as failed.
 
 Invariants: the number of names and codes is limited.  A name has only letters, digits
 and ``_.|-``.  A reason has no key and no value.
@@ -37,9 +37,9 @@ _CONTAINERS = frozenset(
     b"SENTINEL SLOWLOG XGROUP XINFO".split()
 )
 """The commands that may lack only some subcommands."""
-_PROBE = "client|maint_notifications"
+_REDIS_PY_PROBE = "client|maint_notifications"
 """redis-py tries this on each connection, and expects the error."""
-# Only the text of such an error travels between nodes.
+# Recognize these errors by their text, since only the text travels between nodes.
 _UNSUPPORTED = re.compile(
     r"(?:ERR )?((?:[A-Z_ -]{1,40}|this form of CLUSTER) is not supported: [ -~]{,200}"
     r"|unknown (?:sub)?command|only CONFIG GET[ -~]{,200})"
@@ -75,9 +75,9 @@ class RefusedCommands:
         self.failures = Counter[str]()
         self._counts = Counter[tuple[str, str]]()
         self._reasons: dict[tuple[str, str], str] = {}
-        self._made_up: set[str] = set()
+        self._unknown_names: set[str] = set()
 
-    def note(
+    def record(
         self,
         words: Sequence[bytes],
         error: KVSError,
@@ -98,20 +98,20 @@ class RefusedCommands:
         self.codes[word if has_room else "ERR"] += 1
         if isinstance(error, Unauthorized):
             return  # A client without a token must not use up the names.
-        found = _UNSUPPORTED.match(str(error))
+        unsupported = _UNSUPPORTED.match(str(error))
         cause = CAUSES.get(error.status)
-        if cause is None and (found or isinstance(error, BadRequest)):
+        if cause is None and (unsupported or isinstance(error, BadRequest)):
             cause = UNSUPPORTED
-        if found and words[0].upper() in _CONTAINERS:
+        if unsupported and words[0].upper() in _CONTAINERS:
             name = self._name(words[:2], is_known=False)
         else:
             name = self._name(words[:1], is_known or words[0].upper() in REASONS)
-        if cause is None or name == _PROBE:
+        if cause is None or name == _REDIS_PY_PROBE:
             self.failures[name] += 1
             return
         self._counts[name, cause] += 1
         if (name, cause) not in self._reasons:
-            reason = found[1] if found else _REASONS.get(cause, str(error))
+            reason = unsupported[1] if unsupported else _REASONS.get(cause, str(error))
             self._reasons[name, cause] = reason
             self._log.warn(
                 "refused the Redis command {command} of {client}: {reason}; further "
@@ -125,10 +125,10 @@ class RefusedCommands:
         if not all(map(_WORD.fullmatch, words)):
             return OTHER
         name = b"|".join(words).decode().lower()
-        if not (is_known or name in self._made_up):
-            if len(self._made_up) >= NAMES_MAX:
+        if not (is_known or name in self._unknown_names):
+            if len(self._unknown_names) >= NAMES_MAX:
                 return OTHER
-            self._made_up.add(name)
+            self._unknown_names.add(name)
         return name
 
     def refusals(self) -> list[Refusal]:

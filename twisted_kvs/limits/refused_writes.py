@@ -21,7 +21,7 @@ _WRITES = frozenset({Kind.PUT, Kind.DELETE, Kind.BATCH, Kind.BULK})
 
 
 class RefusedWrites:
-    """Counts refused writes by cause, and logs one of each cause in a minute."""
+    """Counts refused writes by cause, and logs each cause once a minute."""
 
     _log = Logger()
 
@@ -30,7 +30,7 @@ class RefusedWrites:
         self.counts = dict.fromkeys(CAUSES.values(), 0)
         self._silent_until: dict[str, float] = {}
 
-    def note(self, kind: Kind, status: int, reason: object, *, client: str) -> None:
+    def record(self, kind: Kind, status: int, reason: object, *, client: str) -> None:
         """Record an error that a client gets, if that is the refusal of a write."""
         cause, now = CAUSES.get(status), self._now()
         if cause is None or kind not in _WRITES:
@@ -42,7 +42,8 @@ class RefusedWrites:
                 "refused a write of {client}: {reason} ({cause}, {count} since the "
                 "start); the key keeps its old value",
                 client=client,
-                # That error may name a key, which can be a secret such as a session id.
+                # Hide the text of a 403: it may name a secret key, such as a session
+                # id.
                 reason="access denied" if cause == "forbidden" else str(reason),
                 cause=cause,
                 count=self.counts[cause],

@@ -175,7 +175,7 @@ class ServerCase(SynchronousTestCase):
         # Ends the turn of the reactor.
         self.net.advance(0)
         state = self.site.state
-        self.assertEqual((state.heads.used, state.answers.used), (0, 0))
+        self.assertEqual((state.header_bytes.used, state.answers.used), (0, 0))
         for budget in (state.clients, state.peers):
             self.assertEqual((budget.requests.used, budget.body_bytes.used), (0, 0))
         self.assertEqual(self.site.connections, 0)

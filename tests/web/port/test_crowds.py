@@ -9,8 +9,8 @@ from twisted.internet.task import Clock
 
 from tests.selection import slow
 from twisted_kvs.limits import admission
-from twisted_kvs.limits.connection_limit import SURPLUS_MAX
-from twisted_kvs.web.port.connection import SURPLUS_S
+from twisted_kvs.limits.connection_limit import OVER_LIMIT_MAX
+from twisted_kvs.web.port.connection import OVER_LIMIT_S
 from twisted_kvs.web.port.readers import HEAD_BYTES_MAX
 from twisted_kvs.web.port.request import Right
 
@@ -94,19 +94,19 @@ class ConnectionTests(CrowdCase):
         """A connection over the limit that sends nothing is closed within seconds."""
         self.clients(CONNECTIONS_MAX, put(5))
         silent = self.send()
-        self.net.advance(SURPLUS_S / 2)
+        self.net.advance(OVER_LIMIT_S / 2)
         self.assertFalse(silent.lost)
         for _ in range(3):
-            self.net.advance(SURPLUS_S / 2)
+            self.net.advance(OVER_LIMIT_S / 2)
             self.net.flush()
         self.assertTrue(silent.lost)
 
     def test_number_of_connections_over_the_limit(self) -> None:
-        """A port has at most ``SURPLUS_MAX`` connections over the limit."""
+        """A port has at most ``OVER_LIMIT_MAX`` connections over the limit."""
         self.clients(CONNECTIONS_MAX, put(5))
-        beyond = self.clients(SURPLUS_MAX + 10)
+        beyond = self.clients(OVER_LIMIT_MAX + 10)
         self.net.flush()
-        self.assertEqual(self.site.connections, CONNECTIONS_MAX + SURPLUS_MAX)
+        self.assertEqual(self.site.connections, CONNECTIONS_MAX + OVER_LIMIT_MAX)
         self.assertTrue(all(c.lost for c in beyond[:10]))
         self.assertFalse(any(c.lost for c in beyond[10:]))
 
@@ -121,7 +121,7 @@ class MemoryTests(CrowdCase):
         fit = admission.HEAD_BYTES_MAX // len(head)
         for _ in range(fit):
             self.assertEqual(self.send(head).heard, b"")
-        self.assertGreater(self.site.state.heads.used, fit * HEAD_BYTES_MAX // 2)
+        self.assertGreater(self.site.state.header_bytes.used, fit * HEAD_BYTES_MAX // 2)
         self.assert_refused(self.ask(head))
 
     def test_a_head_counts_until_it_ends(self) -> None:
@@ -129,20 +129,20 @@ class MemoryTests(CrowdCase):
         _, transport = self.connect()
         transport.write(CHUNKED[:20])
         self.net.flush()
-        self.assertEqual(self.site.state.heads.used, 20)
+        self.assertEqual(self.site.state.header_bytes.used, 20)
         transport.write(CHUNKED[20:])
         self.net.flush()
-        self.assertEqual(self.site.state.heads.used, 0)
+        self.assertEqual(self.site.state.header_bytes.used, 0)
 
     def test_unfinished_head_after_another_request(self) -> None:
         """An unfinished head counts, even if its first line is unfinished, too."""
         whole = b"HEAD /k HTTP/1.1\r\n\r\n"
         for begun in (b"GET /k HTTP/1.1\r\nX: " + b"x" * 999, b"GET /" + b"x" * 999):
             self.send(whole + begun)
-            self.assertGreater(self.site.state.heads.used, 999)
+            self.assertGreater(self.site.state.header_bytes.used, 999)
             self.net.connections[-1][0].abortConnection()
             self.net.flush()
-            self.assertEqual(self.site.state.heads.used, 0)
+            self.assertEqual(self.site.state.header_bytes.used, 0)
 
     def test_unread_health_checks_are_bounded(self) -> None:
         """Over the limit for answers, a client gets one health check, but not two."""
@@ -231,7 +231,7 @@ class TurnTests(CrowdCase):
         for before, after in itertools.pairwise(lengths):
             self.assertLessEqual(after, before + 0.002)
         self.assertAlmostEqual(lengths[0], admission.TURN_S)
-        self.assertAlmostEqual(lengths[-1], admission.TURN_LEAST_S)
+        self.assertAlmostEqual(lengths[-1], admission.TURN_MIN_S)
         for _ in range(20):
             turn.check()
             self.turns.advance(0)

@@ -41,21 +41,23 @@ GROUP_SOCKET_FD = 3
 """A child's socket to the process of group ``n`` has this file descriptor plus
 ``n``."""
 HURRY = signal.SIGUSR2
-"""The signal that stops a child without a drain.  A second SIGTERM does not: an init
-system may send one to all processes, and the launcher sends its own."""
+"""The signal that stops a child without a drain.  A second SIGTERM cannot mean that: an
+init system may send one to all processes, and the launcher sends its own."""
 BLOCKED = signal.SIGINT, signal.SIGUSR1, signal.SIGHUP
-"""A child starts with these signals blocked.  The first two stay so: they are for the
-launcher, though a terminal sends Ctrl-C to all processes."""
+"""A child starts with these signals blocked.  SIGINT and SIGUSR1 stay blocked: they are
+for the launcher, though a terminal sends Ctrl-C to all processes."""
 
-BEAT_S = 0.5
-"""A stopping child sends the launcher an empty line this often: it does not hang."""
+HEARTBEAT_S = 0.5
+"""A stopping child sends the launcher an empty line this often, to show that it does
+not hang."""
 
-_STAYS: Procedure[None, bool] = Procedure("stays", None, bool, limit_s=2.5)
-"""Asks whether a process has connections to close.  It waits a moment for their end."""
+_IS_CLOSING: Procedure[None, bool] = Procedure("stays", None, bool, limit_s=2.5)
+"""Asks whether a process is still closing its client connections.  The process waits
+briefly for them before it answers."""
 
 
 class GroupProcess(NamedTuple):
-    """What a group's node needs beyond a usual one: its connections and the public port."""
+    """Connects a group's node to the other groups, and to the public port."""
 
     links: GroupConnections
     listen: Callable[[Factory], IService]
@@ -67,8 +69,8 @@ class SharedPort(Service):
     Listens on the public port; the kernel divides its connections among the groups.
     """
 
-    def __init__(self, reactor: Any, http: PortRange, site: Factory) -> None:
-        self._reactor, self._http, self._site = reactor, http, site
+    def __init__(self, reactor: Any, http: PortRange, factory: Factory) -> None:
+        self._reactor, self._http, self._factory = reactor, http, factory
         self._port: Any = None
 
     def privilegedStartService(self) -> None:
@@ -76,7 +78,7 @@ class SharedPort(Service):
         with self._http.listen(self._http.ports[0], shared=True) as listening:
             listening.setblocking(False)
             self._port = self._reactor.adoptStreamPort(
-                listening.fileno(), listening.family, self._site
+                listening.fileno(), listening.family, self._factory
             )
 
     def stopService(self) -> Deferred[None]:
@@ -111,11 +113,11 @@ def close_together(
     Return a function that closes this process's client connections, and waits until the
     processes of the other groups have closed theirs.
 
-    Until then their last requests may need the node of this group.
+    Until then the last requests at those processes may need the node of this group.
     """
     is_closed = False
 
-    async def stays() -> bool:
+    async def is_closing() -> bool:
         until = clock.seconds() + ANSWER_S / 2
         while not is_closed and clock.seconds() < until:
             await deferLater(clock, 0.01)
@@ -127,10 +129,10 @@ def close_together(
         is_closed = True
         # A process that has ended or hangs has no requests.
         with suppress(KVSError):
-            while True in await connections.call_all(_STAYS, None):
+            while True in await connections.call_all(_IS_CLOSING, None):
                 pass
 
-    connections.serve(_STAYS, lambda _: ensureDeferred(stays()))
+    connections.serve(_IS_CLOSING, lambda _: ensureDeferred(is_closing()))
     return lambda: ensureDeferred(close_all())
 
 
@@ -147,7 +149,7 @@ def run_child(
     # Not ``sys.stdin``: Python aborts at its exit if a thread is blocked in there.
     launcher = os.fdopen(0, "rb", closefd=False)
     layout: GroupLayout = pickle.load(launcher)  # noqa: S301 - from the launcher
-    # A thread, because the start blocks the reactor, and so may a disk.
+    # Use a thread, because the node's start or a slow disk may block the reactor.
     Thread(target=_follow_launcher, args=[launcher, log], daemon=True).start()
     style = replace(layout.configuration.log, form="json")
     observers = [style.observer(sys.stdout, log)]
@@ -160,7 +162,7 @@ def run_child(
         raise SystemExit(f"kvs: {one_line(error)}") from None
     service.startService()
     _adopt_sockets(reactor, connections)
-    _take_signals(service, reactor)
+    _install_signal_handlers(service, reactor)
     reactor.addSystemEventTrigger("before", "shutdown", service.stopService)
     reactor.run(installSignalHandlers=False)
     # Python gives up its handlers before the process ends.
@@ -176,7 +178,7 @@ def _follow_launcher(launcher: IO[bytes], log: LogQueue) -> None:
         os._exit(1)
 
 
-def _take_signals(service: KVSService, reactor: Any) -> None:
+def _install_signal_handlers(service: KVSService, reactor: Any) -> None:
     """
     Install the handlers for stopping and for reloading files.
 
@@ -187,7 +189,7 @@ def _take_signals(service: KVSService, reactor: Any) -> None:
     def stop() -> None:
         with suppress(ReactorNotRunning):
             reactor.stop()
-            LoopingCall(os.write, sys.stderr.fileno(), b"\n").start(BEAT_S)
+            LoopingCall(os.write, sys.stderr.fileno(), b"\n").start(HEARTBEAT_S)
 
     def hurry() -> None:
         service.end_waits()

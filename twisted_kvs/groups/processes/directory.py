@@ -26,12 +26,12 @@ class MachineDirectory(Service):
     Splits a machine's data directory if needed, and locks it; start this service before
     the launcher.
 
-    It splits before the reactor runs, so SIGTERM ends the process at once.
+    The split happens before the reactor runs, so SIGTERM ends the process at once.
     """
 
     def __init__(self, machine: Configuration, *, given: str) -> None:
         """:param given: the setting that chose the directory, and its value."""
-        self._machine, self._given = machine, given
+        self._machine, self._setting = machine, given
         self._lock = ExitStack()
 
     def check(self) -> None:
@@ -62,13 +62,14 @@ class MachineDirectory(Service):
             raise StartFailed("kvs: interrupted; nothing is lost") from None
 
     def stopService(self) -> None:
-        """Release the lock; each group holds its own until it has ended."""
+        """Release the lock; each group holds a lock of its own until it has ended."""
         super().stopService()
         self._lock.close()
 
     def _check_site(self) -> None:
         """
-        Refuse a new site unless ``KVS_OLD_SITE`` confirms it: it has its own primary.
+        Refuse to change the machine's site unless ``KVS_OLD_SITE`` confirms the change:
+        each site has its own primary.
         """
         machine, site = self._machine, self._machine.settings.site
         if machine.directory is None:
@@ -108,4 +109,4 @@ class MachineDirectory(Service):
         try:
             yield
         except StoreRefused as error:
-            raise BadConfiguration(not_usable(self._given, error)) from None
+            raise BadConfiguration(not_usable(self._setting, error)) from None

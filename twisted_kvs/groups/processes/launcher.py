@@ -45,11 +45,11 @@ from .child import BLOCKED, GROUP_SOCKET_FD, HURRY
 from .layout import GroupLayout
 
 KILL_S = STOP_S + 0.3
-"""After its drain, a child that is silent for so long is taken to hang, and killed.
-So is one that still runs so long after it was told to hurry."""
+"""The launcher kills a child that is silent for so long after its drain, or that still
+runs so long after the signal ``HURRY``."""
 LINE_BYTES_MAX = MIB
 """A longer line of a child is logged in pieces."""
-TELL_S = 1.0
+DROPPED_LINES_INTERVAL_S = 1.0
 """Interval for telling group 0, for its metric, how many log lines were dropped."""
 _PROGRAM = "from twisted_kvs.tap import run_group; run_group()"
 _SPARE_FILES = 32
@@ -61,7 +61,8 @@ def check_process(groups: int) -> None:
 
     It needs enough file descriptors, and access to Python and this code.
     """
-    # At once: the ends of all connections, and three pipes to each child.
+    # Open at the same time: both ends of all socket pairs, and three pipes to each
+    # child.
     needed = groups * (groups - 1) + 3 * groups + _SPARE_FILES
     allowed, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if allowed != resource.RLIM_INFINITY and allowed < needed:
@@ -85,7 +86,7 @@ class GroupChild(ProcessProtocol):
     def __init__(self, layout: GroupLayout, on_end: Callable[[int, int], None]) -> None:
         """:param on_end: takes the group, and the exit status or the negated signal."""
         self._layout, self._on_end = layout, on_end
-        self._begun: dict[int, bytes] = {}
+        self._partial_lines: dict[int, bytes] = {}
         self.heard_at = -math.inf
         self.group = layout.slot_range.number
         self.ended: Deferred[None] = Deferred()
@@ -96,11 +97,13 @@ class GroupChild(ProcessProtocol):
 
     def childDataReceived(self, childFD: int, data: bytes) -> None:
         self.heard_at = seconds()
-        *lines, rest = (self._begun.pop(childFD, b"") + data).split(b"\n")
-        if len(rest) > LINE_BYTES_MAX:
-            lines.append(rest)
+        *lines, partial_line = (self._partial_lines.pop(childFD, b"") + data).split(
+            b"\n"
+        )
+        if len(partial_line) > LINE_BYTES_MAX:
+            lines.append(partial_line)
         else:
-            self._begun[childFD] = rest
+            self._partial_lines[childFD] = partial_line
         for line in filter(None, lines):
             emit_json(line.decode(errors="replace"), self.group)
 
@@ -129,13 +132,13 @@ class Launcher(Service):
     _start_lines: Sequence[str]
     """Logged at the start, before the warnings."""
     _warnings: Sequence[str]
-    _queue: LogQueue
+    _log_queue: LogQueue
 
     def __attrs_post_init__(self) -> None:
         self._children: list[GroupChild] = []
-        self._told = 0
+        self._dropped_lines_sent = 0
         self._has_failed = self._is_hurried = False
-        self._killing: IDelayedCall | None = None
+        self._kill_timer: IDelayedCall | None = None
 
     def startService(self) -> None:
         super().startService()
@@ -156,31 +159,39 @@ class Launcher(Service):
                     near, far = map(stack.enter_context, socket.socketpair())
                     files[a][GROUP_SOCKET_FD + b] = near.fileno()
                     files[b][GROUP_SOCKET_FD + a] = far.fileno()
-                for layout, given in zip(self._layouts, files, strict=True):
+                for layout, child_files in zip(self._layouts, files, strict=True):
                     child = GroupChild(layout, self._ended)
                     # The last argument is only for ps.
                     command = sys.executable, "-Pc", _PROGRAM, f"group {child.group}"
                     self._reactor.spawnProcess(
-                        child, command[0], command, env=environment, childFDs=given
+                        child,
+                        command[0],
+                        command,
+                        env=environment,
+                        childFDs=child_files,
                     )
                     self._children.append(child)
         except OSError as error:
             self._fail(f"cannot start the process of a group ({error})")
         else:
-            telling = LoopingCall(self._tell_dropped)
-            telling.clock = self._reactor
-            telling.start(TELL_S)
+            loop = LoopingCall(self._send_dropped_count)
+            loop.clock = self._reactor
+            loop.start(DROPPED_LINES_INTERVAL_S)
 
-    def _tell_dropped(self) -> None:
-        if self.running and (dropped := self._queue.dropped) > self._told:
-            self._told = dropped
+    def _send_dropped_count(self) -> None:
+        if (
+            self.running
+            and (dropped := self._log_queue.dropped) > self._dropped_lines_sent
+        ):
+            self._dropped_lines_sent = dropped
             self._children[0].transport.write(b"%d\n" % dropped)
 
     def _ended(self, group: int, status: int) -> None:
         how = f"by signal {-status}" if status < 0 else f"with status {status}"
         cause = f"the process of group {group} has ended {how}"
         if self.running:
-            # If a signal to stop went to all processes, ours is in this queue already.
+            # Fail through the reactor's queue: if a signal to stop went to all
+            # processes, the launcher handles its own signal first.
             self._reactor.callFromThread(self._fail, cause)
         # These signals end a child that is still starting.
         elif status not in (0, -signal.SIGTERM, -HURRY):
@@ -194,7 +205,8 @@ class Launcher(Service):
             return
         self._has_failed = self._is_hurried = True
         self._log.critical("{cause}, so this node ends; start it again", cause=cause)
-        # twistd has no way to end with a status.  By then it has removed its pid file.
+        # twistd cannot exit with a status, so set it at exit, when twistd has removed
+        # its pid file.
         atexit.register(os._exit, 1)
 
     def _signal(self, number: int) -> None:
@@ -211,10 +223,10 @@ class Launcher(Service):
             self._log.info(HURRIED)
 
     def _end_waits(self) -> bool:
-        if self._killing is None or self._is_hurried:
+        if self._kill_timer is None or self._is_hurried:
             return False
         self._is_hurried = True
-        self._killing.reset(KILL_S)
+        self._kill_timer.reset(KILL_S)
         self._signal(HURRY)
         return True
 
@@ -224,12 +236,12 @@ class Launcher(Service):
         # After a failure there is no drain: some keys are missing already.
         self._signal(HURRY if self._has_failed else signal.SIGTERM)
         drain_s = 0.0 if self._has_failed else self._layouts[0].configuration.drain_s
-        self._killing = self._reactor.callLater(drain_s + KILL_S, self._kill)
+        self._kill_timer = self._reactor.callLater(drain_s + KILL_S, self._kill)
         ended = DeferredList([child.ended for child in self._children])
         return ended.addCallback(self._stopped)
 
     def _kill(self) -> None:
-        self._killing = self._reactor.callLater(KILL_S, self._kill)
+        self._kill_timer = self._reactor.callLater(KILL_S, self._kill)
         for child in self._children:
             hangs = self._is_hurried or seconds() - child.heard_at >= KILL_S
             if hangs and not child.ended.called:
@@ -240,9 +252,9 @@ class Launcher(Service):
                 child.signal(signal.SIGKILL)
 
     def _stopped(self, _: object) -> None:
-        if self._killing is not None:
-            self._killing.cancel()
-            self._killing = None
+        if self._kill_timer is not None:
+            self._kill_timer.cancel()
+            self._kill_timer = None
 
 
 @contextmanager
@@ -259,5 +271,5 @@ def _blocking_signals() -> Iterator[None]:
 
 def _import_path() -> str:
     package = str(Path(__file__).parents[3])
-    places = [place for place in sys.path if os.path.isabs(place)]
-    return os.pathsep.join(places if package in places else [package, *places])
+    paths = [path for path in sys.path if os.path.isabs(path)]
+    return os.pathsep.join(paths if package in paths else [package, *paths])

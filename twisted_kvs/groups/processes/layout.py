@@ -44,7 +44,7 @@ from twisted_kvs.slots import SlotRange
 
 from .splitting import directory_of
 
-BODY_BYTES_LEAST = 32 * MIB
+BODY_BYTES_MIN = 32 * MIB
 
 
 class PortRange(NamedTuple):
@@ -120,17 +120,18 @@ def lay_out(machine: Configuration, reactor: IReactorCore) -> list[GroupLayout]:
         )
     root, announced = machine.directory, machine.redis_announce
     if announced is not None:
-        _check_last(REDIS_ANNOUNCE, split_name(announced)[1] + groups - 1)
+        _check_last_port(REDIS_ANNOUNCE, split_name(announced)[1] + groups - 1)
     return [
         GroupLayout(
             replace(
                 machine,
                 listen=http.endpoint(slot_range.port_offset),
                 redis_listen=redis and redis.endpoint(slot_range.number),
-                redis_announce=announced and _above(announced, slot_range.number),
+                redis_announce=announced
+                and _with_port_offset(announced, slot_range.number),
                 directory=root and str(directory_of(Path(root), slot_range)),
                 secrets=machine.secrets.labelled(slot_range.label),
-                settings=_divided(machine.settings, groups),
+                settings=_divide_limits(machine.settings, groups),
             ),
             slot_range,
             http,
@@ -148,11 +149,11 @@ def _ports(setting: Variable, listen: str, count: int) -> PortRange:
             f"because {GROUPS.name} needs the ports above it, too"
         )
     first = int(address[1])
-    _check_last(setting, first + count - 1)
+    _check_last_port(setting, first + count - 1)
     return PortRange(setting, str(address[0]), range(first, first + count))
 
 
-def _check_last(setting: Variable, port: int) -> None:
+def _check_last_port(setting: Variable, port: int) -> None:
     if port > PORT_MAX:
         raise BadConfiguration(
             f"{setting.shown}: {GROUPS.name} needs the ports above it, up to {port}; "
@@ -178,20 +179,20 @@ def check_names(names: Sequence[Name], groups: int) -> None:
             )
 
 
-def _above(name: Name, offset: int) -> Name:
+def _with_port_offset(name: Name, offset: int) -> Name:
     host, _, port = name.rpartition(":")
     return Name(f"{host}:{int(port) + offset}")
 
 
-def _divided(settings: Settings, groups: int) -> Settings:
+def _divide_limits(settings: Settings, groups: int) -> Settings:
     """Let the groups share the cap, and the default memory for request bodies."""
     if settings.data_bytes_max:
         settings = replace(settings, data_bytes_max=settings.data_bytes_max // groups)
-    usual = Settings().body_bytes_in_flight_max
-    if settings.body_bytes_in_flight_max != usual:
+    default = Settings().body_bytes_in_flight_max
+    if settings.body_bytes_in_flight_max != default:
         return settings
-    least = max(BODY_BYTES_LEAST, settings.body_bytes_max)
-    return replace(settings, body_bytes_in_flight_max=max(usual // groups, least))
+    minimum = max(BODY_BYTES_MIN, settings.body_bytes_max)
+    return replace(settings, body_bytes_in_flight_max=max(default // groups, minimum))
 
 
 def first_view(names: Sequence[Name], slot_range: SlotRange, k: int | None) -> View:
@@ -200,8 +201,11 @@ def first_view(names: Sequence[Name], slot_range: SlotRange, k: int | None) -> V
     if k >= len(names):
         return View.start(names)
     entries = View.start(names).entries
-    turn = slot_range.number * k % len(names)
-    # A machine with an empty disk has this view, too.  With smaller entry numbers it
-    # changes no view that a split has copied.
-    front = names[turn:] if turn else ()
-    return View(entries | {x: Member(0, True, entries[x].first) for x in front})
+    rotation = slot_range.number * k % len(names)
+    # Rotate by lowering the entry numbers of the members in front.  A machine with an
+    # empty disk starts with this view, too, and must not change a view that a split has
+    # copied.
+    front = names[rotation:] if rotation else ()
+    return View(
+        entries | {name: Member(0, True, entries[name].first) for name in front}
+    )

@@ -3,17 +3,17 @@ The data directory of a machine with groups, and its split into more groups (G8)
 
 The directory keeps ``kvs.lock``, which the launcher holds, and ``kvs.identity``, which
 says how many groups it has.  ``groups-4/2`` is the ordinary data directory of group 2
-of 4.  A split takes these steps, each durable before the next:
+of 4.  A split has three phases, each durable before the next:
 
 1. It copies the stores to ``groups-4.new``, each with the keys of one group.
 2. It records the new number in ``kvs.identity``.  This is the moment of the split.
 3. It renames ``groups-4.new`` to ``groups-4``, and removes the old stores.
 
-After a crash the next start undoes step 1, or repeats step 3.  A new directory gets an
-empty store, which is split like any other.
+After a crash the next start undoes phase 1, or repeats phase 3.  A new directory gets
+an empty store, which is split like any other.
 
 Invariants: only two things are ever removed: copies that were never used, and stores
-whose split is recorded.  Other files stay, and so do their directories.  From step 2
+whose split is recorded.  Other files stay, and so do their directories.  From phase 2
 on, releases without groups refuse the directory.
 
 Rules: R55, early answers; G8, split.
@@ -58,7 +58,7 @@ from twisted_kvs.storage.sqlite.thread import CallersThread
 
 GROWTH = 1.25
 """Free space that a split needs, as a multiple of a store's size.  Copies take about
-the space of their original, but pages may be filled less well."""
+the space of their original, but SQLite's pages may be filled less well."""
 UPGRADE_GROWTH = 2.5
 """Free space that the split of a store of the oldest format needs, as a multiple of its
 size.  Such a store is first rewritten in place, through its write-ahead log."""
@@ -72,7 +72,7 @@ def directory_of(root: Path, slot_range: SlotRange) -> Path:
     """Return the data directory of a group, given that of its machine."""
     if slot_range.groups == 1:
         return root
-    return _finished(root, slot_range.groups) / str(slot_range.number)
+    return _groups_path(root, slot_range.groups) / str(slot_range.number)
 
 
 def check(root: Path, groups: int, *, name: Name, secrets: Secrets) -> None:
@@ -85,7 +85,7 @@ def check(root: Path, groups: int, *, name: Name, secrets: Secrets) -> None:
     :raises BadConfiguration: if it has more groups.
     :raises StoreRefused: if it is in use, incomplete, or of another node or cluster.
     """
-    _Machine(root, groups, name=name, secrets=secrets).check()
+    _MachineStores(root, groups, name=name, secrets=secrets).check()
 
 
 def prepare(
@@ -96,30 +96,30 @@ def prepare(
 
     The call blocks until the split is done.  The process may be ended at any moment.
 
-    :param secrets: without a label.
+    :param secrets: the cluster's secrets, not those derived for one group.
     :param site: the machine's site, which the directory records.
     :returns: the lock of the directory; close it when the groups have stopped.
-    :raises KVSError: with one line: as ``check``, and if a store is damaged or the disk
-        has no room.  The directory has all of its data then.
+    :raises KVSError: with one line: in the cases of ``check``, if a store is damaged,
+        or if the disk is full.  The directory then still has all of its data.
     """
-    machine = _Machine(root, groups, name=name, secrets=secrets, site=site)
+    machine = _MachineStores(root, groups, name=name, secrets=secrets, site=site)
     try:
-        with ExitStack() as held:
+        with ExitStack() as stack:
             machine.check()
-            # One group makes its store itself, as a node without groups always has.
+            # A node without groups creates its store itself.
             if groups > 1 or machine.unfinished():
-                machine.prepare(held)
-            return held.pop_all()
+                machine.prepare(stack)
+            return stack.pop_all()
     except OSError as error:
         reason = error.strerror or error
         raise StoreRefused(f"{error.filename or root}: {reason}") from error
 
 
-def _finished(root: Path, groups: int) -> Path:
+def _groups_path(root: Path, groups: int) -> Path:
     return root / f"groups-{groups}"
 
 
-def _unfinished(root: Path, groups: int) -> Path:
+def _copies_path(root: Path, groups: int) -> Path:
     return root / f"groups-{groups}.new"
 
 
@@ -130,15 +130,15 @@ def _remove_data(directory: Path) -> None:
         file.unlink(missing_ok=True)
 
 
-def _remove_groups(place: Path) -> None:
+def _remove_groups(path: Path) -> None:
     """Remove the stores of all groups in a directory, and the directories if empty."""
-    stores = [place / str(number) for number in range(COUNTS[-1])]
+    stores = [path / str(number) for number in range(COUNTS[-1])]
     for store in filter(Path.is_dir, stores):
         _remove_data(store)
         for name in (IDENTITY_FILE, f"{IDENTITY_FILE}.new", LOCK_FILE):
             (store / name).unlink(missing_ok=True)
-    for directory in filter(Path.is_dir, (*stores, place)):
-        # It may have other files, or be a mount point.
+    for directory in filter(Path.is_dir, (*stores, path)):
+        # Keep a directory that has other files, or is a mount point.
         with suppress(OSError):
             directory.rmdir()
 
@@ -160,14 +160,14 @@ class _Original(NamedTuple):
         return cls(slot_range.label, database, format_, record.visible if record else 0)
 
     @property
-    def room_bytes(self) -> int:
+    def space_needed_bytes(self) -> int:
         """The free disk space that the split of this store needs."""
         files = database_files(self.database)
         growth = UPGRADE_GROWTH if self.format == FORMAT_MIN else GROWTH
         return int(growth * sum(file.stat().st_size for file in files))
 
 
-class _Machine:
+class _MachineStores:
     """The data directory of a machine that starts with some number of groups."""
 
     _log = Logger()
@@ -176,53 +176,53 @@ class _Machine:
         self, root: Path, groups: int, *, name: Name, secrets: Secrets, site: str = ""
     ) -> None:
         assert groups in COUNTS
-        self._own = StoreDirectory(
+        self._directory = StoreDirectory(
             root,
             name=name,
             fingerprints=secrets.fingerprints,
             may_be_divided=True,
             site=site,
         )
-        self._root = self._own.path
+        self._root = self._directory.path
         self._groups = groups
         self._name = name
         self._secrets = secrets
 
     def check(self) -> None:
         try:
-            self._check_count(self._own.hold())
+            self._check_count(self._directory.hold())
         finally:
-            self._own.release()
+            self._directory.release()
 
     def unfinished(self) -> list[Path]:
-        places = (_unfinished(self._root, count) for count in COUNTS[1:])
-        return [place for place in places if place.exists()]
+        paths = (_copies_path(self._root, count) for count in COUNTS[1:])
+        return [path for path in paths if path.exists()]
 
-    def prepare(self, held: ExitStack) -> None:
-        """:param held: gets the lock of the directory."""
+    def prepare(self, stack: ExitStack) -> None:
+        """:param stack: gets the lock of the directory."""
         self._commit_journals()
-        identity = self._own.acquire()
-        held.callback(self._own.release)
+        identity = self._directory.acquire()
+        stack.callback(self._directory.release)
         self._check_count(identity)
         self._finish(identity.parts)
         with ExitStack() as locks:
             stores = self._lock_stores(identity, locks)
             self._remove_older(identity.parts)
             if identity.parts == self._groups:
-                self._own.adopt(identity)
+                self._directory.adopt(identity)
                 return
             self._split(identity, [_Original.checked(*store) for store in stores])
 
     def _commit_journals(self) -> None:
-        """Before a split, which copies only databases, store the last writes (R55)."""
-        identity = self._own.inspect()
+        """Commit the journals before a split, which copies only the databases (R55)."""
+        identity = self._directory.inspect()
         if identity is None or identity.parts == self._groups:
             return
         for slot_range in SlotRange.all_of(identity.parts):
-            place = directory_of(self._root, slot_range)
-            if (place / JOURNAL_FILE).exists():
+            path = directory_of(self._root, slot_range)
+            if (path / JOURNAL_FILE).exists():
                 store = SqliteStorage(
-                    place,
+                    path,
                     name=self._name,
                     fingerprints=self._secrets.labelled(slot_range.label).fingerprints,
                     thread=CallersThread(),
@@ -231,24 +231,25 @@ class _Machine:
                 commit_journal(store, self._name)
 
     def _check_count(self, identity: Identity | None) -> None:
-        found = 1 if identity is None else identity.parts
+        stored = 1 if identity is None else identity.parts
         path = self._root / IDENTITY_FILE
-        if found not in COUNTS:
-            raise StoreRefused(f"{path}: damaged: names {found} groups")
+        if stored not in COUNTS:
+            raise StoreRefused(f"{path}: damaged: names {stored} groups")
         for count in COUNTS[1:]:
             # No crash leaves this, but mixing the files of several backups does.
-            if count > found and (place := _finished(self._root, count)).exists():
+            newer = _groups_path(self._root, count)
+            if count > stored and newer.exists():
                 fault = "missing" if identity is None else "from before the split"
-                raise StoreRefused(f"{path}: {fault}, but {place.name} is there")
-        if found > self._groups:
+                raise StoreRefused(f"{path}: {fault}, but {newer.name} is there")
+        if stored > self._groups:
             raise BadConfiguration(
-                f"{GROUPS.shown}: got {self._groups}, but {self._root} has {found} "
-                f"groups, expected at least {found}: groups cannot be joined"
+                f"{GROUPS.shown}: got {self._groups}, but {self._root} has {stored} "
+                f"groups, expected at least {stored}: groups cannot be joined"
             )
 
-    def _store(self, place: Path, slot_range: SlotRange) -> StoreDirectory:
+    def _store(self, path: Path, slot_range: SlotRange) -> StoreDirectory:
         fingerprints = self._secrets.labelled(slot_range.label).fingerprints
-        return StoreDirectory(place, name=self._name, fingerprints=fingerprints)
+        return StoreDirectory(path, name=self._name, fingerprints=fingerprints)
 
     def _inspect(self, store: StoreDirectory, slot_range: SlotRange) -> Identity | None:
         """
@@ -275,22 +276,22 @@ class _Machine:
         Lock the existing stores; return each group with its database and identity.
         """
         if identity.parts == 1:
-            return [(WHOLE, self._own.database, identity)]
+            return [(WHOLE, self._directory.database, identity)]
         stores = []
         for slot_range in SlotRange.all_of(identity.parts):
-            place = directory_of(self._root, slot_range)
+            path = directory_of(self._root, slot_range)
             # An incomplete copy of the directory must not pass for a whole one.
-            if not place.exists():
+            if not path.exists():
                 raise StoreRefused(
-                    f"{place}: missing; restore it, or create it as an empty directory "
+                    f"{path}: missing; restore it, or create it as an empty directory "
                     "so that this group gets its data from the other replicas"
                 )
-            store = self._store(place, slot_range)
+            store = self._store(path, slot_range)
             if self._inspect(store, slot_range) is None:
                 self._log.warn(
                     "{place} is empty: group {group} of this machine has no data "
                     "until it gets it from the other replicas",
-                    place=place,
+                    place=path,
                     group=slot_range.number,
                 )
             stores.append((slot_range, store.database, store.acquire()))
@@ -298,9 +299,12 @@ class _Machine:
         return stores
 
     def _split(self, identity: Identity, originals: list[_Original]) -> None:
-        needed = sum(x.room_bytes for x in originals) + self._groups * GROUP_BYTES
+        needed = (
+            sum(part.space_needed_bytes for part in originals)
+            + self._groups * GROUP_BYTES
+        )
         if (free := shutil.disk_usage(self._root).free) < needed:
-            raise self._no_room(identity, needed, f"{free // MIB} MiB are free")
+            raise self._disk_full_error(identity, needed, f"{free // MIB} MiB are free")
         progress = _Progress(originals, self._groups)
         progress.begin(self._root, needed)
         try:
@@ -309,15 +313,17 @@ class _Machine:
         except Exception as error:
             self._finish(identity.parts)
             if type(error) is DiskFull:
-                raise self._no_room(identity, needed, "the disk became full") from error
+                raise self._disk_full_error(
+                    identity, needed, "the disk became full"
+                ) from error
             raise
-        self._own.divide(identity, self._groups)
+        self._directory.divide(identity, self._groups)
         self._finish(self._groups)
         self._remove_older(self._groups)
         progress.end()
         trim_heap()
 
-    def _no_room(self, identity: Identity, needed: int, fault: str) -> DiskFull:
+    def _disk_full_error(self, identity: Identity, needed: int, fault: str) -> DiskFull:
         return DiskFull(
             f"{GROUPS.shown}: got {self._groups}, but the split of {self._root} needs "
             f"{-(-needed // MIB)} MiB of free space, and {fault}; nothing is lost: "
@@ -327,23 +333,26 @@ class _Machine:
     def _copy(self, original: _Original, on_progress: Callable[[int], None]) -> None:
         directory = original.database.parent
         if original.format == FORMAT_WITHOUT_TOKENS:
-            # Only its format says that it was open, and the copying upgrades it.
+            # Record that the store needs no access tokens: only its format says so, and
+            # the copying upgrades the format.
             remember(str(directory), True)
-        shares = [
-            x for x in SlotRange.all_of(self._groups) if original.label in x.lineage
+        slot_ranges = [
+            group
+            for group in SlotRange.all_of(self._groups)
+            if original.label in group.lineage
         ]
         copies = []
-        for slot_range in shares:
-            place = _unfinished(self._root, self._groups) / str(slot_range.number)
-            store = self._store(place, slot_range)
+        for slot_range in slot_ranges:
+            path = _copies_path(self._root, self._groups) / str(slot_range.number)
+            store = self._store(path, slot_range)
             # This makes an empty store, and syncs it and its directories.
             store.acquire()
             store.release()
-            remember(str(place), (directory / OPEN_FILE).exists())
+            remember(str(path), (directory / OPEN_FILE).exists())
             copies.append(store.database)
 
         def place_of(key: str) -> int:
-            return shares[0].owner(slot_of_key(key)) % len(shares)
+            return slot_ranges[0].owner(slot_of_key(key)) % len(slot_ranges)
 
         narrow_database(
             original.database, copies, place_of=place_of, on_progress=on_progress
@@ -351,13 +360,13 @@ class _Machine:
 
     def _finish(self, groups: int) -> None:
         """Rename the copies of a recorded split into place; remove all other copies."""
-        for place in self.unfinished():
-            if place == _unfinished(self._root, groups):
+        for path in self.unfinished():
+            if path == _copies_path(self._root, groups):
                 # A process that was killed may not have synced its record.
                 sync_directory(self._root)
-                place.rename(_finished(self._root, groups))
+                path.rename(_groups_path(self._root, groups))
             else:
-                _remove_groups(place)
+                _remove_groups(path)
 
     def _remove_older(self, groups: int) -> None:
         if groups == 1:
@@ -366,8 +375,8 @@ class _Machine:
         sync_directory(self._root)
         _remove_data(self._root)
         for count in COUNTS[1:]:
-            if count < groups and (place := _finished(self._root, count)).exists():
-                _remove_groups(place)
+            if count < groups and (path := _groups_path(self._root, count)).exists():
+                _remove_groups(path)
 
 
 class _Progress:
@@ -378,7 +387,7 @@ class _Progress:
     def __init__(self, originals: list[_Original], groups: int) -> None:
         self._before, self._after = len(originals), groups
         self._versions = sum(original.versions for original in originals)
-        self._done = 0
+        self._copied_count = 0
         self._began = self._logged = clock.seconds()
 
     def begin(self, root: Path, needed_bytes: int) -> None:
@@ -394,10 +403,10 @@ class _Progress:
             )
 
     def add(self, versions: int) -> None:
-        self._done += versions
+        self._copied_count += versions
         if self._versions and clock.seconds() - self._logged >= PROGRESS_S:
             self._logged = clock.seconds()
-            percent = min(99, 100 * self._done // self._versions)
+            percent = min(99, 100 * self._copied_count // self._versions)
             self._log.info("splitting: {percent} % done", percent=percent)
 
     def end(self) -> None:

@@ -88,7 +88,7 @@ class ShortcutConnection(RedisConnection):
         self._began = began
         self._begun = began, commands, None
         self._state.clients.requests.used += 1
-        self._state.connection_limit.idles(self, False)
+        self._state.connection_limit.set_idle(self, False)
 
     def _finish_alone(self, answered: Answered) -> None:
         state = self._state
@@ -99,8 +99,8 @@ class ShortcutConnection(RedisConnection):
         self._say(answered, self._began)
         self.stage = READING
         self.outbox.send()
-        self._is_ready = not (self.outbox.full or self.outbox.is_held)
-        state.connection_limit.idles(self, self._is_ready)
+        self._is_ready = not (self.outbox.full or self.outbox.is_paused)
+        state.connection_limit.set_idle(self, self._is_ready)
 
     def _get_alone(self, data: bytes, key: str, began: float, wall_us: int) -> bool:
         state, shared = self._state, self._shared
@@ -122,14 +122,14 @@ class ShortcutConnection(RedisConnection):
     ) -> None:
         """Send and record the reply to a read that has not waited."""
         state, shared, self._greets = self._state, self._shared, False
-        self.outbox.send_alone(reply)
+        self.outbox.send_now(reply)
         now = self._now()
         state.requests.answered(Kind.GET, status, now - began)
         if now - began >= shared.tracer.threshold_s:
             shared.tracer.record(
                 self.client, (began, data, None), [(Kind.GET, status)], now
             )
-        state.connection_limit.idles(self, not self.outbox.full)
+        state.connection_limit.set_idle(self, not self.outbox.full)
 
     def _has_got(self, data: bytes, value: bytes) -> None:
         reply = reply_to_get(value) if value else NIL[self.client.protocol]
