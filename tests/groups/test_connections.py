@@ -17,8 +17,8 @@ from twisted_kvs.core.errors import (
 from twisted_kvs.core.settings import MIB
 from twisted_kvs.groups.connections import (
     CALL_S,
+    EXPIRY_CHECK_S,
     LATE_S,
-    SWEEP_S,
     UNSENT_BYTES_MAX,
     GroupConnections,
     Procedure,
@@ -85,7 +85,7 @@ class GroupConnectionTests(SynchronousTestCase):
     def test_no_answer(self) -> None:
         """A call ends at its limit, or when the sibling does."""
         call = self.near.call(1, ECHO, b"hang")
-        self.network.advance(CALL_S + SWEEP_S + 0.2)
+        self.network.advance(CALL_S + EXPIRY_CHECK_S + 0.2)
         self.failureResultOf(call, Unanswered)
         call = self.near.call(1, ECHO, b"hang")
         self.end.other.abortConnection()

@@ -11,7 +11,7 @@ from twisted_kvs.groups import connections
 from twisted_kvs.groups.connections import CALL_S
 from twisted_kvs.requests import pubsub
 from twisted_kvs.resp.subscriptions import channels
-from twisted_kvs.resp.topology.master import PROBE_KEPT_S
+from twisted_kvs.resp.topology.master import PROBE_CACHE_S
 
 from .machines import Machine, key_in, silence
 from .redis_clients import GroupClient, GroupClientsCase
@@ -74,7 +74,7 @@ class DescriptionTests(GroupClientsCase):
         """The siblings are asked once for all clients that ask at about one time."""
         machine = self.alone(2)
         sent = machine.ends[0, 1].deliveries
-        for wait_s, calls in (0, 1), (0, 0), (PROBE_KEPT_S, 1):
+        for wait_s, calls in (0, 1), (0, 0), (PROBE_CACHE_S, 1):
             self.network.advance(wait_s)
             before = len(sent)
             listed(GroupClient(machine))
@@ -86,13 +86,13 @@ class DescriptionTests(GroupClientsCase):
         client = GroupClient(first)
         healthy = listed(client)
         self.assertEqual([*map(sorted, healthy)], [addresses(n, 0, 1) for n in (0, 1)])
-        self.network.advance(PROBE_KEPT_S)
+        self.network.advance(PROBE_CACHE_S)
         silence(first, 1)
         for limit_s in (0.3, 0):
             self.assertEqual(listed(client, limit_s), [healthy[0], addresses(1, 1)])
-            self.network.advance(PROBE_KEPT_S)
+            self.network.advance(PROBE_CACHE_S)
         silence(first, 1, silent=False)
-        self.network.advance(PROBE_KEPT_S)
+        self.network.advance(PROBE_CACHE_S)
         self.assertEqual(listed(client), healthy)
 
     def test_only_machine(self) -> None:

@@ -7,7 +7,7 @@ from typing import Any
 
 from tests.selection import slow
 from twisted_kvs.core.messages.peer import RedisAddress
-from twisted_kvs.resp.topology.master import PROBE_KEPT_S
+from twisted_kvs.resp.topology.master import PROBE_CACHE_S
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
 from .master_case import MasterCase, announced, default
@@ -141,7 +141,7 @@ class ShardTests(ShardCase):
         """The master answers at once; so do the others, while their probe counts."""
         self.open()
         self.assert_shard(1, 0, 1, 2, 3)
-        for wait_s, expected in ((0, [1, 1]), (PROBE_KEPT_S, [1, 0])):
+        for wait_s, expected in ((0, [1, 1]), (PROBE_CACHE_S, [1, 0])):
             self.cluster.advance(wait_s)
             lines = [self.connect(at) for at in (0, 1)]
             for line in lines:

@@ -104,7 +104,7 @@ class ReaderTests(SynchronousTestCase):
         reader = CommandReader(BYTES_MAX)
         for command in commands:
             reader.feed(encode_command(*command))
-        self.assertLess(len(reader.rest()[0]), reader.held_bytes / 2)
+        self.assertLess(len(reader.unparsed()[0]), reader.held_bytes / 2)
         self.assertEqual(list(filter(None, iter(reader.next, None))), commands)
 
     def test_faults(self) -> None:

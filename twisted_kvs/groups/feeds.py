@@ -201,11 +201,11 @@ class MergedFeed:
         call.addBoth(lambda result: batches.put((group, result)))
         if len(self._checkpoints) < len(self._groups):
             return batch.lines
-        last, combine = self._checkpoints.items(), self._parts.combine
+        last, glue = self._checkpoints.items(), self._parts.glue
         end = CheckpointLine(
-            checkpoint=combine({n: line.checkpoint for n, line in last}, CHECKPOINT),
+            checkpoint=glue({n: line.checkpoint for n, line in last}, CHECKPOINT),
             live=all(line.live for _, line in last),
-            causal_payload=combine({n: line.causal_payload for n, line in last}),
+            causal_payload=glue({n: line.causal_payload for n, line in last}),
             stale=any(line.stale is True for _, line in last) or msgspec.UNSET,
         )
         return batch.lines + to_json(end)

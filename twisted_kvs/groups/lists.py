@@ -110,12 +110,12 @@ class AllGroups:
         self.stale = False
 
     def token(self) -> str:
-        return self._parts.combine(self._tokens)
+        return self._parts.glue(self._tokens)
 
     def _advance(self, group: int, sent: str, received: str) -> None:
         if (current := self._tokens.get(group, "")) != sent:
             # Another batch of the load was answered meanwhile.
-            both = [self._parts.combine({group: part}) for part in (current, received)]
+            both = [self._parts.glue({group: part}) for part in (current, received)]
             received = self._parts.split_payloads(both).get(group, "")
         self._tokens[group] = received or current
 

@@ -23,7 +23,12 @@ from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.core.messages.peer import CountSubscribers
 from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.requests.steps.session import RedisSession
-from twisted_kvs.resp.topology.master import PROBE_KEPT_S, QUESTION_S, Address, Master
+from twisted_kvs.resp.topology.master import (
+    PROBE_CACHE_S,
+    PROBE_TIMEOUT_S,
+    Address,
+    Master,
+)
 from twisted_kvs.resp.topology.shards import Shard, Shards
 
 from .catalogs import spread_catalog
@@ -72,7 +77,9 @@ class ConnectedShards(Shards):
         connections.serve(SUBSCRIBERS, super().count)
 
     async def describe(self, reached: Address) -> list[Shard]:
-        """Return the nodes of each group; the result is cached for ``PROBE_KEPT_S``."""
+        """
+        Return the nodes of each group; the result is cached for ``PROBE_CACHE_S``.
+        """
         now, number = self._node.runtime.now, self.slot_range.number
         until, shards = self._shards_cache.get(reached) or (0.0, [])
         if now() < until:
@@ -80,7 +87,7 @@ class ConnectedShards(Shards):
         calls = self._ask_all(
             SHARD,
             lambda group: _with_port_offset(reached, group - number),
-            wait_s=QUESTION_S,
+            wait_s=PROBE_TIMEOUT_S,
         )
         own = await self._master.shard(reached)
         shards = [
@@ -90,7 +97,7 @@ class ConnectedShards(Shards):
             )
         ]
         shards.insert(number, own)
-        self._shards_cache.put(reached, (now() + PROBE_KEPT_S, shards))
+        self._shards_cache.put(reached, (now() + PROBE_CACHE_S, shards))
         return shards
 
     async def _own_shard(self, reached: Address) -> Shard:

@@ -19,7 +19,7 @@ from .port import RedisPort
 from .wire import encode
 
 REPLY_S = 5.0
-"""Time limit for a command; less than that of its relay to a group."""
+"""Time limit for a command; shorter than the limit for relaying it to a group."""
 NAME = b"web-ui"
 _STATEFUL = frozenset(
     b"AUTH HELLO SELECT MULTI EXEC DISCARD WATCH UNWATCH SUBSCRIBE PSUBSCRIBE "
@@ -61,8 +61,8 @@ class _Transport:
     def __init__(self, port: RedisPort, connection: RedisConnection, host: str) -> None:
         self._connection, self._host = connection, host
         self._written = b""
-        self._later = port.reactor.callLater
-        self._timer = self._later(REPLY_S, self._close)
+        self._call_later = port.reactor.callLater
+        self._timer = self._call_later(REPLY_S, self._close)
         self.reply: Deferred[bytes] = Deferred()
 
     def write(self, data: bytes) -> None:
@@ -70,10 +70,10 @@ class _Transport:
         self.loseConnection()
 
     def loseConnection(self) -> None:
-        # Not at once: the connection is still at work.
+        # Close in the next turn, because the connection is still running this call.
         if self._timer.active():
             self._timer.cancel()
-            self._timer = self._later(0, self._close)
+            self._timer = self._call_later(0, self._close)
 
     abortConnection = loseConnection
 

@@ -20,7 +20,7 @@ class Output(Struct):
 
     is_answered: bool = True
     """Whether the last reply was for the last command that had arrived."""
-    unwanted: float = 0
+    replies_to_skip: float = 0
     """How many of the next replies the client has turned off with CLIENT REPLY."""
     postponed: bytearray | None = None
     """The messages that follow the next reply; None if messages need not wait."""
@@ -28,14 +28,14 @@ class Output(Struct):
     @property
     def skips(self) -> bool:
         """Whether only the next reply is unwanted."""
-        return self.unwanted == 1
+        return self.replies_to_skip == 1
 
-    def choose(self, mode: bytes) -> None:
+    def set_mode(self, mode: bytes) -> None:
         """Take the argument of CLIENT REPLY, whose own reply is the next one."""
-        counts = {b"ON": 0, b"OFF": math.inf, b"SKIP": max(self.unwanted, 2)}
+        counts = {b"ON": 0, b"OFF": math.inf, b"SKIP": max(self.replies_to_skip, 2)}
         if mode.upper() not in counts:
             raise RedisError(SYNTAX)
-        self.unwanted = counts[mode.upper()]
+        self.replies_to_skip = counts[mode.upper()]
 
     def replies(
         self, answered: Answered, args: list[bytes] | None, has_input: bool
@@ -43,22 +43,23 @@ class Output(Struct):
         """
         Return what to send for a command, or for some that have run together.
 
-        A pipeline begins with ``TRYAGAIN`` only if none of it runs, because some
-        clients then send all of it again; else it gets ``BUSY``.
+        The first reply of a pipeline is ``TRYAGAIN`` only if none of its commands runs,
+        because some clients then send the whole pipeline again.  Otherwise that error
+        becomes ``BUSY``.
         """
         replies, results = answered.replies, answered.results
         if not replies:
             return replies
         is_first, self.is_answered = self.is_answered, not has_input
-        if self.unwanted:
-            self.unwanted -= 1
+        if self.replies_to_skip:
+            self.replies_to_skip -= 1
             # As in Redis, the confirmations of subscriptions count as messages.
             is_message = args and args[0].upper().endswith(b"SUBSCRIBE")
             replies = replies if is_message and replies[:1] in b"*>" else b""
         elif (
             is_first
             and replies.startswith(TRYAGAIN)
-            and not (self.is_answered and all(one == 503 for _, one in results))
+            and not (self.is_answered and all(status == 503 for _, status in results))
         ):
             replies = b"-BUSY " + replies[len(TRYAGAIN) :]
         return replies if self.postponed is None else replies + self._release()

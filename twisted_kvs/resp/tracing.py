@@ -20,10 +20,10 @@ from twisted_kvs.metrics import Kind
 from .reader import CommandReader, split_commands
 
 SLOW_ENTRIES_MAX, MONITORS_MAX = 1024, 16
-_OF_SLOWLOG, _OF_MONITOR = (32, 128), (128, 1024)
+_SLOWLOG_LIMITS, _MONITOR_LIMITS = (32, 128), (128, 1024)
 """How many words of a command are shown, and how many bytes of each."""
 _UNPARSED_BYTES_MAX = 4096
-"""The slow log parses shorter input of the fast path only when it is asked."""
+"""The slow log stores shorter input of the fast path unparsed, until SLOWLOG GET."""
 _WITH_SECRETS = frozenset(b"AUTH HELLO CONFIG ACL MIGRATE".split())
 _ESCAPES = {code: f"\\x{code:02x}" for code in range(256) if not 32 <= code < 127} | {
     ord(raw): f"\\{shown}"
@@ -32,9 +32,9 @@ _ESCAPES = {code: f"\\x{code:02x}" for code in range(256) if not 32 <= code < 12
 
 Commands: TypeAlias = bytes | list[list[bytes]]
 """Commands that run together: the input of the fast path, or the words of each."""
-Begun: TypeAlias = tuple[float, Commands, Sequence[RedisCall] | None]
+StartedCommands: TypeAlias = tuple[float, Commands, Sequence[RedisCall] | None]
 """When some commands began, the commands, and the client's transaction at that time."""
-NOT_BEGUN: Begun = 0.0, b"", None
+NOT_STARTED: StartedCommands = 0.0, b"", None
 
 
 class Traced(Protocol):
@@ -52,16 +52,18 @@ class SlowEntry(NamedTuple):
     wall_us: int
     seconds: float
     command: bytes | list[bytes]
-    others: int
+    other_count: int
     address: str
     name: bytes
 
     def reply(self) -> Reply:
         """Return the entry as SLOWLOG GET shows it."""
         words = self.command
-        shown: list[Reply] = [*(_first(words) if isinstance(words, bytes) else words)]
-        if self.others:
-            shown.append(b"... (%d more commands)" % self.others)
+        shown: list[Reply] = [
+            *(_first_command(words) if isinstance(words, bytes) else words)
+        ]
+        if self.other_count:
+            shown.append(b"... (%d more commands)" % self.other_count)
         times = self.wall_us // 1_000_000, round(self.seconds * 1e6)
         return [self.number, *times, shown, self.address.encode(), self.name]
 
@@ -73,7 +75,7 @@ class Tracer:
         self, wall_us: Callable[[], int], commands: Mapping[bytes, Command[Any, Any]]
     ) -> None:
         self._wall_us, self._commands = wall_us, commands
-        self._logged = 0
+        self._next_number = 0
         self.entries: deque[SlowEntry] = deque()
         """The slow log, the oldest entry first."""
         self.monitors: dict[Traced, Callable[[Reply], None]] = {}
@@ -84,75 +86,83 @@ class Tracer:
         self.slow_us, self.length = slow_us, length
         self._slow_s = slow_us / 1e6 if slow_us >= 0 else math.inf
         self.entries = deque(self.entries, length)
-        self._update()
+        self._update_threshold()
 
     def attach(self, client: Traced, show: Callable[[Reply], None]) -> None:
         """Start MONITOR for a client: ``show`` sends it a line for each command."""
         self.monitors[client] = show
-        self._update()
+        self._update_threshold()
 
     def detach(self, client: Traced) -> None:
         """End MONITOR for a client, if it has sent it."""
         self.monitors.pop(client, None)
-        self._update()
+        self._update_threshold()
 
-    def _update(self) -> None:
+    def _update_threshold(self) -> None:
         self.threshold_s = 0.0 if self.monitors else self._slow_s
-        """Faster commands need not be passed to ``record``."""
+        """Commands that take less time need not be passed to ``record``."""
 
     def record(
         self,
         client: Traced,
-        begun: Begun,
+        started: StartedCommands,
         results: Sequence[tuple[Kind, int]],
         now: float,
     ) -> None:
         """Record commands that were answered: as many as there are ``results``."""
-        began, commands, _ = begun
+        began, commands, _ = started
         if not results or results[0][1] == Unauthorized.status:
             return
         # The wait of a blocking command is not slowness.
         if now - began >= self._slow_s and results[0][0] is not Kind.WATCH:
-            self._log(client, begun, len(results), now - began)
+            self._log(client, started, len(results), now - began)
         if self.monitors and client not in self.monitors:
             parsed = (
                 split_commands(commands) if isinstance(commands, bytes) else commands
             )
-            head = f"{self._wall_us() / 1e6:.6f} [{client.database} {client.address}]"
+            prefix = f"{self._wall_us() / 1e6:.6f} [{client.database} {client.address}]"
             for words in parsed[: len(results)]:
-                known = self._commands.get(words[0].upper())
-                if known is None or not known.takes(len(words)):
+                command = self._commands.get(words[0].upper())
+                if command is None or not command.takes(len(words)):
                     continue
-                line = " ".join([head, *map(_quoted, _shortened(words, *_OF_MONITOR))])
+                line = " ".join(
+                    [prefix, *map(_quoted, _shortened(words, *_MONITOR_LIMITS))]
+                )
                 for show in list(self.monitors.values()):
                     show(Status(line))
 
-    def _log(self, client: Traced, begun: Begun, count: int, seconds: float) -> None:
-        _, commands, queue = begun
+    def _log(
+        self, client: Traced, started: StartedCommands, count: int, seconds: float
+    ) -> None:
+        _, commands, queue = started
         shown: bytes | list[bytes]
         if isinstance(commands, bytes):
             shown = (
-                commands if len(commands) < _UNPARSED_BYTES_MAX else _first(commands)
+                commands
+                if len(commands) < _UNPARSED_BYTES_MAX
+                else _first_command(commands)
             )
         elif queue and commands[0][0].upper() == b"EXEC":
             first = [queue[0].command.name.upper().encode(), *queue[0].words]
-            shown, count = [b"EXEC", *_shortened(first, *_OF_SLOWLOG)], len(queue)
+            shown, count = [b"EXEC", *_shortened(first, *_SLOWLOG_LIMITS)], len(queue)
         else:
-            shown = _shortened(commands[0], *_OF_SLOWLOG)
+            shown = _shortened(commands[0], *_SLOWLOG_LIMITS)
         sender = client.address, client.name
         self.entries.append(
-            SlowEntry(self._logged, self._wall_us(), seconds, shown, count - 1, *sender)
+            SlowEntry(
+                self._next_number, self._wall_us(), seconds, shown, count - 1, *sender
+            )
         )
-        self._logged += 1
+        self._next_number += 1
 
 
-def _first(commands: bytes) -> list[bytes]:
+def _first_command(commands: bytes) -> list[bytes]:
     """Return the first command in input of the fast path, as the slow log shows it."""
     reader = CommandReader(len(commands))
     reader.feed(commands)
     words = reader.next()
     assert words, "the fast path has run it"
-    return _shortened(words, *_OF_SLOWLOG)
+    return _shortened(words, *_SLOWLOG_LIMITS)
 
 
 def _shortened(words: list[bytes], count: int, length: int) -> list[bytes]:
@@ -160,8 +170,8 @@ def _shortened(words: list[bytes], count: int, length: int) -> list[bytes]:
     if words[0].upper() in _WITH_SECRETS:
         return [words[0], b"(redacted)"]
     if len(words) > count:
-        rest = b"... (%d more arguments)" % (len(words) - count + 1)
-        words = [*words[: count - 1], rest]
+        omitted = b"... (%d more arguments)" % (len(words) - count + 1)
+        words = [*words[: count - 1], omitted]
     return [
         word[:length] + b"... (%d more bytes)" % (len(word) - length)
         if len(word) > length

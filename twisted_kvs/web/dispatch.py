@@ -3,11 +3,11 @@ Connects a node's port to the Klein app.
 
 Klein matches a request at the end of its headers, so that the port can check the token
 and the limits of the route before it reads the body.  Then the app's resource renders
-the request.  That would double the CPU time of a GET, so for the ``HOT`` kinds of
+the request.  Rendering would double the CPU time of a GET, so for the ``HOT`` kinds of
 requests Klein executes the matched endpoint directly.
 
-The *stem* of a path is the path without its key.  All keys share the match of their
-stem, which is cached.
+Klein matches only the prefix of a path, without the key, and that match is cached for
+all keys.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class Dispatcher:
         }
         self._urls = app.url_map.bind("")
         rules = app.url_map.iter_rules()
-        self._stems = {_stem(rule) for rule in rules if rule.arguments}
+        self._key_prefixes = {_prefix_of(rule) for rule in rules if rule.arguments}
         self._find = lru_cache(maxsize=128)(self._ask_klein)
         self._description: Answer | None = None
 
@@ -64,59 +64,60 @@ class Dispatcher:
 
         :returns: for an invalid request, a route that answers with the error.
         """
-        path, stem = request.path, KEYS
+        path, prefix = request.path, KEYS
         try:
             if path.startswith(KEYS):
                 request.key = key = parse_path(path)
                 if key in RESERVED:
-                    stem += key.encode()
+                    prefix += key.encode()
                 if request.query:
                     refuse_database(request.query)
             else:
-                stem = next(filter(path.startswith, self._stems), path)
-                if stem in self._stems and stem != _PEERS:
-                    request.key = key_in_path(path, stem, request.query)
+                prefix = next(filter(path.startswith, self._key_prefixes), path)
+                if prefix in self._key_prefixes and prefix != _PEERS:
+                    request.key = key_in_path(path, prefix, request.query)
                 elif path == b"/" and not _is_browser(request):
                     raise NotFound(_NO_PATH)
-            return self._find(request.method, stem)
+            return self._find(request.method, prefix)
         except KVSError as error:
-            return _refusal(request, error, self._allowed(stem).get(request.method))
+            return _refusal(request, error, self._allowed(prefix).get(request.method))
         except exceptions.NotFound:
             return _refusal(request, NotFound(_NO_PATH))
         except exceptions.HTTPException:
-            return self._unmatched(request, stem)
+            return self._unmatched(request, prefix)
 
-    def _ask_klein(self, method: bytes, stem: bytes) -> Route:
+    def _ask_klein(self, method: bytes, prefix: bytes) -> Route:
         """Match a request, or raise Werkzeug's ``HTTPException``."""
-        path, verb = stem.decode("latin-1"), method.decode("latin-1")
+        path, verb = prefix.decode("latin-1"), method.decode("latin-1")
         rule, _ = self._urls.match(path, verb, return_rule=True)
-        # Werkzeug would accept "get" and "//ui", and take a reserved name for a key.
-        if _stem(rule) != stem or (rule.methods and verb not in rule.methods):
+        # Be stricter than Werkzeug, which would accept "get" and "//ui", and take a
+        # reserved name for a key.
+        if _prefix_of(rule) != prefix or (rule.methods and verb not in rule.methods):
             raise exceptions.MethodNotAllowed
         return self.endpoints[rule.endpoint]
 
-    def _allowed(self, stem: bytes) -> dict[bytes, Route]:
+    def _allowed(self, prefix: bytes) -> dict[bytes, Route]:
         """Return the routes of a path by their methods."""
         allowed = {}
         for method in *_KEY_METHODS, b"POST":
             with suppress(exceptions.HTTPException):
-                allowed[method] = self._find(method, stem)
+                allowed[method] = self._find(method, prefix)
         return allowed
 
-    def _unmatched(self, request: HttpRequest, stem: bytes) -> Route:
-        allowed = self._allowed(stem)
+    def _unmatched(self, request: HttpRequest, prefix: bytes) -> Route:
+        allowed = self._allowed(prefix)
         if not allowed:
             return _refusal(request, NotFound(_NO_PATH))
         # If a path has one endpoint only, other methods still count as its kind.
         first, *others = set(allowed.values())
-        like, allow = None if others else first, b", ".join(allowed).decode()
+        intended, allow = None if others else first, b", ".join(allowed).decode()
         if request.key in RESERVED and request.method in _KEY_METHODS:
             text = (
                 f"{request.key} is a reserved name, not a key; it allows {allow} only"
             )
-            return _refusal(request, BadRequest(text), like)
+            return _refusal(request, BadRequest(text), intended)
         text = f"this path allows {allow} only"
-        return _refusal(request, MethodNotAllowed(text, allow=allow), like)
+        return _refusal(request, MethodNotAllowed(text, allow=allow), intended)
 
     def list_all(self) -> Iterator[tuple[str, str, Route]]:
         """Yield method, path and route of the API; ``{key}`` stands for a key."""
@@ -148,7 +149,7 @@ def _bind(api: Any, name: str) -> Route:
     return route._replace(operation=partial(render, api.app.resource()))
 
 
-def _stem(rule: Rule) -> bytes:
+def _prefix_of(rule: Rule) -> bytes:
     return rule.rule.partition("<")[0].encode()
 
 
@@ -158,11 +159,15 @@ def _is_browser(request: HttpRequest) -> bool:
     return request.method in {b"GET", b"HEAD"} and b"text/html" in accepted
 
 
-def _refusal(request: HttpRequest, error: KVSError, like: Route | None = None) -> Route:
+def _refusal(
+    request: HttpRequest, error: KVSError, intended: Route | None = None
+) -> Route:
     """
     Return a route that answers the request with ``error``.
 
-    :param like: the route that the request would have taken.
+    :param intended: the route that the request would have taken.
     """
     answer = refusal(request, error)
-    return Route(lambda _: answer, like.kind if like else Kind.OTHER, Right.KNOWN)
+    return Route(
+        lambda _: answer, intended.kind if intended else Kind.OTHER, Right.KNOWN
+    )

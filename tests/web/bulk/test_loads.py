@@ -67,7 +67,7 @@ class LoadTests(BulkCase):
     @slow
     def test_sorted_windows(self) -> None:
         """Sorting keeps the order within a key, and all lines before a bad one."""
-        self.patch(load_window, "WINDOW_SHARE", 1)
+        self.patch(load_window, "EARLIER_LINES_PER_LINE", 1)
         lines = [put(f"k{n * 37 % 900}", n) for n in range(2700)]
         self.assert_ended(self.load(*lines, b"{", put("k0")), 2701, 2700)
         for n in range(1800, 2700, 50):

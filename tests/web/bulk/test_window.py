@@ -27,17 +27,17 @@ class LoadWindowTests(SynchronousTestCase):
         """Each batch names the first line that is not written before it."""
         keys, written = Random(0).sample(KEYS, len(KEYS)), list[str]()
         for batch in window_of(keys).batches():
-            self.assertLessEqual(set(keys[: batch.first]), set(written))
-            self.assertNotIn(keys[batch.first], written)
+            self.assertLessEqual(set(keys[: batch.first_line]), set(written))
+            self.assertNotIn(keys[batch.first_line], written)
             written += batch.writes
         self.assertEqual(written, [keys[0], *sorted(keys[1:-1]), keys[-1]])
 
     def test_limits(self) -> None:
         """A key's second line begins a new window; a short load has small ones."""
-        self.assertTrue(window_of(KEYS).takes("new", 20))
-        self.assertFalse(window_of(KEYS).takes(KEYS[0], 20))
-        self.assertFalse(window_of(KEYS).takes("new", WINDOW_BYTES_MAX))
-        self.assertFalse(window_of(KEYS[:500], 7000).takes("new", 20))
+        self.assertTrue(window_of(KEYS).accepts("new", 20))
+        self.assertFalse(window_of(KEYS).accepts(KEYS[0], 20))
+        self.assertFalse(window_of(KEYS).accepts("new", WINDOW_BYTES_MAX))
+        self.assertFalse(window_of(KEYS[:500], 7000).accepts("new", 20))
 
     def test_trickle(self) -> None:
         """The lines of a slow client are written soon, even if it never pauses."""

@@ -14,7 +14,7 @@ from twisted_kvs.limits.port import SWEEP_S
 from twisted_kvs.metrics import Kind
 from twisted_kvs.web.api import Answer as Reply
 from twisted_kvs.web.port.connection import REQUEST_S
-from twisted_kvs.web.port.incoming import HELD_BYTES_MAX
+from twisted_kvs.web.port.incoming import BUFFER_BYTES_MAX
 from twisted_kvs.web.port.request import HttpRequest, Right, Route
 
 from .site_case import BODY_MAX, GET, SETTINGS, Answer, Client, ServerCase
@@ -116,7 +116,7 @@ class IncomingTests(IncomingCase):
             transport.write(b"x" * 64 * 1024)
         self.net.flush()
         arrived = sum(map(len, transport.deliveries))
-        self.assertLess(arrived, HELD_BYTES_MAX + 200 * 1024)
+        self.assertLess(arrived, BUFFER_BYTES_MAX + 200 * 1024)
         self.net.advance(10 * REQUEST_S)
         self.assertEqual(self.ask(GET).status, 200)
         self.slow.callback(None)

@@ -132,7 +132,7 @@ class Launcher(Service):
     _start_lines: Sequence[str]
     """Logged at the start, before the warnings."""
     _warnings: Sequence[str]
-    _log_queue: LogQueue
+    _queue: LogQueue
 
     def __attrs_post_init__(self) -> None:
         self._children: list[GroupChild] = []
@@ -179,10 +179,7 @@ class Launcher(Service):
             loop.start(DROPPED_LINES_INTERVAL_S)
 
     def _send_dropped_count(self) -> None:
-        if (
-            self.running
-            and (dropped := self._log_queue.dropped) > self._dropped_lines_sent
-        ):
+        if self.running and (dropped := self._queue.dropped) > self._dropped_lines_sent:
             self._dropped_lines_sent = dropped
             self._children[0].transport.write(b"%d\n" % dropped)
 

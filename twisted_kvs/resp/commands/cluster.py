@@ -21,7 +21,7 @@ from twisted_kvs.resp.client import RedisClient
 from twisted_kvs.resp.topology.shards import Shard
 from twisted_kvs.slots import SLOTS, WHOLE, SlotRange, slot_of
 
-_PROBING = re.compile(rb"SE\.Redis.*|rueidis|valkey").fullmatch
+_PROBES_FOR_CLUSTER = re.compile(rb"SE\.Redis.*|rueidis|valkey").fullmatch
 """Libraries that ask every server whether it is a cluster.  If it is, they refuse
 databases and commands with keys of several slots, which their applications may use.  So
 they are told of a cluster only if there are several groups."""
@@ -72,16 +72,17 @@ def _slots(client: RedisClient, shards: list[DescribedShard]) -> Reply:
 
 def _shards(client: RedisClient, shards: list[DescribedShard]) -> Reply:
     own = client.shared.master.own
-    # Other nodes are listed only if they speak what this one does.
+    # Other nodes are listed only if they offer TLS and plain text wherever this node
+    # does.
     ports = [b"port"] * own.plain + [b"tls-port"] * own.tls
 
-    def fields(place: int, node: ShardNode) -> Reply:
+    def fields(index: int, node: ShardNode) -> Reply:
         return {
             b"id": node.id,
             **dict.fromkeys(ports, node.port),
             b"ip": node.host,
             b"endpoint": node.host,
-            b"role": b"replica" if place else b"master",
+            b"role": b"replica" if index else b"master",
             # Clients may take a replica with the offset 0 for an empty one.
             b"replication-offset": 1,
             b"health": b"online",
@@ -96,10 +97,10 @@ def _shards(client: RedisClient, shards: list[DescribedShard]) -> Reply:
 def _nodes(client: RedisClient, shards: list[DescribedShard]) -> Reply:
     own_id, lines = _own_id(client), []
     for first, last, nodes in shards:
-        for place, (host, port, node_id) in enumerate(nodes):
+        for index, (host, port, node_id) in enumerate(nodes):
             flags = b"myself," if node_id == own_id else b""
-            role = b"slave " + nodes[0].id if place else b"master -"
-            slots = b"" if place else b" %d-%d" % (first, last)
+            role = b"slave " + nodes[0].id if index else b"master -"
+            slots = b"" if index else b" %d-%d" % (first, last)
             # There is no cluster bus, whose port would follow the @.
             lines.append(
                 b"%b %b:%d@0 %b%b 0 0 1 connected%b\n"
@@ -135,7 +136,7 @@ _DESCRIPTIONS: dict[bytes, Callable[[RedisClient, list[DescribedShard]], Reply]]
 async def cluster(client: RedisClient, args: Args) -> Reply:
     """CLUSTER: describe the slots and nodes, as a node of Redis Cluster does."""
     shared, groups = client.shared, client.shared.shards.slot_range.groups
-    if groups == 1 and _PROBING(client.library.get(b"lib-name", b"")):
+    if groups == 1 and _PROBES_FOR_CLUSTER(client.library.get(b"lib-name", b"")):
         raise RedisError("ERR This instance has cluster support disabled")
     match args.take().upper(), args.rest():
         case b"KEYSLOT", [key]:

@@ -128,7 +128,7 @@ def select(client: RedisClient, args: Args) -> Reply:
 
 def quit_(client: RedisClient, args: Args) -> Reply:
     """QUIT: close the connection after the reply."""
-    client.leaves = True
+    client.closes_after_reply = True
     return OK
 
 
@@ -140,7 +140,7 @@ def reset(client: RedisClient, args: Args) -> Reply:
     client.protocol, client.name, client.password = 2, b"", b""
     client.readonly, client.database = False, 0
     if not client.output.skips:
-        client.output.choose(b"ON")
+        client.output.set_mode(b"ON")
     return Status("RESET")
 
 
@@ -166,8 +166,8 @@ def client_(client: RedisClient, args: Args) -> Reply | Later:
         case b"LIST", []:
             return _lines(client.shared.clients.values())
         case b"LIST", [option, *numbers] if option.upper() == b"ID" and numbers:
-            known, wanted = client.shared.clients, map(integer, numbers)
-            return _lines(known[one] for one in wanted if one in known)
+            clients, wanted = client.shared.clients, map(integer, numbers)
+            return _lines(clients[one] for one in wanted if one in clients)
         case b"LIST", [option, word] if option.upper() == b"TYPE":
             return _lines(_of_type(client.shared.clients.values(), word.lower()))
         case b"KILL", [address]:
@@ -193,7 +193,7 @@ def client_(client: RedisClient, args: Args) -> Reply | Later:
                 raise RedisError(SYNTAX)
             return OK
         case b"REPLY", [mode]:
-            client.output.choose(mode)
+            client.output.set_mode(mode)
             return OK
         case b"HELP", []:
             return help_of("client")
@@ -213,17 +213,19 @@ def _kill(client: RedisClient, words: list[bytes]) -> int:
     skips = filters.pop(b"SKIPME", b"yes").lower()
     if skips not in {b"yes", b"no"}:
         raise RedisError(SYNTAX)
-    known = client.shared.clients
-    chosen = [one for one in known.values() if one is not client or skips == b"no"]
+    clients = client.shared.clients
+    chosen = [
+        other for other in clients.values() if other is not client or skips == b"no"
+    ]
     for option, word in filters.items():
         chosen = _filtered(chosen, option, word)
-    for one in chosen:
-        if one is client:
-            client.leaves = True
+    for other in chosen:
+        if other is client:
+            client.closes_after_reply = True
         else:
-            known.pop(one.number, None)
-            one.disconnect()
-            one.unblock()
+            clients.pop(other.number, None)
+            other.disconnect()
+            other.unblock()
     return len(chosen)
 
 

@@ -15,7 +15,7 @@ from twisted_kvs.commands.patterns.globs import matcher
 from twisted_kvs.commands.replies import RedisError, Reply, Shape, Shaped, Status
 from twisted_kvs.commands.table import UNNAMED
 from twisted_kvs.resp.client import RedisClient
-from twisted_kvs.resp.topology.routing import declared_keys, key_places
+from twisted_kvs.resp.topology.routing import declared_keys, key_positions
 
 SUBCOMMANDS = {
     "client": "caching getname getredir help id info kill list no-evict no-touch reply "
@@ -53,7 +53,7 @@ _CATEGORIES = {
     b"transaction": "discard exec multi .*watch",
 }
 """Regular expressions for the commands of each category; / precedes a subcommand."""
-_OF_USERS = b"admin dangerous fast read slow write".split()
+_ACL_CATEGORIES = b"admin dangerous fast read slow write".split()
 """The categories that are meant for the rights of users, which tokens replace."""
 _KEY_FLAGS = {
     "RO": "h?exists .*len memory object [sz]card sismember touch type watch",
@@ -76,8 +76,8 @@ _KEY_FLAGS = {
     "RW update": ".*add .*set p?expire(at)? persist setrange xack xclaim .*setid",
     "RO access": ".*",
 }
-"""The flags of a command's first key, and of its others; the first match counts."""
-_DECIDING = {"set": (2, b"get"), "bitfield": (1, b"set incrby")}
+"""The flags of a command's first key, and of its other keys; the first match counts."""
+_FLAG_OPTIONS = {"set": (2, b"get"), "bitfield": (1, b"set incrby")}
 """Where the options of a command begin, and those that change the flags of its key."""
 _CHANNELS = {
     "spublish": (1, 1, 1),
@@ -89,8 +89,8 @@ _CHANNELS = {
 
 def help_of(name: str) -> Reply:
     """Return the reply to the subcommand HELP of a command."""
-    head = f"{name.upper()} <subcommand> [<arg> ...]. Subcommands are:"
-    return [Status(line) for line in (head, *SUBCOMMANDS[name].upper().split())]
+    title = f"{name.upper()} <subcommand> [<arg> ...]. Subcommands are:"
+    return [Status(line) for line in (title, *SUBCOMMANDS[name].upper().split())]
 
 
 def command(client: RedisClient, args: Args) -> Reply:
@@ -133,7 +133,7 @@ def _list(names: list[str], words: list[bytes]) -> Reply:
             return []
         case b"filterby", b"pattern", pattern:
             return [*filter(matcher(pattern), map(str.encode, names))]
-        case b"filterby", b"aclcat", category if category in _OF_USERS:
+        case b"filterby", b"aclcat", category if category in _ACL_CATEGORIES:
             raise RedisError(
                 f"ERR ACLCAT {quoted(category.upper())} is not supported: there are no "
                 "ACLs; COMMAND INFO says which commands write"
@@ -145,7 +145,7 @@ def _list(names: list[str], words: list[bytes]) -> Reply:
 
 
 def _key_flags(name: str, words: list[bytes]) -> list[Reply]:
-    first, deciding = _DECIDING.get(name, (len(words), b""))
+    first, deciding = _FLAG_OPTIONS.get(name, (len(words), b""))
     options = [word for word in words[first:] if word.lower() in deciding.split()]
     for word in words[:1] if name == "xgroup" else options[:1]:
         name += f"|{quoted(word.lower())}"
@@ -154,32 +154,32 @@ def _key_flags(name: str, words: list[bytes]) -> list[Reply]:
     return [Shaped(Shape.SET, [*map(Status, one.split())]) for one in sets]
 
 
-def _describe(known: Command[Any, Any]) -> Reply:
+def _describe(entry: Command[Any, Any]) -> Reply:
     flags: list[Reply] = []
-    if known.keys:
-        flags = [Status("write" if known.writes else "readonly")]
-    if known.name.endswith(("publish", "subscribe")):
+    if entry.keys:
+        flags = [Status("write" if entry.writes else "readonly")]
+    if entry.name.endswith(("publish", "subscribe")):
         # Cluster clients then choose a node by the channel.
         flags.append(Status("pubsub"))
-    if known.timeout:
+    if entry.timeout:
         flags.append(Status("blocking"))
-    keys = key_places(known)
+    keys = key_positions(entry)
     if keys and (keys.counted or keys.streams or keys.target):
         flags.append(Status("movablekeys"))
-    is_fixed = keys and not 0 <= keys.last < keys.first and known.keys is not UNNAMED
-    places = keys[:3] if keys and is_fixed else _CHANNELS.get(known.name, (0, 0, 0))
-    return [known.name.encode(), known.arity, flags, *places, [], [], [], []]
+    is_fixed = keys and not 0 <= keys.last < keys.first and entry.keys is not UNNAMED
+    positions = keys[:3] if keys and is_fixed else _CHANNELS.get(entry.name, (0, 0, 0))
+    return [entry.name.encode(), entry.arity, flags, *positions, [], [], [], []]
 
 
-def _keys_of(known: Command[Any, Any] | None, words: list[bytes]) -> list[bytes]:
-    if known is None:
+def _keys_of(entry: Command[Any, Any] | None, words: list[bytes]) -> list[bytes]:
+    if entry is None:
         raise RedisError("ERR Invalid command specified")
-    if key_places(known) is None:
+    if key_positions(entry) is None:
         raise RedisError("ERR The command has no key arguments")
     try:
-        known.check(len(words) + 1)
+        entry.check(len(words) + 1)
     except RedisError:
         raise RedisError(
             "ERR Invalid number of arguments specified for command"
         ) from None
-    return declared_keys(known, words)
+    return declared_keys(entry, words)

@@ -24,14 +24,14 @@ from twisted_kvs.resp.subscriptions.channels import CHANNELS_MAX
 
 async def subscribe(client: RedisClient, args: Args, *, pattern: bool = False) -> Reply:
     """SUBSCRIBE, SSUBSCRIBE and PSUBSCRIBE: subscribe to channels or patterns."""
-    token, hub = client.token(), client.shared.channels
+    token, channels = client.token(), client.shared.channels
     names = channels_of(args.name, args.rest())
-    mine = client.patterns if pattern else client.channels
-    new = set(names).difference(mine)
+    subscribed = client.patterns if pattern else client.channels
+    new = set(names).difference(subscribed)
     if len(client.channels) + len(client.patterns) + len(new) > CHANNELS_MAX:
         raise RedisError(f"ERR the limit is {CHANNELS_MAX} channels for a client")
     # An error is the only reply, so it must come before the first subscription.
-    hub.check(new, pattern=pattern)
+    channels.check(new, pattern=pattern)
     if token is not None:
         check_rights(token, new, pattern=pattern)
     streams = client.shared.state.streams
@@ -39,12 +39,12 @@ async def subscribe(client: RedisClient, args: Args, *, pattern: bool = False) -
     for name in names:
         if not client.subscribed:
             streams.check(1)
-        await hub.join(name, client.deliver, pattern=pattern)
+        await channels.join(name, client.deliver, pattern=pattern)
         if not client.subscribed:
             streams.used += 1
-        client.shard_channels += name.startswith(SHARD) and name not in mine
-        mine[name] = None
-        replies.append(_told(client, args, name))
+        client.shard_channels += name.startswith(SHARD) and name not in subscribed
+        subscribed[name] = None
+        replies.append(_confirmation(client, args, name))
     return Several(replies)
 
 
@@ -63,17 +63,19 @@ def check_rights(token: AccessToken, names: Iterable[bytes], *, pattern: bool) -
 
 def unsubscribe(client: RedisClient, args: Args, *, pattern: bool = False) -> Reply:
     """UNSUBSCRIBE and its forms: end the named subscriptions, or all of the kind."""
-    mine = client.patterns if pattern else client.channels
+    subscribed = client.patterns if pattern else client.channels
     replies: list[Reply] = []
     names = [channel_of(args.name, name) for name in args.rest()]
     of_shards = bool(channel_of(args.name, b""))
-    for name in names or [one for one in mine if one.startswith(SHARD) == of_shards]:
+    for name in names or [
+        one for one in subscribed if one.startswith(SHARD) == of_shards
+    ]:
         _leave(client, name, pattern=pattern)
-        replies.append(_told(client, args, name))
-    return Several(replies or [_told(client, args, None)])
+        replies.append(_confirmation(client, args, name))
+    return Several(replies or [_confirmation(client, args, None)])
 
 
-def _told(client: RedisClient, args: Args, name: bytes | None) -> Reply:
+def _confirmation(client: RedisClient, args: Args, name: bytes | None) -> Reply:
     count = client.shard_channels
     if not channel_of(args.name, b""):
         count = len(client.channels) + len(client.patterns) - count
@@ -81,9 +83,9 @@ def _told(client: RedisClient, args: Args, name: bytes | None) -> Reply:
 
 
 def _leave(client: RedisClient, name: bytes, *, pattern: bool) -> None:
-    mine = client.patterns if pattern else client.channels
-    if name in mine:
-        del mine[name]
+    subscribed = client.patterns if pattern else client.channels
+    if name in subscribed:
+        del subscribed[name]
         client.shard_channels -= name.startswith(SHARD)
         client.shared.channels.leave(name, client.deliver, pattern=pattern)
         if not client.subscribed:

@@ -32,7 +32,8 @@ def _check_rights(client: RedisClient) -> None:
 
 def slowlog(client: RedisClient, args: Args) -> Reply:
     """SLOWLOG: show or clear the slow commands of this node's clients."""
-    # Exporters ask with any token, and an error would fail their scrape.
+    # Without the rights, show an empty log: exporters ask with any token, and an error
+    # would fail their scrape.
     entries = client.shared.tracer.entries if _may_trace(client) else []
     match args.take().upper(), args.rest():
         case b"GET", ([] | [_]) as rest:

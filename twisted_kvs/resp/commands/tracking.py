@@ -42,25 +42,25 @@ async def tracking(client: RedisClient, state: bytes, words: list[bytes]) -> Rep
     if mode == b"BCAST":
         tracker.prefixes = tuple(sorted({*tracker.prefixes, *(prefixes or [b""])}))
     if not tracker.noloop:
-        tracker.own.clear()
+        tracker.own_etags.clear()
     return OK
 
 
 def _parse(
     client: RedisClient, words: list[bytes]
 ) -> tuple[set[bytes], list[bytes], int]:
-    flags, prefixes, redirect, left = set(), [], 0, words[::-1]
-    while left:
-        word = left.pop().upper()
+    flags, prefixes, redirect, remaining = set(), [], 0, words[::-1]
+    while remaining:
+        word = remaining.pop().upper()
         if word in _FLAGS:
             flags.add(word)
-        elif word == b"PREFIX" and left:
-            prefixes.append(left.pop())
-        elif word != b"REDIRECT" or not left:
+        elif word == b"PREFIX" and remaining:
+            prefixes.append(remaining.pop())
+        elif word != b"REDIRECT" or not remaining:
             raise RedisError(SYNTAX)
         elif redirect:
             raise RedisError("ERR A client can only redirect to a single other client")
-        elif (redirect := integer(left.pop())) not in client.shared.clients:
+        elif (redirect := integer(remaining.pop())) not in client.shared.clients:
             raise RedisError("ERR The client ID you want redirect to does not exist")
     return flags, prefixes, redirect
 
@@ -105,8 +105,8 @@ def _check_rights(
     token.check_right("read")
     for prefix in prefixes:
         token.check_key(client.call(b"GET", [prefix]).named()[0])
-    theirs = target.token() if target.password else None
-    if theirs is None or theirs.name != token.name:
+    target_token = target.token() if target.password else None
+    if target_token is None or target_token.name != token.name:
         raise Forbidden(f"REDIRECT needs a connection with a token of {token.name}")
 
 

@@ -3,10 +3,12 @@ Decides when a node may close the connection of a Redis client.
 
 Many clients send a whole pipeline again if its connection closes, also the part that
 has run.  So a connection closes when its client has stopped sending, and has a reply to
-each command.  The last reply waits until then: a client that got it would send more.
+each command.  The last reply is held back until then, since the client would send more
+after it.
 
-A client that sends on shares its connection among callers, and repeats only unanswered
-commands.  Its further input is ignored.  The rest of a large pipeline gets errors.
+A client that keeps sending shares its connection among callers, and retries only
+unanswered commands.  So its further input is ignored.  The remaining commands of a
+large pipeline get errors.
 """
 
 from __future__ import annotations
@@ -30,7 +32,7 @@ _ERRORS_AT_ONCE = 500
 
 @define(eq=False, repr=False, slots=False)
 class Closing:
-    """The last moments of one connection."""
+    """Closes one connection as soon as its client has stopped sending."""
 
     _clock: IReactorTime
     _outbox: Outbox
@@ -43,44 +45,45 @@ class Closing:
         self.ignores_input = False
         self.refusal: KVSError | None = None
         """The error for all commands that have not begun; None while they run."""
-        self.refused = 0
+        self.unsent_errors = 0
         """How many of these errors are not sent yet."""
 
     def send_errors(self, limit: float = math.inf) -> None:
         """Send the errors of refused commands, as far as the client reads them."""
-        while self.refusal and self.refused and not self._outbox.full:
-            count = int(min(self.refused, limit))
-            self.refused -= count
+        while self.refusal and self.unsent_errors and not self._outbox.full:
+            count = int(min(self.unsent_errors, limit))
+            self.unsent_errors -= count
             errors = encode_error(self.refusal) * count
             self._outbox.put(errors, counted=len(errors))
             self._outbox.send()
 
-    def look(self, *, waits: bool, has_input: bool) -> None:
+    def schedule(self, *, waits: bool, has_input: bool) -> None:
         """
         Close the connection unless more input arrives soon; call it after each change.
 
         :param waits: whether a command waits or runs.
         :param has_input: whether a further command has arrived, or a part of one.
         """
-        self.stay()
+        self.cancel()
         outbox, now = self._outbox, self._clock.seconds()
         if outbox.full:  # The client may still be sending its pipeline.
             self._until = now + FINISH_S
         if not waits:
             self.send_errors(_ERRORS_AT_ONCE)
-        is_refusing = self.refusal and (waits or has_input or self.refused)
+        is_refusing = self.refusal and (waits or has_input or self.unsent_errors)
         self.ignores_input |= now > self._until and not is_refusing
         if not (waits or outbox.full):
-            # Also while input is ignored: after the close, it would reset the
-            # connection, and destroy the replies that the client has not read.
+            # Wait for silence even while input is ignored: input after the close would
+            # reset the connection, and destroy the replies that the client has not
+            # read.
             quiet_s, error = (FINISH_S, self.refusal) if has_input else (QUIET_S, None)
-            self._timer = self._clock.callLater(quiet_s, self._is_quiet, error)
+            self._timer = self._clock.callLater(quiet_s, self._close_soon, error)
 
-    def _is_quiet(self, error: KVSError | None) -> None:
-        # After a stall, timers run before the reactor has read the socket.
+    def _close_soon(self, error: KVSError | None) -> None:
+        # Wait one more turn: after a stall, timers run before the socket is read.
         self._timer = self._clock.callLater(0, self._end, error)
 
-    def stay(self) -> None:
+    def cancel(self) -> None:
         """Cancel the timer that would close the connection."""
         if self._timer is not None and self._timer.active():
             self._timer.cancel()

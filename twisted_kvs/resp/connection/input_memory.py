@@ -21,7 +21,7 @@ class OverloadWait:
     since: float | None = None
     """When the overload began; None if the last command was admitted."""
 
-    def lasts(self, now: float) -> bool:
+    def should_wait(self, now: float) -> bool:
         """Return whether a command that meets overload now should wait."""
         if self.since is None or now - self.since > OVERLOADED_S:
             self.since = now
@@ -55,9 +55,9 @@ class InputMemory:
         """Raise ``TooLarge`` if a client that reads no replies has sent too much."""
         settings = self._state.settings
         share = settings.body_bytes_in_flight_max // PIPELINE_SHARE
-        most = max(share, settings.body_bytes_max)
-        if length > most:
+        limit = max(share, settings.body_bytes_max)
+        if length > limit:
             raise TooLarge(
-                f"the limit for a pipeline whose replies are not read is {most} bytes; "
-                "this command and all later ones were not executed"
+                f"the limit for a pipeline whose replies are not read is {limit} "
+                "bytes; this command and all later ones were not executed"
             )

@@ -28,7 +28,7 @@ class ShortcutConnection(RedisConnection):
 
     def dataReceived(self, data: bytes) -> None:
         """Run a lone command at once; buffer any other input."""
-        if not (self._is_ready and self._take_alone(data)):
+        if not (self._may_shortcut and self._take_alone(data)):
             super().dataReceived(data)
 
     def _take_alone(self, data: bytes) -> bool:
@@ -37,12 +37,12 @@ class ShortcutConnection(RedisConnection):
         if state.draining or len(data) > FREE_BYTES or not shared.turn.has_time():
             return False
         began, wall_us = self._now(), shared.node.runtime.wall_us()
-        plain = lone_command(
+        command = lone_command(
             data, client.database, wall_us, state.settings.value_bytes_max
         )
-        if plain is not None and not self._interpreter.is_ordinary():
-            plain = None
-        if isinstance(plain, str) and self._get_alone(data, plain, began, wall_us):
+        if command is not None and not self._interpreter.may_use_fast_path():
+            command = None
+        if isinstance(command, str) and self._get_alone(data, command, began, wall_us):
             return True
         try:
             state.check_room(self, state.clients, 0)
@@ -50,22 +50,22 @@ class ShortcutConnection(RedisConnection):
             return False
         self._since = began
         self._overload_wait.since = None
-        if isinstance(plain, str):
-            if not client.readonly and (primary := shared.session.primary_for(plain)):
+        if isinstance(command, str):
+            if not client.readonly and (primary := shared.session.primary_for(command)):
                 self._begin(began, data)
-                shared.session.get(primary, plain, partial(self._has_got, data))
+                shared.session.get(primary, command, partial(self._finish_get, data))
                 return True
         elif (
-            plain is not None
-            and (sets := shared.session.sets_for(plain))
+            command is not None
+            and (sets := shared.session.sets_for(command))
             and not client.has_left()
         ):
             self._begin(began, data)
-            done = partial(self._has_set, data)
-            part = Part((plain,), 1, len(data), client.has_left, done)
+            done = partial(self._finish_set, data)
+            part = Part((command,), 1, len(data), client.has_left, done)
             shared.session.set(sets, part)
             return True
-        short = self._reader.short(data, 0)
+        short = self._reader.parse_short(data, 0)
         if short is None or short[1] != len(data):
             return False
         return self._run_parsed(short[0], data, began)
@@ -73,7 +73,7 @@ class ShortcutConnection(RedisConnection):
     def _run_parsed(self, args: list[bytes], data: bytes, began: float) -> bool:
         if (read := self._interpreter.read_alone(args)) is not None:
             if isinstance(read, Answered):
-                self._say_at_once(data, read.replies, read.results[0][1], began)
+                self._reply_at_once(data, read.replies, read.results[0][1], began)
             else:
                 self._begin(began, data)
                 read.addCallback(self._finish_alone)
@@ -84,23 +84,23 @@ class ShortcutConnection(RedisConnection):
         return bool(batch.commands)
 
     def _begin(self, began: float, commands: Commands) -> None:
-        self.stage, self._is_alone, self._is_ready = RUNNING, True, False
+        self.phase, self._took_shortcut, self._may_shortcut = RUNNING, True, False
         self._began = began
-        self._begun = began, commands, None
+        self._started = began, commands, None
         self._state.clients.requests.used += 1
         self._state.connection_limit.set_idle(self, False)
 
     def _finish_alone(self, answered: Answered) -> None:
         state = self._state
-        if state.draining or not self._is_alone or self.stage is not RUNNING:
+        if state.draining or not self._took_shortcut or self.phase is not RUNNING:
             self._finish(answered)
             return
         state.clients.requests.give_back(1)
-        self._say(answered, self._began)
-        self.stage = READING
+        self._send_replies(answered, self._began)
+        self.phase = READING
         self.outbox.send()
-        self._is_ready = not (self.outbox.full or self.outbox.is_paused)
-        state.connection_limit.set_idle(self, self._is_ready)
+        self._may_shortcut = not (self.outbox.full or self.outbox.is_paused)
+        state.connection_limit.set_idle(self, self._may_shortcut)
 
     def _get_alone(self, data: bytes, key: str, began: float, wall_us: int) -> bool:
         state, shared = self._state, self._shared
@@ -114,14 +114,14 @@ class ShortcutConnection(RedisConnection):
         if reply is None:
             return False
         status = 200 if reply else 404
-        self._say_at_once(data, reply or NIL[self.client.protocol], status, began)
+        self._reply_at_once(data, reply or NIL[self.client.protocol], status, began)
         return True
 
-    def _say_at_once(
+    def _reply_at_once(
         self, data: bytes, reply: bytes, status: int, began: float
     ) -> None:
         """Send and record the reply to a read that has not waited."""
-        state, shared, self._greets = self._state, self._shared, False
+        state, shared, self._in_handshake = self._state, self._shared, False
         self.outbox.send_now(reply)
         now = self._now()
         state.requests.answered(Kind.GET, status, now - began)
@@ -131,14 +131,14 @@ class ShortcutConnection(RedisConnection):
             )
         state.connection_limit.set_idle(self, not self.outbox.full)
 
-    def _has_got(self, data: bytes, value: bytes) -> None:
+    def _finish_get(self, data: bytes, value: bytes) -> None:
         reply = reply_to_get(value) if value else NIL[self.client.protocol]
         if reply is None:
             self._run_as_step(data)
         else:
             self._finish_alone(Answered(reply, [(Kind.GET, 200 if value else 404)]))
 
-    def _has_set(self, data: bytes, outcomes: list[Reply] | Failure) -> None:
+    def _finish_set(self, data: bytes, outcomes: list[Reply] | Failure) -> None:
         if not isinstance(outcomes, Failure):
             self._finish_alone(WRITTEN)
         elif outcomes.check(KeyLocked):
@@ -147,4 +147,4 @@ class ShortcutConnection(RedisConnection):
             self._finish(self._interpreter.refuse_set(outcomes))
 
     def _run_as_step(self, data: bytes) -> None:
-        self._finish(self._keep_unwritten(Answered(b"", []), data))
+        self._finish(self._requeue_unwritten(Answered(b"", []), data))

@@ -1,9 +1,9 @@
 """
 Runs the blocking commands of Redis clients, such as BRPOP and XREAD BLOCK (R44).
 
-The command waits at a primary, which sends its outcome: a pop at that of the cluster, a
-read at that of the site.  This node repeats the command from time to time, so that it
-outlives a failover or a lost message.
+The command waits at a primary, which sends its outcome.  A pop waits at the cluster's
+primary, and a read at the primary of this site.  This node repeats the command from
+time to time, so that it outlives a failover or a lost message.
 
 Rules: R43, pops; R44, blocked clients.
 """
@@ -43,12 +43,12 @@ from twisted_kvs.requests.steps.sending import Routing, StepBatch
 from twisted_kvs.resp.client import RedisClient
 
 RETRY_S = 0.1
-"""The pause after a try that has failed for a passing reason."""
+"""The pause after a try that has failed with a transient error."""
 _LEASE_TRIES = 5
 """The primary drops a blocked command after this many missed tries."""
-_PASSING = NotPrimary, NotServing, Overloaded, SlowDisk, Unanswered
-"""After these errors the client goes on waiting.  Others end its command; a full disk
-ends only a pop."""
+_TRANSIENT = NotPrimary, NotServing, Overloaded, SlowDisk, Unanswered
+"""After these errors the client goes on waiting.  Other errors end its command; a full
+disk ends only a pop."""
 
 
 class BlockingCommand:
@@ -60,17 +60,18 @@ class BlockingCommand:
         self._deadline = self._began + timeout_s
         self._planned: StepPlan | None = None
         self._hangs_up = False
-        self._timed_out: Reply = NoArray()
+        self._timeout_reply: Reply = NoArray()
         self._served: tuple[bytes, Payload, int] | None = None
-        """The outcome that the primary has sent, its payload, and its hold (R43)."""
+        """The outcome that the primary has sent, its payload, and the id that
+        ``Confirmations.begin`` has returned (R43)."""
         self._sleep: Deferred[None] | None = None
-        self._ticket = self._node.blocked.add(self)
+        self._waiter_id = self._node.blocked.add(self)
 
     def serve(self, outcome: bytes, past: Payload) -> None:
         """Take the outcome that the primary has sent."""
         if self._served is None:
-            held = self._node.steps.confirmations.begin(self._began)
-            self._served = outcome, past, held
+            pop_id = self._node.steps.confirmations.begin(self._began)
+            self._served = outcome, past, pop_id
             self.wake()
 
     def wake(self) -> None:
@@ -81,7 +82,7 @@ class BlockingCommand:
     def interrupt(self, reply: Reply = None) -> None:
         """End the wait with a reply; without one, close the connection."""
         self._hangs_up |= reply is None
-        self._timed_out, self._deadline = reply, self._began
+        self._timeout_reply, self._deadline = reply, self._began
         self.wake()
 
     async def run(self) -> Reply:
@@ -92,13 +93,13 @@ class BlockingCommand:
             outcome = await self._wait()
         finally:
             client.interrupt, client.is_blocked = None, False
-            self._node.blocked.remove(self._ticket)
+            self._node.blocked.remove(self._waiter_id)
             if self._served is not None:
                 self._node.steps.confirmations.end(self._served[2])
         if outcome is not None:
             return outcome[0] if isinstance(outcome, list) else outcome
-        client.leaves |= self._hangs_up
-        return Encoded(b"") if self._hangs_up else self._timed_out
+        client.closes_after_reply |= self._hangs_up
+        return Encoded(b"") if self._hangs_up else self._timeout_reply
 
     async def _wait(self) -> Reply:
         """Return the outcome of the command; None if it has got nothing in time."""
@@ -107,16 +108,16 @@ class BlockingCommand:
         while True:
             pause_s = self._node.blocked.renew_s
             try:
-                # A read needs no primary and no disk space, and fixes what $ means.
+                # Try a read first: it needs no primary and no disk space, and it fixes
+                # what $ means.
                 outcome = await self._try(StepKind.READS) if must_read else None
                 must_read = only_reads
-                if (
-                    outcome := outcome or await self._try(StepKind.DECISION)
-                ) is not None:
+                outcome = outcome or await self._try(StepKind.DECISION)
+                if outcome is not None:
                     return outcome
                 must_read = False
             except KVSError as error:
-                if type(error) in _PASSING:
+                if type(error) in _TRANSIENT:
                     pause_s = RETRY_S
                 elif not (only_reads and isinstance(error, StorageFull)):
                     raise
@@ -152,11 +153,11 @@ class BlockingCommand:
             need not wait for a new primary.
         """
         client, node, last = self._client, self._node, needs is StepKind.WRITES
-        waited_s, lease_s = (
-            node.runtime.now() - self._began,
-            _LEASE_TRIES * node.blocked.renew_s,
+        waited_s = node.runtime.now() - self._began
+        lease_s = _LEASE_TRIES * node.blocked.renew_s
+        wait = Wait(
+            self._waiter_id, waited_s, lease_s, again=client.is_blocked, last=last
         )
-        wait = Wait(self._ticket, waited_s, lease_s, again=client.is_blocked, last=last)
         token, planned = client.token(), self._planned
         if planned is None or planned.step.token != token:
             planned = self._planned = plan([self._call], {}, token)
@@ -164,12 +165,16 @@ class BlockingCommand:
         if needs is StepKind.READS:
             routing = client.routing(needs, batch.plans)
         else:
-            leaves = self._call.command.writes or node.steps.rules.is_ordered(planned)
-            site = "" if leaves else node.members.sites.own
+            is_global = self._call.command.writes or node.steps.rules.is_ordered(
+                planned
+            )
+            site = "" if is_global else node.members.sites.own
             majority = node.steps.rules.needs_majority(planned)
-            routing = Routing(needs, True, not client.used, site, majority=majority)
+            routing = Routing(
+                needs, True, not client.has_used_keys, site, majority=majority
+            )
         [outcome] = await node.steps.run(self, batch, routing)
-        client.used = True
+        client.has_used_keys = True
         if not isinstance(outcome, Shaped):
             return self._accept(outcome)
         client.is_blocked = True
@@ -210,13 +215,14 @@ class BlockingCommand:
         return self._client.past
 
     def send(self, batch: StepBatch, routing: Routing) -> Deferred[list[Reply]]:
-        # Also for a client that has left: the last try takes it out of the queue.
+        # Send even if the client has left: the last try takes it out of the queue.
         return self._client.shared.session.send(batch, routing, lambda: False)
 
     def takes_pops(self) -> bool:
         self._client.token()  # It may have expired meanwhile.
         # A worker that has died looks like a client that has closed one direction.  As
-        # in Redis, neither waits; a pop that has not waited is like one that cannot.
+        # in Redis, neither gets an element after a wait.  A pop that has not waited
+        # counts as a pop that does not block.
         is_gone = self._has_waited() and self._client.input_ended
         return not is_gone and self._client.takes_pops()
 

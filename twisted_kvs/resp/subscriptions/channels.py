@@ -40,7 +40,7 @@ class Channels:
         self._names: dict[bytes, dict[Deliver, None]] = {}
         self._patterns: dict[bytes, dict[Deliver, None]] = {}
         self._matchers: dict[bytes, Matcher] = {}
-        self._of_events = 0
+        self._keyspace_count = 0
         """How many of the channels and patterns need keyspace notifications."""
         self.notifications = Notifications(node, self.hear)
         node.pubsub.attach(self)
@@ -56,9 +56,9 @@ class Channels:
     def check(self, names: Collection[bytes], *, pattern: bool) -> None:
         """Raise an error if the node would have too many channels or patterns."""
         table = self._patterns if pattern else self._names
-        most, what = (PATTERNS_MAX, "patterns") if pattern else (NAMES_MAX, "channels")
-        if len(table) + sum(name not in table for name in names) > most:
-            raise RedisError(f"ERR the limit is {most} {what} for a node")
+        limit, what = (PATTERNS_MAX, "patterns") if pattern else (NAMES_MAX, "channels")
+        if len(table) + sum(name not in table for name in names) > limit:
+            raise RedisError(f"ERR the limit is {limit} {what} for a node")
 
     async def join(self, name: bytes, deliver: Deliver, *, pattern: bool) -> None:
         """
@@ -68,8 +68,8 @@ class Channels:
             change feed cannot be read.
         """
         await self._turn.keep()
-        of_events = hears_events(name, pattern=pattern)
-        if of_events:
+        is_keyspace = hears_events(name, pattern=pattern)
+        if is_keyspace:
             await self.notifications.feed.start()
         table = self._patterns if pattern else self._names
         try:
@@ -77,12 +77,12 @@ class Channels:
                 # Other clients may have subscribed since the check.
                 self.check([name], pattern=pattern)
                 table[name] = {}
-                self._of_events += of_events
+                self._keyspace_count += is_keyspace
                 if pattern:
                     self._matchers[name] = matcher(name)
             table[name][deliver] = None
         finally:
-            if of_events and not self._of_events:
+            if is_keyspace and not self._keyspace_count:
                 self.notifications.feed.stop()
 
     def leave(self, name: bytes, deliver: Deliver, *, pattern: bool) -> None:
@@ -95,8 +95,8 @@ class Channels:
         if pattern:
             del self._matchers[name]
         if hears_events(name, pattern=pattern):
-            self._of_events -= 1
-            if not self._of_events:
+            self._keyspace_count -= 1
+            if not self._keyspace_count:
                 self.notifications.feed.stop()
 
     def listeners(self, name: bytes) -> list[tuple[Deliver, list[bytes]]]:
@@ -118,29 +118,29 @@ class Channels:
         :param past: a causal payload; the subscribers' later reads see its writes.
         """
         await self._turn.keep()
-        heard, name = 0, channel.removeprefix(SHARD)
+        delivered, name = 0, channel.removeprefix(SHARD)
         if listeners := self._names.get(channel):
             kind = b"message" if name == channel else b"smessage"
-            heard += await self._tell(listeners, [kind, name, text], past)
+            delivered += await self._deliver(listeners, [kind, name, text], past)
         for pattern, matches in list(self._matchers.items() if name == channel else ()):
             await self._turn.keep()
             if matches(channel) and (listeners := self._patterns.get(pattern)):
                 message: list[Reply] = [b"pmessage", pattern, channel, text]
-                heard += await self._tell(listeners, message, past)
-        return heard
+                delivered += await self._deliver(listeners, message, past)
+        return delivered
 
-    async def _tell(
+    async def _deliver(
         self, listeners: dict[Deliver, None], message: list[Reply], past: Payload
     ) -> int:
         self._session.learn(past)
-        heard = 0
+        delivered = 0
         for deliver in list(listeners):
             await self._turn.keep()
             # A client that has unsubscribed would take a message for its next reply.
             if deliver in listeners:
                 deliver(Pushed(message))
-                heard += 1
-        return heard
+                delivered += 1
+        return delivered
 
     async def count(self, question: CountSubscribers) -> SubscriberCounts:
         """Count this node's subscribers for a PUBSUB command."""

@@ -32,10 +32,10 @@ class FeedReader:
     _log = Logger()
 
     _node: NodeApi
-    _tell: Callable[[Watched], Awaitable[None]]
-    """Takes each page."""
+    _on_batch: Callable[[Watched], Awaitable[None]]
+    """Takes each batch of the feed."""
     _all_changes: bool = False
-    """Whether pages also name the changes that have no event."""
+    """Whether batches also name the changes that have no event."""
 
     def __attrs_post_init__(self) -> None:
         self._from_now = self._watch_options = WatchOptions(
@@ -84,18 +84,18 @@ class FeedReader:
                 if self._watch is None:
                     await self._open()
                 assert self._watch is not None
-                page = await self._watch.next()
+                batch = await self._watch.next()
             except KVSError:
-                page = None
-            if page is None:
+                batch = None
+            if batch is None:
                 self._close()
                 await deferLater(self._node.runtime.clock, RETRY_S)
             else:
-                place = page.place or ExpiryCursor()
+                cursor = batch.place or ExpiryCursor()
                 self._watch_options = replace(
-                    self._from_now, since=page.checkpoint, events=place
+                    self._from_now, since=batch.checkpoint, events=cursor
                 )
-                await self._tell(page)
+                await self._on_batch(batch)
 
     def _failed(self, failure: Failure) -> None:
         self._reading = None

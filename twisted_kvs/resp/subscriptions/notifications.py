@@ -59,25 +59,25 @@ class Notifications:
     """Turns the change feed into keyspace notifications for pub/sub subscribers."""
 
     def __init__(
-        self, node: NodeApi, say: Callable[[bytes, bytes, Payload], Awaitable[int]]
+        self, node: NodeApi, publish: Callable[[bytes, bytes, Payload], Awaitable[int]]
     ) -> None:
-        """:param say: delivers a message to the subscribers at this node."""
-        self._say = say
+        """:param publish: delivers a message to the subscribers at this node."""
+        self._publish = publish
         self.flags = read_flags(b"AKE")
         """The letters of ``notify-keyspace-events``: which events are published."""
-        self.feed = FeedReader(node, self._tell)
+        self.feed = FeedReader(node, self._notify)
 
     def choose(self, flags: frozenset[str]) -> None:
         """Set ``notify-keyspace-events``: publish only these events from now on."""
         self.flags = flags
 
-    async def _tell(self, page: Watched) -> None:
-        for event in page.events:
+    async def _notify(self, batch: Watched) -> None:
+        for event in batch.events:
             if self.flags.isdisjoint(_CLASSES[event.name]):
                 continue
             (database, name), word = database_and_name(event.key), event.name.encode()
             of_key, of_event = event_channels(database, name, word)
             if "K" in self.flags:
-                await self._say(of_key, word, page.payload)
+                await self._publish(of_key, word, batch.payload)
             if "E" in self.flags:
-                await self._say(of_event, name, page.payload)
+                await self._publish(of_event, name, batch.payload)

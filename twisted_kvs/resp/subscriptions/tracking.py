@@ -1,13 +1,13 @@
 """
 Client-side caching: tells clients when keys that they have read change (R51).
 
-A *tracker* is a connection with CLIENT TRACKING.  The node reads the change feed once
-for all trackers, and only while there are any.  As in Redis, a key is tracked by its
-name, in all databases.
+Each connection with CLIENT TRACKING has a ``Tracker``.  The node reads the change feed
+once for all of these connections, and only while there are any.  As in Redis, a key is
+tracked by its name, in all databases.
 
-Invariant: each change that a tracked read has not seen is in a page of the feed that
-arrives after the read was sent.  Those that arrive before its reply are checked again
-after the reply.
+Invariant: each change that a tracked read has not seen is in a batch of the feed that
+arrives after the read was sent.  Batches that arrive before the read's reply are
+checked again after the reply.
 
 Rules: R28, lost writes; R51, client-side caching.
 """
@@ -49,20 +49,21 @@ and to track them one by one would stall the node."""
 CHECK_S = 2.0
 """The feed has this long to report what the node has seen.  Seals spread only by
 gossip, which may take a second."""
-PAGES_MAX = 200
-"""How many pages with changes a node keeps for commands that are under way."""
-OWN_MAX = 1000
+RECENT_BATCHES_MAX = 200
+"""How many batches of the feed with changes a node keeps for commands that are under
+way."""
+OWN_WRITES_MAX = 1000
 """How many of its last writes a tracker with NOLOOP remembers."""
 _OVERWRITES = {"del", "unlink"} | {
     one.name for one in KEY_COMMANDS.values() if Trait.BLIND in one.traits
 }
 
 
-class _Page(NamedTuple):
-    """The changes in a page of the feed."""
+class _Changes(NamedTuple):
+    """The changes in a batch of the feed."""
 
     seen: VersionVector
-    """The version vector of the replica that has read the page."""
+    """The version vector of the replica that has read the batch."""
     etags: dict[bytes, str]
     """The state of each changed key."""
     expired: set[bytes]
@@ -73,7 +74,7 @@ class _Running:
     """What the command or pipeline that a tracker waits for has done so far."""
 
     since: int
-    """The number of the last page before it began."""
+    """The number of the feed's last batch before the command began."""
     read: dict[bytes, VersionVector] = field(default_factory=dict)
     """The keys to track, each with writes that its reply includes."""
     written: dict[bytes, None] = field(default_factory=dict)
@@ -97,16 +98,18 @@ class Tracker:
     caching: bool = False
     """Whether CLIENT CACHING has reversed the mode for the next command."""
     names: dict[bytes, None] = field(default_factory=dict)
-    own: OrderedDict[str, None] = field(default_factory=OrderedDict)
+    own_etags: OrderedDict[str, None] = field(default_factory=OrderedDict)
     """With NOLOOP, the ETags of the values that the client has written."""
     running: _Running | None = None
 
-    def is_outdated(self, name: bytes, read: VersionVector, page: _Page) -> bool:
-        """Return whether a page changes a key that was read with these writes."""
-        if name in page.expired:
+    def has_changed(self, name: bytes, read: VersionVector, changes: _Changes) -> bool:
+        """
+        Return whether a key has changed since a read that saw the vector ``read``.
+        """
+        if name in changes.expired:
             return True
-        state = page.etags.get(name)
-        return not (state is None or state in self.own or leq(page.seen, read))
+        state = changes.etags.get(name)
+        return not (state is None or state in self.own_etags or leq(changes.seen, read))
 
 
 class Tracking:
@@ -114,18 +117,19 @@ class Tracking:
 
     def __init__(self, node: NodeApi, session: RedisSession) -> None:
         self._node, self._session = node, session
-        self._feed = FeedReader(node, self._tell, all_changes=True)
+        self._feed = FeedReader(node, self._apply_batch, all_changes=True)
         self.trackers: dict[Tracker, None] = {}
         self._broadcast: dict[Tracker, None] = {}
         self.readers: OrderedDict[bytes, dict[Tracker, VersionVector]] = OrderedDict()
         """The trackers of each key with their read's version vector; oldest first."""
         self._size_bytes = 0
-        self._pages: deque[_Page] = deque(maxlen=PAGES_MAX)
-        self._number = 0
-        """Counts the pages with changes, and the gaps in the feed."""
+        self._recent_changes: deque[_Changes] = deque(maxlen=RECENT_BATCHES_MAX)
+        self._batch_count = 0
+        """Counts the batches with changes, and the gaps in the feed."""
         self._seen: VersionVector = EMPTY
-        self._done: VersionVector | None = None
-        """What the feed has reported; None if no page has come since the last check."""
+        self._reported: VersionVector | None = None
+        """What the feed has reported; None if no batch has come since the last
+        check."""
         self._timer: IDelayedCall | None = None
 
     async def add(self, tracker: Tracker) -> None:
@@ -150,7 +154,7 @@ class Tracking:
         if not self.trackers and self._timer is not None:
             self._timer.cancel()
             self._timer = None
-            self._pages.clear()
+            self._recent_changes.clear()
             self._feed.stop()
 
     # The commands of trackers.
@@ -166,9 +170,9 @@ class Tracking:
         Send a tracker's steps in a request of their own, and note the keys that they
         read and write.  Return the outcomes of the steps that have run.
         """
-        running = tracker.running = tracker.running or _Running(self._number)
+        running = tracker.running = tracker.running or _Running(self._batch_count)
         session, plans = self._session, batch.plans
-        read, written, overwrites = _uses(plans)
+        read, written, overwrites = _keys_of(plans)
         running.written.update(dict.fromkeys(written))
         if tracks := tracker.caching == (tracker.mode == b"OPTIN"):
             # The replica that answers may be behind the one that serves the feed.
@@ -177,12 +181,12 @@ class Tracking:
         past, left = session.past, None if routing.needs is StepKind.READS else has_left
         if left is not None and left():
             raise ClientLeft
-        # Not in a shared request, where one version holds the writes of many clients.
+        # Avoid a shared request, where one version holds the writes of many clients.
         result = await self._node.steps.request(plans, routing, past, left)
         found = session.outcomes(result)
         outcomes = found if isinstance(found, list) else await found
         if tracker.noloop and overwrites and isinstance(result, WriteOutcome):
-            _note_own(tracker, result)
+            _record_own_writes(tracker, result)
         if tracks:
             for one, outcome in zip(batch.plans, outcomes, strict=False):
                 if one.uses_others and isinstance(outcome, list):
@@ -196,24 +200,27 @@ class Tracking:
         running, tracker.running = tracker.running, None
         if running is None:
             return
-        count = self._number - running.since
-        is_sure = running.is_fresh and count <= len(self._pages)
-        pages = list(islice(reversed(self._pages), count))
+        count = self._batch_count - running.since
+        is_checkable = running.is_fresh and count <= len(self._recent_changes)
+        recent = list(islice(reversed(self._recent_changes), count))
         read, prefixes = running.read, tracker.prefixes
         if tracker.noloop:
-            held = [name for name in running.written if name in tracker.names]
-            read = dict.fromkeys(running.written if prefixes else held, EMPTY) | read
+            tracked = [name for name in running.written if name in tracker.names]
+            read = dict.fromkeys(running.written if prefixes else tracked, EMPTY) | read
         if len(read) > READ_MAX:
             read = {}
             tracker.send(None)
         for name, past in read.items():
             if prefixes and not name.startswith(prefixes):
                 continue
-            if not is_sure or any(tracker.is_outdated(name, past, p) for p in pages):
+            if not is_checkable or any(
+                tracker.has_changed(name, past, p) for p in recent
+            ):
                 self._invalidate(tracker, name)
             elif not prefixes and name not in tracker.names:
                 self._track(tracker, name, past)
-        # The feed comes too late for a client that reads its own write from its cache.
+        # Invalidate written keys now: the feed comes too late for a client that reads
+        # its own write from its cache.
         for name in running.written:
             for reader in list(self.readers.get(name, ())):
                 if not (reader is tracker and tracker.noloop):
@@ -240,53 +247,53 @@ class Tracking:
 
     # The feed.
 
-    async def _tell(self, watched: Watched) -> None:
+    async def _apply_batch(self, watched: Watched) -> None:
         checkpoint = self._node.tokens.read_checkpoint(watched.checkpoint, prefix="")
-        # Not the checkpoint, which may cover a write without its past.
+        # Use the payload, not the checkpoint, which may cover a write without its past.
         self._seen, turn = watched.payload.vector, self._node.runtime.turn
         if watched.reset:
             self._drop_all()
         expired = [_name(one.key) for one in watched.events if one.name == "expired"]
-        page = _Page(checkpoint.seen, {}, set(expired))
+        changes = _Changes(checkpoint.seen, {}, set(expired))
         for entry in watched.entries:
             name = _name(entry.key)
             # It may have changed in two databases.
-            page.etags[name] = "" if name in page.etags else entry.etag
-        if names := list(dict.fromkeys([*page.etags, *expired])):
-            self._pages.append(page)
-            self._number += 1
+            changes.etags[name] = "" if name in changes.etags else entry.etag
+        if names := list(dict.fromkeys([*changes.etags, *expired])):
+            self._recent_changes.append(changes)
+            self._batch_count += 1
             for name in filter(self.readers.__contains__, names):
                 await turn.keep()
                 for tracker, past in list(self.readers.get(name, {}).items()):
-                    if _hears(tracker, name, past, page):
+                    if _must_invalidate(tracker, name, past, changes):
                         self._invalidate(tracker, name)
             for tracker in list(self._broadcast):
                 await turn.keep()
                 if tracker in self._broadcast:
-                    _broadcast(tracker, names, page)
-        self._done = checkpoint.done
+                    _broadcast(tracker, names, changes)
+        self._reported = checkpoint.done
 
-    def _check(self, owed: VersionVector) -> None:
+    def _check(self, expected: VersionVector) -> None:
         """
-        Invalidate all keys if the feed is silent, or has not reported ``owed``: what
-        the node had stored or shown at the last check.
+        Invalidate all keys if the feed is silent, or has not reported ``expected``:
+        what the node had stored or shown at the last check.
         """
         session, clock = self._session, self._node.runtime.clock
-        done, self._done = self._done, None
+        reported, self._reported = self._reported, None
         self._timer = clock.callLater(CHECK_S, self._check, session.known())
         # Checkpoints leave out the writes that were given up (R28).
-        if done is None or not leq(session.without_lost(owed), done):
+        if reported is None or not leq(session.without_lost(expected), reported):
             self._drop_all()
 
     def _drop_all(self) -> None:
-        self._number += 1
-        self._pages.clear()
+        self._batch_count += 1
+        self._recent_changes.clear()
         self.readers.clear()
         self._size_bytes = 0
-        told = [one for one in self.trackers if one.names or one.prefixes]
-        for tracker in told:
+        affected = [one for one in self.trackers if one.names or one.prefixes]
+        for tracker in affected:
             tracker.names.clear()
-        for tracker in told:
+        for tracker in affected:
             tracker.send(None)
 
 
@@ -294,21 +301,25 @@ def _name(key: str) -> bytes:
     return database_and_name(key)[1]
 
 
-def _hears(tracker: Tracker, name: bytes, read: VersionVector, page: _Page) -> bool:
+def _must_invalidate(
+    tracker: Tracker, name: bytes, read: VersionVector, changes: _Changes
+) -> bool:
     if tracker.noloop and tracker.running and name in tracker.running.written:
         return False  # Only the reply shows whether this is the client's own write.
-    return tracker.is_outdated(name, read, page)
+    return tracker.has_changed(name, read, changes)
 
 
-def _broadcast(tracker: Tracker, names: Iterable[bytes], page: _Page) -> None:
+def _broadcast(tracker: Tracker, names: Iterable[bytes], changes: _Changes) -> None:
     matching = [name for name in names if name.startswith(tracker.prefixes)]
-    heard = [name for name in matching if _hears(tracker, name, EMPTY, page)]
-    for prefix in tracker.prefixes if heard else ():
-        if some := [name for name in heard if name.startswith(prefix)]:
+    changed = [
+        name for name in matching if _must_invalidate(tracker, name, EMPTY, changes)
+    ]
+    for prefix in tracker.prefixes if changed else ():
+        if some := [name for name in changed if name.startswith(prefix)]:
             tracker.send(some)
 
 
-def _uses(plans: Sequence[StepPlan]) -> tuple[list[bytes], list[bytes], bool]:
+def _keys_of(plans: Sequence[StepPlan]) -> tuple[list[bytes], list[bytes], bool]:
     """
     Return the keys that steps name to read, those that they name to write, and whether
     all their writes replace whole values.
@@ -337,10 +348,10 @@ def _with_used_keys(plan: StepPlan) -> StepPlan:
     return replace(plan, step=replace(plan.step, commands=commands))
 
 
-def _note_own(tracker: Tracker, result: WriteOutcome) -> None:
+def _record_own_writes(tracker: Tracker, result: WriteOutcome) -> None:
     if result.executed is not None:
         (actor, first), (_, last) = result.executed.first, result.executed.last
-        for counter in range(max(first, last - OWN_MAX), last + 1):
-            tracker.own[etag([(actor, counter)])] = None
-        while len(tracker.own) > OWN_MAX:
-            tracker.own.popitem(last=False)
+        for counter in range(max(first, last - OWN_WRITES_MAX), last + 1):
+            tracker.own_etags[etag([(actor, counter)])] = None
+        while len(tracker.own_etags) > OWN_WRITES_MAX:
+            tracker.own_etags.popitem(last=False)

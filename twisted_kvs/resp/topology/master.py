@@ -26,13 +26,14 @@ from twisted_kvs.resp.subscriptions.channels import Channels, Deliver
 SERVICE = b"kvs"
 """The service name under which Sentinel clients ask for the master."""
 SWITCH = b"+switch-master"
-QUESTION_S = 0.08
+PROBE_TIMEOUT_S = 0.08
 """How long a query for the master waits for the primary.  Clients often allow a
 Sentinel 0.1 s."""
-PROBE_KEPT_S = 0.01
-"""How long the answer to a probe counts for cluster clients.  PHP asks in every web
-request; but redis-py asks just after its master has died, and then not for a second."""
-SILENCE_KEPT_S = 0.1
+PROBE_CACHE_S = 0.01
+"""How long the answer to a probe is cached for cluster clients.  The cache is for PHP,
+which asks in every web request.  It is brief for redis-py, which asks just after its
+master has died, and then not for a second."""
+SILENCE_CACHE_S = 0.1
 """How long a peer that has missed a probe is not named to cluster clients."""
 
 Address = tuple[str, int]
@@ -55,12 +56,12 @@ class Master:
         """Announce ``own`` as the Redis address of this node, until it drains."""
         self._node, self._state, self._channels = node, state, channels
         self.own = own
-        self._probed: dict[Name, tuple[float, bool]] = {}
+        self._probes: dict[Name, tuple[float, bool]] = {}
         """Until when the last probe of each replica counts, and whether it answered."""
-        self._checks = False
-        self._told: Destination | None = None
+        self._is_publishing = False
+        self._published: Destination | None = None
         self._present: set[tuple[Name, bool]] = set()
-        self._has_lost = False
+        self._node_has_gone = False
         """Whether ``+switch-master`` is yet to be published for a node that has
         gone."""
         node.peers.announce(lambda: None if state.draining else own)
@@ -71,7 +72,7 @@ class Master:
 
     async def find(self, reached: Address) -> tuple[Name, Address] | None:
         """
-        Return the master and its address, within ``QUESTION_S``.
+        Return the master and its address, within ``PROBE_TIMEOUT_S``.
 
         :param reached: the local address of the client's connection.
         :returns: None if this node is not ready, or drains and knows no successor.
@@ -79,8 +80,8 @@ class Master:
         if self._node.obstacle(draining=False):
             return None
         primary = self._primary()
-        if primary is not None and self._may_send(primary, reached):
-            primary = await self._confirmed(primary, QUESTION_S)
+        if primary is not None and self._is_reachable(primary, reached):
+            primary = await self._confirmed(primary, PROBE_TIMEOUT_S)
         found = self._answer(primary, reached)
         return None if found[0] == self._node.me and self.obstacle() else found
 
@@ -114,25 +115,25 @@ class Master:
         usable = {self._node.me: self.address(reached)}
         for name in members.alive() & members.peers:
             other = self._destination(name)
-            if other is not None and self._may_send(other, reached):
+            if other is not None and self._is_reachable(other, reached):
                 usable[name] = other.address
         return usable
 
     async def _has_answered(self, peer: Name) -> bool:
-        """Return whether a peer has answered a probe within ``PROBE_KEPT_S``."""
+        """Return whether a peer has answered a probe within ``PROBE_CACHE_S``."""
         now = self._node.runtime.now
-        until, answered = self._probed.get(peer, (0.0, False))
+        until, answered = self._probes.get(peer, (0.0, False))
         if now() >= until:
-            answered = await self._node.peers.probe(peer, QUESTION_S)
-            self._probed = {n: x for n, x in self._probed.items() if x[0] > now()}
-            kept_s = PROBE_KEPT_S if answered else SILENCE_KEPT_S
-            self._probed[peer] = now() + kept_s, answered
+            answered = await self._node.peers.probe(peer, PROBE_TIMEOUT_S)
+            self._probes = {n: x for n, x in self._probes.items() if x[0] > now()}
+            cache_s = PROBE_CACHE_S if answered else SILENCE_CACHE_S
+            self._probes[peer] = now() + cache_s, answered
         return answered
 
     def _answer(
         self, primary: Destination | None, reached: Address
     ) -> tuple[Name, Address]:
-        if primary is not None and self._may_send(primary, reached):
+        if primary is not None and self._is_reachable(primary, reached):
             return primary.name, primary.address
         return self._node.me, self.address(reached)
 
@@ -144,7 +145,7 @@ class Master:
             return split_name(self.own.name)
         return _unmapped(reached)
 
-    def _may_send(self, other: Destination, reached: Address) -> bool:
+    def _is_reachable(self, other: Destination, reached: Address) -> bool:
         """Whether a client that has reached this node can also reach the other one."""
         own = self.own
         if other.announced:
@@ -188,7 +189,8 @@ class Master:
         """
         Return the primary if it answers a probe in time and is still the primary.
 
-        A node is believed dead only after seconds; its clients ask at once.
+        The probe is needed because a node is believed dead only after seconds, but its
+        clients ask at once.
         """
         answered = await self._node.peers.probe(primary.name, limit_s)
         return primary if answered and primary == self._primary() else None
@@ -204,13 +206,14 @@ class Master:
         alive = members.alive() & members.peers
         present = {(name, False) for name in alive}
         present |= {(name, True) for name in alive if peers.redis_address(name)}
-        # Any node may have named itself, and cannot tell its clients that it is gone.
-        self._has_lost |= not self._present <= present
+        # Publish when any node has gone: it may have named itself as master, and cannot
+        # tell its clients.
+        self._node_has_gone |= not self._present <= present
         self._present = present
         if not self._channels:
-            self._told, self._has_lost = self._primary(), False
-        elif not self._checks:
-            self._checks = True
+            self._published, self._node_has_gone = self._primary(), False
+        elif not self._is_publishing:
+            self._is_publishing = True
             ensureDeferred(self._publish(clients))
 
     async def _publish(self, clients: Callable[[], Mapping[Deliver, Address]]) -> None:
@@ -219,16 +222,20 @@ class Master:
             # Wait longer for this probe, because some clients reconnect at each
             # message.
             primary = await self._confirmed(primary, self._node.settings.probe_after_s)
-        self._checks = False
-        if self.obstacle() or (primary == self._told and not self._has_lost):
+        self._is_publishing = False
+        if self.obstacle() or (primary == self._published and not self._node_has_gone):
             return
-        told, has_lost, reached = self._told, self._has_lost, clients()
-        self._told, self._has_lost = primary, False
+        published, node_has_gone, reached = (
+            self._published,
+            self._node_has_gone,
+            clients(),
+        )
+        self._published, self._node_has_gone = primary, False
         for deliver, beginning in self._channels.listeners(SWITCH):
             if deliver in reached:
-                _, old = self._answer(told, reached[deliver])
+                _, old = self._answer(published, reached[deliver])
                 _, new = self._answer(primary, reached[deliver])
-                if has_lost or old != new:
+                if node_has_gone or old != new:
                     words = [str(word).encode() for word in (*old, *new)]
                     deliver(Pushed([*beginning, b" ".join([SERVICE, *words])]))
 

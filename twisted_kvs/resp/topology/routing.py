@@ -2,7 +2,7 @@
 Redirects Redis Cluster clients to the group that has their keys (G7).
 
 Invariant: a command or transaction runs only if all keys that it names have one slot,
-and that belongs to this process.  So no later split can separate them.
+and that slot belongs to this process.  So no later split can separate the keys.
 
 Rules: R30, one order for Redis clients; G7, Redis Cluster.
 """
@@ -24,7 +24,7 @@ CROSS_SLOT = "CROSSSLOT Keys in request don't hash to the same slot"
 _KEYS_AT_ONCE = 1000
 
 
-def key_places(command: Command[Any, Any]) -> KeyPositions | None:
+def key_positions(command: Command[Any, Any]) -> KeyPositions | None:
     """Return where cluster clients look for the keys of a command."""
     # The script is at the position of a first key; ``declared_keys`` omits it.
     if command.keys is UNNAMED:
@@ -35,8 +35,8 @@ def key_places(command: Command[Any, Any]) -> KeyPositions | None:
 
 def declared_keys(command: Command[Any, Any], words: list[bytes]) -> list[bytes]:
     """Return the keys among the arguments of a command; of a script, its KEYS."""
-    places = key_places(command)
-    return places.find(words)[command.keys is UNNAMED :] if places else []
+    positions = key_positions(command)
+    return positions.find(words)[command.keys is UNNAMED :] if positions else []
 
 
 class SlotRouter:

@@ -27,8 +27,8 @@ GROUP_BYTES_MAX = 2 * PART_MAX * (6 * NAME_BYTES_MAX + 256)
 for each byte of a name."""
 _Name: TypeAlias = str | Bytes
 _Count: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
-_CountOrNone: TypeAlias = Annotated[int, msgspec.Meta(ge=-1, le=2**63 - 1)]
-_FloatNone: TypeAlias = Annotated[float, msgspec.Meta(ge=-1, le=-1)]
+_CountOrMinusOne: TypeAlias = Annotated[int, msgspec.Meta(ge=-1, le=2**63 - 1)]
+_FloatMinusOne: TypeAlias = Annotated[float, msgspec.Meta(ge=-1, le=-1)]
 """The backups of 0.5.0 have -1.0 for -1."""
 
 
@@ -40,50 +40,63 @@ class GroupPart(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Like ``entries_read``, it counts only in the first part of a group."""
     entries_read: _Count | None = None
     consumers: Annotated[
-        list[tuple[_Name, _Count, _CountOrNone | _FloatNone]],
+        list[tuple[_Name, _Count, _CountOrMinusOne | _FloatMinusOne]],
         msgspec.Meta(max_length=PART_MAX),
     ] = []
-    """Of each: its name, and when it has last asked for entries and got some; or -1."""
+    """For each consumer: its name, when it last asked for entries, and when it last got
+    some (-1 if never)."""
     pending: Annotated[
         list[tuple[str, _Name, _Count, _Count]], msgspec.Meta(max_length=PART_MAX)
     ] = []
-    """Of each: its id, its consumer, and the time and count of its deliveries."""
+    """For each pending entry: its id, its consumer, and the time and count of its
+    deliveries."""
 
     @classmethod
     def of(cls, name: bytes, copy: FlatGroup) -> GroupPart:
         return cls(
-            _shown(name),
-            _id_shown(copy.last),
+            _name_to_json(name),
+            _id_to_json(copy.last),
             copy.read,
-            [(_shown(one.name), one.seen_ms, one.active_ms) for one in copy.consumers],
             [
-                (_id_shown(at), _shown(one.consumer), one.delivered_ms, one.deliveries)
+                (_name_to_json(one.name), one.seen_ms, one.active_ms)
+                for one in copy.consumers
+            ],
+            [
+                (
+                    _id_to_json(at),
+                    _name_to_json(one.consumer),
+                    one.delivered_ms,
+                    one.deliveries,
+                )
                 for at, one in copy.pending.items()
             ],
         )
 
     def parse(self) -> tuple[bytes, FlatGroup]:
         """Return name and copy; raise ``KVSError`` for a bad id or a long name."""
-        return _name(self.name), FlatGroup(
-            _id(self.last_delivered_id),
+        return _parse_name(self.name), FlatGroup(
+            _parse_id(self.last_delivered_id),
             self.entries_read,
             [
-                Consumer(_name(who), seen, int(active))
-                for who, seen, active in self.consumers
+                Consumer(_parse_name(name), seen, int(active))
+                for name, seen, active in self.consumers
             ],
-            {_id(at): Pending(_name(who), ms, n) for at, who, ms, n in self.pending},
+            {
+                _parse_id(at): Pending(_parse_name(name), ms, n)
+                for at, name, ms, n in self.pending
+            },
         )
 
 
-def _shown(name: bytes) -> _Name:
+def _name_to_json(name: bytes) -> _Name:
     return name.decode() if is_readable(name) else Bytes(name)
 
 
-def _id_shown(entry_id: bytes) -> str:
+def _id_to_json(entry_id: bytes) -> str:
     return id_text(id_at(entry_id)).decode()
 
 
-def _name(given: _Name) -> bytes:
+def _parse_name(given: _Name) -> bytes:
     name = given.base64 if isinstance(given, Bytes) else given.encode()
     if len(name) > NAME_BYTES_MAX:
         raise TooLarge(
@@ -92,7 +105,7 @@ def _name(given: _Name) -> bytes:
     return name
 
 
-def _id(text: str) -> bytes:
+def _parse_id(text: str) -> bytes:
     try:
         return parse_id(text.encode()).to_bytes(ID_BYTES)
     except RedisError:

@@ -1,11 +1,11 @@
 """
 Parse the body of a bulk load: lines, each with a JSON object.
 
-The lines of ``GET /v1/watch`` are valid here, and so those of a backup.  Their
+The lines of ``GET /v1/watch`` are valid here, and so are the lines of a backup.  Their
 metadata, such as ``timestamp``, is ignored.  But a line with an ``etag`` has a value
-that a cluster has stored.  Whatever the limits were there, this cluster takes it, too.
-The same holds for the versions in ``hidden``.  And a line with a ``type`` may have any
-name as its ``key``, as one with ``db`` may.
+that a cluster has stored.  This cluster accepts such a value even above its own limit
+for values.  The same holds for the versions in ``hidden``.  A line with a ``type`` or a
+``db`` may have any name as its ``key``.
 """
 
 from __future__ import annotations
@@ -93,7 +93,7 @@ def check_line_nesting(text: bytes) -> Iterator[None]:
     try:
         yield from parsing.check_nesting(text)
     except BadRequest as too_deep:
-        # A hidden value is two levels deeper: in an object, and that in a list.
+        # A hidden value is two levels deeper: in an object inside a list.
         try:
             yield from parsing.check_nesting(text, parsing.JSON_DEPTH_MAX + 2)
             members = parsing.parse_json(text.removeprefix(BOM_UTF8), depth_max=None)
@@ -108,7 +108,7 @@ def parse_line(
     """
     Parse a line of a bulk load; None if it is empty or writes nothing.
 
-    :param text: ``check_line_nesting`` has accepted it.
+    :param text: a line that ``check_line_nesting`` has accepted.
     :param first: whether it is the first line.
     :param value_bytes_max: limit for values that no cluster has stored yet.
     :raises KVSError: if it is invalid.
@@ -159,18 +159,18 @@ def _write_of(key: str, item: KeyWrite, value_bytes_max: int | None) -> Write:
     return expiring(Write(key, value), item)
 
 
-def _hidden_of(item: BulkLine, won: Write) -> tuple[Hidden, ...]:
+def _hidden_of(item: BulkLine, winner: Write) -> tuple[Hidden, ...]:
     hidden = []
     for at, text in enumerate(item.hidden):
         try:
             parsing.parse_json(bytes(text), depth_max=None, what="it")
             fields = msgspec.structs.asdict(_HIDDEN.decode(text))
-            write = _write_of(won.key, KeyWrite(**fields), None)
+            write = _write_of(winner.key, KeyWrite(**fields), None)
         except (KVSError, msgspec.ValidationError) as error:
             kind = type(error) if isinstance(error, KVSError) else BadRequest
             raise kind(f"hidden[{at}]: {error}") from None
         hidden.append(Hidden(write.value, write.expires))
-    size = len(won.value or b"") + sum(len(one.value or b"") for one in hidden)
+    size = len(winner.value or b"") + sum(len(one.value or b"") for one in hidden)
     if hidden and size > VALUE_BYTES_MAX:
         raise TooLarge(
             f"the versions have {size} bytes together; the limit is {VALUE_BYTES_MAX}"
@@ -182,22 +182,22 @@ class LineSplitter:
     """Splits a body into lines, which may arrive in any number of pieces."""
 
     def __init__(self) -> None:
-        self._begun: list[bytes] = []
+        self._partial_line: list[bytes] = []
         self.begun_bytes = 0
         """Length of the last line, whose end has not arrived."""
 
     def feed(self, data: bytes) -> list[bytes]:
         """Return the lines that end in ``data``, without their ends."""
-        start, newline, rest = data.partition(b"\n")
-        self._begun.append(start)
+        start, newline, remaining = data.partition(b"\n")
+        self._partial_line.append(start)
         self.begun_bytes += len(start)
         if not newline:
             return []
-        lines = [b"".join(self._begun), *rest.split(b"\n")]
+        lines = [b"".join(self._partial_line), *remaining.split(b"\n")]
         last = lines.pop()
-        self._begun, self.begun_bytes = [last], len(last)
+        self._partial_line, self.begun_bytes = [last], len(last)
         return lines
 
     def end(self) -> list[bytes]:
         """Return the last line, if the body does not end with a line break."""
-        return [b"".join(self._begun)] if self.begun_bytes else []
+        return [b"".join(self._partial_line)] if self.begun_bytes else []

@@ -5,11 +5,12 @@ The lines become ordinary batches, so proxies, replication and access tokens wor
 all other writes.  Up to ``IN_FLIGHT`` batches are written at the same time.  A long
 load sorts its lines in windows: see ``window.py``.
 
-Invariants: if a load ends with an error, every line before ``at`` is stored.  Nothing
-from a bad line on is stored; if the node was the problem, later lines of its windows
-may be.  Writes of one key are made in the order of their lines.  Of all loads,
-only one at a time has a line of more than ``LONG_BYTES``.  The lines of a large value
-follow each other in one load, and the first replaces the key: no load doubles a list.
+Invariants: if a load ends with an error, every line before ``at`` is stored.  An
+invalid line and the lines after it are not stored.  After an error of the node, some
+later lines may be stored.  Writes of one key are made in the order of their lines.  Of
+all loads, only one at a time has a line of more than ``LONG_BYTES``.  The lines of a
+large value follow each other in one load, and the first replaces the key: no load
+doubles a list.
 """
 
 from __future__ import annotations
@@ -65,7 +66,7 @@ RETRY_S = 30.0
 """How long a bulk load retries a batch while the node is overloaded."""
 RETRY_FIRST_S = 0.05
 RETRY_WAIT_MAX_S = 1.0
-_AGAIN = frozenset({503, 504})
+_RETRIED_STATUSES = frozenset({503, 504})
 """Statuses after which a batch is retried: nothing was written, or a replica recognizes
 the batch by its idempotency key."""
 
@@ -83,25 +84,26 @@ class Load:
     """Wall clock; a value that has expired counts as a deletion."""
     _settings: Settings
     _token: AccessToken | None
-    """Must allow all keys; None: the client needs none."""
+    """Must allow every key of the load; None: the client needs no token."""
     _only_new: bool
     """Whether to skip keys that have a value of another writer."""
     _client_left: Callable[[], bool]
-    _long_line: DeferredLock
-    """Of this node; held while a load has a long line."""
+    _long_line_lock: DeferredLock
+    """Shared by all loads of this node; held while a load has a long line."""
 
     def __attrs_post_init__(self) -> None:
         self._has_long_line = False
-        self._name = secrets.token_hex(8)
-        self._batches = 0
-        self._number = self._written = self._skipped = 0
+        self._load_id = secrets.token_hex(8)
+        self._batch_count = 0
+        self._line_count = self._written = self._skipped = 0
         self._window = LoadWindow(0)
-        self._begun: LoadedValue | None = None
-        """What the last line about a key has written, if another may continue it."""
+        self._large_value: LoadedValue | None = None
+        """The value that the last line has written, if the next line may continue
+        it."""
         self._in_flight: deque[tuple[LoadBatch, Deferred[list[None]]]] = deque()
-        self._failed: KVSError | None = None
+        self._batch_error: KVSError | None = None
         """The error of the earliest failed batch; it names that batch's first line."""
-        self._own: set[tuple[int, int]] = set()
+        self._own_batches: set[tuple[int, int]] = set()
         """With ``only_new``: node number and timestamp of each written batch, by which
         the load recognizes its own writes.  It grows by some bytes per batch."""
 
@@ -114,16 +116,18 @@ class Load:
             error = ended
         except Exception:
             # The lines before the failed one must still be stored.
-            _log.failure("internal error at line {number}", number=self._number + 1)
-            error = _at(self._number + 1, InternalError("see this node's log"))
+            _log.failure("internal error at line {number}", number=self._line_count + 1)
+            error = _error_at_line(
+                self._line_count + 1, InternalError("see this node's log")
+            )
         with suppress(KVSError):
             await self._write_window()
         await self._end_long_line()
-        error = self._failed or error
+        error = self._batch_error or error
         token = self._target.token()
         if error is None:
             loaded = Loaded(
-                lines=self._number,
+                lines=self._line_count,
                 written=self._written,
                 skipped=self._skipped,
                 causal_payload=token,
@@ -132,9 +136,9 @@ class Load:
         else:
             counts = {"written": self._written, "causal_payload": token}
             answer = error_answer(error, detailed=True, more=counts)
-        return answer._replace(headers=(*self._flags(token), *answer.headers))
+        return answer._replace(headers=(*self._headers(token), *answer.headers))
 
-    def _flags(self, token: str) -> Iterator[tuple[str, str]]:
+    def _headers(self, token: str) -> Iterator[tuple[str, str]]:
         bytes_max = self._settings.payload_header_sent_bytes_max
         if 0 < len(token) <= bytes_max:
             yield "KVS-Causal-Payload", token
@@ -145,37 +149,37 @@ class Load:
 
     async def _read(self) -> None:
         """Read to the end, or raise an error that names a line."""
-        splitter, usual = LineSplitter(), self._settings.small_body_bytes_max
-        bytes_max = max(usual, LINE_BYTES_MAX)
+        splitter, body_bytes_max = LineSplitter(), self._settings.small_body_bytes_max
+        bytes_max = max(body_bytes_max, LINE_BYTES_MAX)
         while True:
             limit_s = self._window.wait_s(self._clock.seconds())
             try:
                 data = await self._body.next(limit_s=limit_s)
             except KVSError as error:
-                begun = [self._begun.key] if self._begun else []
-                raise _at(self._number + 1, error, begun) from None
+                keys = [self._large_value.key] if self._large_value else []
+                raise _error_at_line(self._line_count + 1, error, keys) from None
             if data == b"":
                 await self._write_window()
                 continue
             for line in splitter.end() if data is None else splitter.feed(data):
-                await self._take(line, bytes_max)
+                await self._add_line(line, bytes_max)
                 if self._has_long_line:
                     await self._write_window()
                     await self._end_long_line()
             if data is None:
                 return
             if splitter.begun_bytes > bytes_max:
-                raise _at(self._number + 1, _too_long(bytes_max))
+                raise _error_at_line(self._line_count + 1, _too_long(bytes_max))
             if splitter.begun_bytes > LONG_BYTES and not self._has_long_line:
                 await self._begin_long_line()
 
     async def _begin_long_line(self) -> None:
         """Wait until no other load has a long line."""
         try:
-            await self._long_line.acquire().addTimeout(RETRY_S, self._clock)
+            await self._long_line_lock.acquire().addTimeout(RETRY_S, self._clock)
         except LockTimeoutError:
             error = Overloaded("other loads have lines as long as this one")
-            raise _at(self._number + 1, error) from None
+            raise _error_at_line(self._line_count + 1, error) from None
         self._has_long_line = True
 
     async def _end_long_line(self) -> None:
@@ -183,10 +187,10 @@ class Load:
         await self._wait(0)
         if self._has_long_line:
             self._has_long_line = False
-            self._long_line.release()
+            self._long_line_lock.release()
 
-    async def _take(self, line: bytes, bytes_max: int) -> None:
-        number = self._number + 1
+    async def _add_line(self, line: bytes, bytes_max: int) -> None:
+        number = self._line_count + 1
         try:
             if len(line) > bytes_max:
                 raise _too_long(bytes_max)
@@ -202,21 +206,21 @@ class Load:
                 return
             if self._token is not None and parsed is not None:
                 self._token.check_key(parsed.write.key)
-            appends = parsed is not None and self._follow(parsed.write)
+            appends = parsed is not None and self._continues_value(parsed.write)
         except KVSError as error:
-            raise _at(number, error) from None
+            raise _error_at_line(number, error) from None
         if parsed is None:
-            self._number, self._skipped = number, self._skipped + 1
+            self._line_count, self._skipped = number, self._skipped + 1
             return
         write, hidden = parsed
         if 0 < write.expires <= self._wall_us():
             write = Write(write.key)
-        if not self._window.takes(write.key, len(line)):
+        if not self._window.accepts(write.key, len(line)):
             await self._write_window()
-        begun = self._begun if write.value else None
-        taken = LoadLine(number, len(line), write, hidden, begun, appends)
-        self._window.add(taken, self._clock.seconds())
-        self._number = number
+        large_value = self._large_value if write.value else None
+        load_line = LoadLine(number, len(line), write, hidden, large_value, appends)
+        self._window.add(load_line, self._clock.seconds())
+        self._line_count = number
 
     async def _put_library(self, library: Library) -> None:
         if self._token is not None:
@@ -224,23 +228,23 @@ class Load:
             self._token.check_right("read")
             self._token.check_key("")
         is_stored = await self._target.put_library(library, self._only_new)
-        self._number += 1
+        self._line_count += 1
         self._written += is_stored
         self._skipped += not is_stored
 
-    def _follow(self, write: Write) -> bool:
+    def _continues_value(self, write: Write) -> bool:
         """Whether a line continues a value; raise if its offset is wrong."""
-        begun, self._begun = self._begun, None
+        value, self._large_value = self._large_value, None
         if (part := part_of(write.value)) is None:
             return False
-        if begun is None or not part.before:
-            begun = LoadedValue(write.key)
-        if (begun.key, begun.length) != (write.key, part.before):
+        if value is None or not part.before:
+            value = LoadedValue(write.key)
+        if (value.key, value.length) != (write.key, part.before):
             raise BadRequest(
                 f"offset is {part.before}, but the line before does not end there; "
                 "send all lines of a value in one load"
             )
-        begun.length, self._begun = part.end, begun
+        value.length, self._large_value = part.end, value
         return part.before > 0
 
     # Batches.
@@ -251,7 +255,7 @@ class Load:
 
         :raises KVSError: if an earlier batch has failed, or the node is stopping.
         """
-        window, self._window = self._window, LoadWindow(self._number)
+        window, self._window = self._window, LoadWindow(self._line_count)
         for batch in window.batches():
             await self._wait(IN_FLIGHT - 1)
             keys = batch.writes.keys()
@@ -260,16 +264,16 @@ class Load:
             if isinstance(stopping := self._body.error, NotServing):
                 # The node would close the connection before a whole window is written.
                 self._fail(batch, stopping)
-            if self._failed is not None:
+            if self._batch_error is not None:
                 break
             pieces = self._target.divide(tuple(batch.writes.values()))
             writing = [ensureDeferred(self._write(batch, some)) for some in pieces]
             self._in_flight.append((batch, gatherResults(writing, consumeErrors=True)))
             if len(window) > WRITES_MAX:
-                # A store in memory commits at once, and would leave others no turn.
+                # Let the event loop run: an in-memory store commits without waiting.
                 await deferLater(self._clock, 0)
-        if self._failed is not None:
-            raise self._failed
+        if self._batch_error is not None:
+            raise self._batch_error
 
     async def _wait(self, in_flight: int) -> None:
         while len(self._in_flight) > in_flight:
@@ -278,15 +282,17 @@ class Load:
 
     async def _write(self, batch: LoadBatch, writes: tuple[Write, ...]) -> None:
         try:
-            await self._try(batch, writes)
+            await self._write_with_retries(batch, writes)
         except KVSError as error:
             self._fail(batch, error)
 
     def _fail(self, batch: LoadBatch, error: KVSError) -> None:
-        if self._failed is None or batch.first < (self._failed.at or 0):
-            self._failed = _at(batch.first, error, batch.appended)
+        if self._batch_error is None or batch.first_line < (self._batch_error.at or 0):
+            self._batch_error = _error_at_line(batch.first_line, error, batch.appended)
 
-    async def _try(self, batch: LoadBatch, writes: tuple[Write, ...]) -> None:
+    async def _write_with_retries(
+        self, batch: LoadBatch, writes: tuple[Write, ...]
+    ) -> None:
         """Execute writes of a batch; retry while the node is overloaded."""
         until, wait_s = self._clock.seconds() + RETRY_S, RETRY_FIRST_S
         chosen: tuple[Write, ...] | None = None
@@ -296,9 +302,9 @@ class Load:
                 raise Overloaded("the client no longer waits")
             try:
                 if chosen is None:
-                    chosen = await self._choose(batch, writes)
-                    self._batches += 1
-                    name = f"bulk-{self._name}-{self._batches}"
+                    chosen = await self._filter_new(batch, writes)
+                    self._batch_count += 1
+                    name = f"bulk-{self._load_id}-{self._batch_count}"
                 if chosen:
                     await self._change(chosen, batch, name)
                 self._skipped += len(writes) - len(chosen)
@@ -309,11 +315,14 @@ class Load:
                 error: KVSError = Overloaded("other clients write the same keys")
             except KVSError as failed:
                 error = failed
-            ended = self._body.error or self._failed or self._clock.seconds() >= until
-            # Another replica would not know the batch, and add its elements again.
+            ended = (
+                self._body.error or self._batch_error or self._clock.seconds() >= until
+            )
+            # Retry lists only after overload: another replica would not recognize the
+            # batch, and would add its elements again.
             has_lists = any(is_sequence(write.value) for write in writes)
             may_double = has_lists and error.status != Overloaded.status
-            if ended or may_double or error.status not in _AGAIN:
+            if ended or may_double or error.status not in _RETRIED_STATUSES:
                 raise error
             await deferLater(self._clock, wait_s)
             wait_s = min(2 * wait_s, RETRY_WAIT_MAX_S)
@@ -322,16 +331,16 @@ class Load:
         self, writes: tuple[Write, ...], batch: LoadBatch, name: str
     ) -> None:
         hidden = {w.key: batch.hidden[w.key] for w in writes if w.key in batch.hidden}
-        done = await self._target.change(writes, hidden, name)
-        if self._only_new and done.origin is not None:
-            self._own.add(done.origin)
-        begun = batch.begun.keys() & [write.key for write in writes]
-        for key in begun:
-            batch.begun[key].is_written = True
-        self._written += done.versions - len(begun & batch.appended)
-        self._skipped += len(writes) - done.versions
+        result = await self._target.change(writes, hidden, name)
+        if self._only_new and result.origin is not None:
+            self._own_batches.add(result.origin)
+        large_keys = batch.large_values.keys() & [write.key for write in writes]
+        for key in large_keys:
+            batch.large_values[key].is_written = True
+        self._written += result.versions - len(large_keys & batch.appended)
+        self._skipped += len(writes) - result.versions
 
-    async def _choose(
+    async def _filter_new(
         self, batch: LoadBatch, writes: tuple[Write, ...]
     ) -> tuple[Write, ...]:
         """
@@ -352,10 +361,10 @@ class Load:
                 state = found[write.key]
                 if write.key in batch.appended:
                     # Workers may have popped since the first line.
-                    chosen += [write] * batch.begun[write.key].is_written
+                    chosen += [write] * batch.large_values[write.key].is_written
                 elif not state.etag:
                     chosen.append(msgspec.structs.replace(write, expects=()))
-                elif (state.node, state.ts) in self._own:
+                elif (state.node, state.ts) in self._own_batches:
                     expects = (state.etag,)
                     chosen.append(msgspec.structs.replace(write, expects=expects))
         return tuple(chosen)
@@ -365,14 +374,16 @@ def _too_long(bytes_max: int) -> KVSError:
     return TooLarge(f"the line is too long; the limit is {bytes_max} bytes")
 
 
-def _at(number: int, error: KVSError, begun: Iterable[str] = ()) -> KVSError:
+def _error_at_line(
+    number: int, error: KVSError, continued_keys: Iterable[str] = ()
+) -> KVSError:
     """
     Return an error that names the first line which is not stored.
 
-    :param begun: the keys whose values this line may continue.
+    :param continued_keys: the keys whose values this line may continue.
     """
     message = f"line {number}: {error}"
-    for key in begun:
+    for key in continued_keys:
         message += (
             f". The value of {in_words(key)} may be incomplete: overwrite it by "
             "a load with all its lines"

@@ -1,4 +1,4 @@
-"""The interface by which a bulk load reads and writes keys, and its one-node form."""
+"""How a bulk load reads and writes keys: the interface, and its form for one group."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ class LoadTarget(Protocol):
         """Split writes by group, so that ``change`` can write each part atomically."""
 
     async def look(self, options: RequestOptions) -> Listed:
-        """Return a page of keys."""
+        """Return a page of a listing."""
 
     async def change(
         self,

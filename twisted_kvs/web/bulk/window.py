@@ -1,8 +1,9 @@
 """
 Sorts the lines of a bulk load by key, a window at a time, and cuts them into batches.
 
-In a large store each scattered key is on another page of the index, and a commit writes
-every page that it has changed.  Sorted keys share pages.
+In a large store each scattered key is on another SQLite page of the index, and a commit
+writes every such page that it has changed.  Sorted keys share these pages.  A
+``LoadWindow`` holds the consecutive lines that are sorted together.
 
 Invariant: a window has one line for each key at most, so the writes of a key keep their
 order.
@@ -21,15 +22,16 @@ from twisted_kvs.core.messages.requests import WRITES_MAX, Hidden, Write
 from twisted_kvs.web.messages.batches import count_items
 
 BATCH_BYTES = 2**20
-"""A batch ends at this size; a larger value has one of its own."""
+"""A batch ends at this size; a larger value has a batch of its own."""
 WINDOW_BATCHES_MAX, WINDOW_BYTES_MAX = 100, 8 * 2**20
-WINDOW_SHARE = 8
-"""A window may hold one line for this many earlier ones: sorting pays more as the index
-grows."""
+EARLIER_LINES_PER_LINE = 8
+"""A window may hold one line per this many earlier lines of the load: sorting pays more
+as the index grows."""
 PAUSE_S = 0.05
-"""How long a window waits for more lines; those of a feed may come in an hour."""
+"""How long a window waits for more lines; the next line of a change feed may take an
+hour."""
 LINE_S = 0.0002
-"""Each line keeps its window open this much longer, so only fast clients fill one."""
+"""Each line keeps its window open this much longer, so only fast clients fill it."""
 
 
 @dataclass(slots=True)
@@ -39,7 +41,8 @@ class LoadedValue:
     key: str
     length: int = 0
     is_written: bool = False
-    """Whether its first line is stored; if ``only_new`` skips it, it skips the rest."""
+    """Whether its first line is stored; if ``only_new`` skips that line, it skips the
+    later ones, too."""
 
 
 class LoadLine(Struct, gc=False):
@@ -49,7 +52,7 @@ class LoadLine(Struct, gc=False):
     size: int
     write: Write
     hidden: tuple[Hidden, ...]
-    begun: LoadedValue | None
+    large_value: LoadedValue | None
     appends: bool
     """Whether the line continues the value of the line before."""
 
@@ -58,11 +61,11 @@ class LoadBatch:
     """Lines of a bulk load that are written together."""
 
     def __init__(self, first: int) -> None:
-        self.first = first
+        self.first_line = first
         """The lowest line number of this batch and all later ones, for errors."""
         self.writes: dict[str, Write] = {}
         self.hidden: dict[str, tuple[Hidden, ...]] = {}
-        self.begun: dict[str, LoadedValue] = {}
+        self.large_values: dict[str, LoadedValue] = {}
         self.appended: set[str] = set()
         """The keys whose first lines were in earlier batches."""
         self._versions = self._size = self._items = 0
@@ -82,9 +85,10 @@ class LoadBatch:
         self.writes[key] = line.write
         if line.hidden:
             self.hidden[key] = line.hidden
-        if line.begun:
-            self.begun[key] = line.begun
-            self.appended |= {key} if line.appends else set()
+        if line.large_value:
+            self.large_values[key] = line.large_value
+            if line.appends:
+                self.appended.add(key)
         return True
 
 
@@ -92,7 +96,7 @@ class LoadWindow:
     """Consecutive lines of a bulk load, which may be written in any order."""
 
     def __init__(self, earlier_lines: int) -> None:
-        batches = earlier_lines // (WINDOW_SHARE * WRITES_MAX)
+        batches = earlier_lines // (EARLIER_LINES_PER_LINE * WRITES_MAX)
         batches = max(1, min(batches, WINDOW_BATCHES_MAX))
         self._lines_max = batches * WRITES_MAX
         self._bytes_left = min(batches * BATCH_BYTES, WINDOW_BYTES_MAX)
@@ -102,7 +106,7 @@ class LoadWindow:
     def __len__(self) -> int:
         return len(self._lines)
 
-    def takes(self, key: str, size: int) -> bool:
+    def accepts(self, key: str, size: int) -> bool:
         """Whether the window has room for ``size`` bytes, and no line for this key."""
         has_room = len(self._lines) < self._lines_max and size <= self._bytes_left
         return has_room and key not in self._lines
@@ -124,7 +128,8 @@ class LoadWindow:
         """Yield the lines in batches; sorted by key if they are too many for one."""
         keys = list(self._lines)
         if len(keys) > WRITES_MAX:
-            # Both ends may be parts of values, which should be incomplete briefly.
+            # Leave the first and the last line where they are: they may be parts of
+            # large values, which should be incomplete only briefly.
             keys[1:-1] = sorted(keys[1:-1])
         lines = [self._lines[key] for key in keys]
         if not lines:

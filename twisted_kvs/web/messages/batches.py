@@ -28,8 +28,8 @@ DEPTH_MAX = parsing.JSON_DEPTH_MAX + 2
 """Limit for JSON nesting in a batch, whose values are two levels deeper."""
 _ELEMENT_ITEMS = ITEMS_MAX // ELEMENTS_MAX
 _ETAG = re.compile("[!#-~]+")
-_PLACE = re.compile(r"\$\[([0-9]+)\]")
-STAMP = r"[0-9]{1,13}(?:\.[0-9]{1,6})?"
+_ERROR_INDEX = re.compile(r"\$\[([0-9]+)\]")
+TIME_PATTERN = r"[0-9]{1,13}(?:\.[0-9]{1,6})?"
 """Pattern of a time in seconds since the epoch; it fits every time of a version."""
 
 
@@ -85,8 +85,8 @@ OPTIONS = frozenset(BatchWrite.__struct_fields__) - {
     "length",
     "last_id",
 }
-"""Fields of a batch write that a request about one key refuses.  It ignores the other
-fields, as 0.2.0 did."""
+"""Fields of a batch write that a request about one key refuses.  Such a request ignores
+the other fields, as 0.2.0 did."""
 _OBJECTS = msgspec.json.Decoder(list[dict[str, msgspec.Raw]])
 _LIST = msgspec.json.Decoder(list[msgspec.Raw])
 _WRITE = msgspec.json.Decoder(BatchWrite)
@@ -111,22 +111,22 @@ def parse_writes(fields: parsing.Fields, *, value_bytes_max: int) -> tuple[Write
         _OBJECTS.decode(text)
         items = _LIST.decode(text)
     except msgspec.DecodeError as error:
-        place = _PLACE.search(str(error))
-        if place is None:
+        index = _ERROR_INDEX.search(str(error))
+        if index is None:
             raise BadRequest("writes must be a list of objects") from None
-        at = int(place[1])
+        at = int(index[1])
         raise BadRequest(f"writes[{at}]: expected an object", at=at) from None
     if not 1 <= len(items) <= WRITES_MAX:
         raise BadRequest(f"writes has {len(items)} items; expected 1 to {WRITES_MAX}")
     writes: dict[str, Write] = {}
-    room = ITEMS_MAX
+    items_left = ITEMS_MAX
     for at, item in enumerate(items):
         try:
             write = _parse_write(bytes(item), value_bytes_max)
             if write.key in writes:
                 raise BadRequest("this key is in the batch twice")
-            room -= count_items(write.value)
-            if room < 0:
+            items_left -= count_items(write.value)
+            if items_left < 0:
                 raise TooLarge(
                     f"the values have more than {ITEMS_MAX} fields and members together"
                     f"; an element of a list or stream counts as {_ELEMENT_ITEMS}"
@@ -151,7 +151,8 @@ def check_single(fields: Iterable[str]) -> None:
     """
     Check that a request about one key has no field that only a batch has.
 
-    :raises BadRequest: if it has: to ignore a condition would lose a value.
+    :raises BadRequest: if it has such a field: to ignore a condition would lose a
+        value.
     """
     if not OPTIONS.isdisjoint(fields):
         name = min(OPTIONS.intersection(fields))
@@ -192,7 +193,7 @@ def expiring(write: Write, item: KeyWrite) -> Write:
         return msgspec.structs.replace(write, ttl_s=item.ttl)
     if item.ttl is not msgspec.UNSET:
         raise BadRequest("ttl and expires exclude each other")
-    if not re.fullmatch(STAMP, item.expires):
+    if not re.fullmatch(TIME_PATTERN, item.expires):
         raise BadRequest("expires must be a time such as 1900000000.5, as a string")
     seconds, _, fraction = item.expires.partition(".")
     expires = int(seconds) * 1_000_000 + int(fraction.ljust(6, "0"))
@@ -214,10 +215,10 @@ def parse_value(
     value = item.value
     if item.kind is not msgspec.UNSET and value is msgspec.UNSET:
         raise BadRequest("only a write with a value has a kind")
-    named = kind_named(item.kind) if item.kind else ValueKind.STRING
-    if (offset or item.length is not msgspec.UNSET) and named.is_string:
+    value_kind = kind_named(item.kind) if item.kind else ValueKind.STRING
+    if (offset or item.length is not msgspec.UNSET) and value_kind.is_string:
         raise BadRequest("only a hash, set, zset, list or stream has length or offset")
-    if item.last_id is not msgspec.UNSET and named is not ValueKind.STREAM:
+    if item.last_id is not msgspec.UNSET and value_kind is not ValueKind.STREAM:
         raise BadRequest("only a stream has a last_id")
     if not isinstance(item.base64, msgspec.UnsetType):
         if item.deleted or value is not msgspec.UNSET:
@@ -235,22 +236,22 @@ def parse_value(
         return None if item.deleted else value
     if item.deleted:
         raise BadRequest("value and deleted: true exclude each other")
-    if item.kind and named.is_sequence:
+    if item.kind and value_kind.is_sequence:
         last = item.last_id or "0"
         excerpt = parse_excerpt(item.kind, bytes(value), value_bytes_max, last_id=last)
-        return _complete(excerpt._replace(before=offset), item)
+        return _pack_if_complete(excerpt._replace(before=offset), item)
     if not isinstance(item.kind, msgspec.UnsetType):
         portion = parse_portion(item.kind, bytes(value), value_bytes_max, offset=offset)
-        return _complete(portion, item)
+        return _pack_if_complete(portion, item)
     bytes_max = VALUE_BYTES_MAX if value_bytes_max is None else value_bytes_max
     return parsing.check_value(bytes(value), "value", bytes_max=bytes_max)
 
 
-def _complete(part: Excerpt | Portion, item: KeyWrite) -> bytes:
+def _pack_if_complete(part: Excerpt | Portion, item: KeyWrite) -> bytes:
     """
     Encode a value; refuse it if it is empty, or lacks its stated ``length``.
 
-    A read shows only a part of a large one; writing that back would lose the rest.
+    A read shows only a part of a large value; writing that back would lose the rest.
     """
     if item.length not in (msgspec.UNSET, part.end):
         what = "elements" if part.kind.is_sequence else "fields or members"

@@ -1,7 +1,8 @@
 """
 ``POST /v1/commands``: run Redis commands on keys as one transaction (R57).
 
-As in a batch, all of them are executed or none: an error of one discards the others.
+As in a batch, all of them are executed or none: an error of one command discards the
+others.
 
 Rules: R22, repeated requests; R57, steps.
 """
@@ -76,7 +77,7 @@ def parse_commands(
     """
     Parse and authorize the body of ``POST /v1/commands``, and plan its execution.
 
-    :param fields: of its JSON body.
+    :param fields: the fields of the JSON body.
     :raises KVSError: if it is invalid or not allowed; ``at`` names a bad command.
     """
     try:
@@ -92,7 +93,7 @@ def parse_commands(
             calls.append(_call(command, database, value_bytes_max))
             calls[-1].allowed(token)
         except KVSError as error:
-            raise _of_command(at, error) from None
+            raise _error_in_command(at, error) from None
     conditions = _conditions(body, database)
     planned = plan(calls, {}, token)
     if token is not None:
@@ -139,7 +140,7 @@ def _conditions(body: Commands, database: int | None) -> tuple[Write, ...]:
     )
 
 
-def _of_command(at: int, error: KVSError) -> KVSError:
+def _error_in_command(at: int, error: KVSError) -> KVSError:
     kind = BadRequest if isinstance(error, RedisError) else type(error)
     return kind(f"commands[{at}]: {str(error).removeprefix('ERR ')}", at=at)
 
@@ -157,7 +158,7 @@ def results_of(packed: bytes) -> list[object] | KVSError | None:
         return outcome
     assert isinstance(outcome, list), outcome
     if isinstance(outcome[-1], KVSError):
-        return _of_command(len(outcome) - 1, outcome[-1])
+        return _error_in_command(len(outcome) - 1, outcome[-1])
     return list(map(_result, outcome))
 
 

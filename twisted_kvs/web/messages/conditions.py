@@ -1,7 +1,8 @@
 """
 Parse request headers: conditions, TTL, staleness, acks and idempotency keys.
 
-Invariant: a condition is never ignored.  One that a request cannot have is refused.
+Invariant: a condition is never ignored.  A request is refused if it has a condition
+that it cannot have.
 """
 
 from __future__ import annotations

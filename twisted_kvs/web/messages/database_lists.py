@@ -1,6 +1,6 @@
 """
-Lists the keys of one Redis database, page by page.  Those of database 0 are stored in
-two key ranges, with and without a database marker, and the listing joins them (R35).
+Lists the keys of one Redis database (R35).  The keys of database 0 are stored in two
+ranges, with and without a database prefix, and the listing combines both.
 
 Rule: R35, databases and other keys.
 """
@@ -20,18 +20,18 @@ from .names import cursor_of
 
 _BETWEEN = "\x1f"
 """A cursor between the two key ranges of database 0: after all keys that are stored
-with a database marker, and before all keys that are stored as they are."""
+with a database prefix, and before all keys that are stored as they are."""
 
 
 async def list_database(
-    look: Callable[[Payload, RequestOptions], Awaitable[Result]],
+    list_range: Callable[[Payload, RequestOptions], Awaitable[Result]],
     payload: Payload,
     options: RequestOptions,
 ) -> Result:
     """
-    Return one page of the keys of a Redis database; ``next`` is an opaque cursor.
+    Return one page of the listing of a Redis database; ``next`` is an opaque cursor.
 
-    :param look: returns a page of one range.
+    :param list_range: lists one range.
     """
     wanted = options.selection
     prefixes = ranges_of(wanted.prefix)
@@ -39,13 +39,13 @@ async def list_database(
         prefixes = prefixes[-1:]
     page = Listed(entries=[], folders=[], next=None, payload=payload)
     for prefix in prefixes:
-        room = wanted.limit - len(page.entries) - len(page.folders)
-        if page.next is not None or not room:
+        remaining = wanted.limit - len(page.entries) - len(page.folders)
+        if page.next is not None or not remaining:
             page = replace(page, next=page.next or _BETWEEN)
             break
         after = wanted.after if is_marked(wanted.after) == is_marked(prefix) else ""
-        selection = replace(wanted, prefix=prefix, after=after, limit=room)
-        found = await look(page.payload, replace(options, selection=selection))
+        selection = replace(wanted, prefix=prefix, after=after, limit=remaining)
+        found = await list_range(page.payload, replace(options, selection=selection))
         if not isinstance(found, Listed):
             return found
         page = replace(

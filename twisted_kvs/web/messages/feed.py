@@ -25,7 +25,7 @@ _RESET = to_json(ResetLine())
 
 
 class FeedLines:
-    """Encodes each page of the change feed as JSON lines, once for all its readers."""
+    """Encodes each batch of the change feed as JSON lines, once for all its readers."""
 
     def __init__(self, tokens: ClientTokens) -> None:
         self._tokens = tokens
@@ -35,47 +35,48 @@ class FeedLines:
         )
 
     def stream(self, watch: Watch) -> Stream:
-        return Stream(_Pages(watch, self.of), LINES)
+        return Stream(_FeedChunks(watch, self.of), LINES)
 
-    def of(self, page: Watched) -> bytes:
-        """Return the lines of a page; the last one is its checkpoint."""
-        text = self._texts.get(page)
+    def of(self, batch: Watched) -> bytes:
+        """Return the lines of a batch; the last one is its checkpoint."""
+        text = self._texts.get(batch)
         if text is None:
-            keys, end = self._write(page)
-            text = self._texts[page] = _RESET * page.reset + keys + to_json(end)
+            keys, end = self._write(batch)
+            text = self._texts[batch] = _RESET * batch.reset + keys + to_json(end)
         return text
 
-    def parts_of(self, page: Watched) -> tuple[bytes, CheckpointLine]:
-        """Return the lines about the keys of a page, and its checkpoint."""
-        parts = self._parts.get(page)
+    def parts_of(self, batch: Watched) -> tuple[bytes, CheckpointLine]:
+        """Return the lines about the keys of a batch, and its checkpoint."""
+        parts = self._parts.get(batch)
         if parts is None:
-            parts = self._parts[page] = self._write(page)
+            parts = self._parts[batch] = self._write(batch)
         return parts
 
-    def _write(self, page: Watched) -> tuple[bytes, CheckpointLine]:
+    def _write(self, batch: Watched) -> tuple[bytes, CheckpointLine]:
         lines = [
-            # Only between the parts of a stored value: in texts they are escaped.
+            # Replace line breaks; they occur only as whitespace in a stored JSON value,
+            # since strings escape them.
             _encode(line_of(entry)).replace(b"\n", b" ").replace(b"\r", b" ")
-            for entry in page.entries
+            for entry in batch.entries
         ]
         end = CheckpointLine(
-            checkpoint=page.checkpoint,
-            live=page.live,
-            causal_payload=self._tokens.encode(page.payload),
-            stale=msgspec.UNSET if page.fresh else True,
+            checkpoint=batch.checkpoint,
+            live=batch.live,
+            causal_payload=self._tokens.encode(batch.payload),
+            stale=msgspec.UNSET if batch.fresh else True,
         )
         return b"\n".join([*lines, b""]), end
 
 
-class _Pages(NamedTuple):
-    """The body of one reader's change feed: encoded pages, as ``Chunks``."""
+class _FeedChunks(NamedTuple):
+    """The body of one reader's change feed: encoded batches, as ``Chunks``."""
 
     watch: Watch
     write: Callable[[Watched], bytes]
 
     async def next(self) -> bytes | None:
-        page = await self.watch.next()
-        return None if page is None else self.write(page)
+        batch = await self.watch.next()
+        return None if batch is None else self.write(batch)
 
     def close(self) -> None:
         self.watch.close()

@@ -21,16 +21,8 @@ from .names import after_cursor, database_of, key_in, prefix_in
 
 _EXCLUDED_BY_KEY = frozenset({"prefix", "after", "limit", "delimiter", "delimiters"})
 _PARAMETERS = (*sorted(_EXCLUDED_BY_KEY), "values", "db", "causal_payload")
-_OF_FEED = (
-    "prefix",
-    "since",
-    "values",
-    "all",
-    "hidden",
-    "follow",
-    "db",
-    "causal_payload",
-)
+_FEED_FLAGS = "values", "all", "hidden", "follow"
+_FEED_PARAMETERS = "prefix", "since", *_FEED_FLAGS, "db", "causal_payload"
 _BOOLEANS = {"true": True, "false": False}
 _DOT = re.compile(r"([!-~]+#[0-9a-f]{16}):([1-9][0-9]{0,14})")
 
@@ -80,9 +72,9 @@ def parse_selection(query: bytes) -> tuple[Selection, str]:
 def parse_losses(query: bytes) -> AskLosses:
     """Parse the query of ``GET /kvs/conflicts``; raise as ``parse_selection`` does."""
     fields = parsing.only_once(_pairs(query)[1], ("prefix", "key", "limit", "db"))
-    wanted, _ = parse_selection(query)
-    limit = wanted.limit if "limit" in fields else LOSSES_MAX
-    return AskLosses(wanted.keys, wanted.prefix, limit)
+    selection, _ = parse_selection(query)
+    limit = selection.limit if "limit" in fields else LOSSES_MAX
+    return AskLosses(selection.keys, selection.prefix, limit)
 
 
 def _delimiters(fields: Mapping[str, str], *, ascii_only: bool) -> str:
@@ -112,7 +104,7 @@ def parse_watch_options(query: bytes) -> tuple[WatchOptions, bool, str]:
     :raises TooLarge: if the prefix is longer than a key can be.
     """
     database, pairs = _pairs(query)
-    fields = parsing.only_once(pairs, _OF_FEED)
+    fields = parsing.only_once(pairs, _FEED_PARAMETERS)
     watch_options = WatchOptions(
         prefix=_stored("prefix", prefix_in, database, fields.get("prefix", "")),
         since=fields.get("since", ""),
@@ -120,11 +112,8 @@ def parse_watch_options(query: bytes) -> tuple[WatchOptions, bool, str]:
         all=_boolean(fields, "all", default="false"),
         hidden=_boolean(fields, "hidden") or fields.get("all") != "true",
     )
-    return (
-        watch_options,
-        not _boolean(fields, "follow"),
-        fields.get("causal_payload", ""),
-    )
+    ends = not _boolean(fields, "follow")
+    return watch_options, ends, fields.get("causal_payload", "")
 
 
 def _boolean(fields: Mapping[str, str], name: str, *, default: str = "true") -> bool:
@@ -140,7 +129,7 @@ def listed_names(query: bytes) -> list[str]:
 
     The client's access token must allow all of them.
 
-    :returns: without any, the empty prefix, which stands for all keys.
+    :returns: if the query names none, the empty prefix, which stands for all keys.
     :raises BadRequest: if the query is invalid.
     """
     database, pairs = _pairs(query)

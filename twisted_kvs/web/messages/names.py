@@ -1,9 +1,9 @@
 """
 Turns a database and a name into a stored key, and back (R35).
 
-Invariant: clients never send or see the stored form of a marked key, which encodes a
-database and a name of any bytes.  A request without ``db`` or ``key_base64`` names only
-plain keys.
+Invariant: clients never send or see the stored form that encodes a database and a name
+of any bytes.  A request without ``db`` or ``key_base64`` names only keys that are
+stored as they are.
 
 Rule: R35, databases and other keys.
 """
@@ -71,7 +71,7 @@ def key_of(item: Named, *, any_name: bool = False) -> str:
     Return the stored key that an object names.
 
     :param any_name: whether ``key`` may be any text even without ``db``.
-    :raises KVSError: if it names none, or an invalid one.
+    :raises KVSError: if the object names no key, or an invalid one.
     """
     name = item.key_base64
     if isinstance(item.key, str):
@@ -110,11 +110,11 @@ def key_in(database: int | None, name: str) -> str:
     return stored_key(database, name.encode(errors="surrogateescape"))
 
 
-def prefix_in(database: int | None, begins: str) -> str:
+def prefix_in(database: int | None, prefix: str) -> str:
     """Return the stored form of a key prefix in a database."""
     if database is None:
-        return begins and check_key(begins)
-    return marked_key(*database_and_name(key_in(database, begins)))
+        return prefix and check_key(prefix)
+    return marked_key(*database_and_name(key_in(database, prefix)))
 
 
 def key_in_path(path: bytes, prefix: bytes, query: bytes) -> str:

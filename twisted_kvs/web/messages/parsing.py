@@ -62,8 +62,8 @@ _OBJECT_END = re.compile(rb"\s*(?:\{\s*)?\}\s*\Z")
 _NOT_STRUCTURE = bytes(set(range(256)) - set(b'"[]{}'))
 _BRACKETS = bytes.maketrans(b"{}", b"[]")
 # The change in depth, as signed bytes.
-_STEPS = bytes.maketrans(b"[]", b"\x01\xff")
-_STEPS_AT_ONCE = 2**16
+_DEPTH_CHANGES = bytes.maketrans(b"[]", b"\x01\xff")
+_BRACKETS_AT_ONCE = 2**16
 
 
 def parse_path(path: bytes, prefix: bytes = KEYS) -> str:
@@ -155,8 +155,8 @@ def parse_group(query: bytes, groups: range) -> int | None:
     """
     Return the query parameter ``group``; None if there is none.
 
-    :param groups: those for which the port answers.
-    :raises BadRequest: if it is none of them.
+    :param groups: the groups for which the port answers.
+    :raises BadRequest: if the parameter names another group.
     """
     given = parse_form(query).get("group")
     if given is not None and given not in map(str, groups):
@@ -216,7 +216,7 @@ def parse_json(
         raise _unreadable(text, f"{what} is not a JSON object: {error}") from None
     if len(members) > FIELDS_MAX:
         raise BadRequest(f"too many fields; the limit is {FIELDS_MAX}")
-    if not _all_different(text, members):
+    if not _has_unique_names(text, members):
         raise BadRequest("the JSON object has two members with the same name")
     return members
 
@@ -371,7 +371,7 @@ def check_nesting(
     :param ends_max: limit for brackets and braces, without the innermost ones.
     :returns: an iterator that does the check, and yields every few milliseconds so that
         the caller can let the reactor run; for a short text it never yields.
-    :raises BadRequest: if they are, or if there are too many.
+    :raises BadRequest: if the nesting is too deep, or there are too many brackets.
     """
     # Exact for valid JSON, and for invalid JSON up to its first error.
     if text.count(b"[") + text.count(b"{") <= depth_max + 1:
@@ -380,20 +380,20 @@ def check_nesting(
     # Two adjacent quotes do not change whether the text after them is in a string.
     bare = bare.translate(None, _NOT_STRUCTURE).replace(b'""', b"")
     bare = b"".join(bare.split(b'"')[::2]).translate(_BRACKETS)
-    # Without the innermost ones, which are most, all are one level less deep.
-    steps = memoryview(bare.replace(b"[]", b"").translate(_STEPS)).cast("b")
-    if ends_max is not None and len(steps) > ends_max:
+    # Drop the innermost pairs, which are the majority; this lowers the depth by one.
+    changes = memoryview(bare.replace(b"[]", b"").translate(_DEPTH_CHANGES)).cast("b")
+    if ends_max is not None and len(changes) > ends_max:
         raise BadRequest(
             f"the JSON has more than {ends_max // 2} arrays and objects that contain "
             "others"
         )
     depth = 1
-    # In slices, to find excessive depth early, and in C, because hundreds of thousands
-    # of brackets block the reactor while they are counted.
-    for at in range(0, len(steps), _STEPS_AT_ONCE):
+    # Count in slices, to find excessive depth early, and in C, because hundreds of
+    # thousands of brackets block the reactor while they are counted.
+    for at in range(0, len(changes), _BRACKETS_AT_ONCE):
         if at:
             yield
-        depths = list(accumulate(steps[at : at + _STEPS_AT_ONCE], initial=depth))
+        depths = list(accumulate(changes[at : at + _BRACKETS_AT_ONCE], initial=depth))
         if max(depths) > depth_max + 1:
             raise BadRequest(
                 f"the JSON is nested too deeply; the limit is {depth_max} levels"
@@ -401,10 +401,10 @@ def check_nesting(
         depth = depths[-1]
 
 
-def _all_different(text: bytes, members: Mapping[str, msgspec.Raw]) -> bool:
+def _has_unique_names(text: bytes, members: Mapping[str, msgspec.Raw]) -> bool:
     # Of duplicate names the decoder keeps the last member.  So a walk over the text by
-    # the lengths of the kept members reaches the end only if all were kept.
-    # Each member has a colon, also one that was not kept.
+    # the lengths of the kept members reaches the end only if all were kept.  Counting
+    # colons is a quicker check: each member has one, even if it was dropped.
     colons = text.count(b":") - len(members)
     if not colons or colons == b"".join(members.values()).count(b":"):
         return True

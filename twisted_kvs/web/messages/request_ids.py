@@ -21,8 +21,8 @@ def request_id(key: str, token: AccessToken) -> str:
 
     :param key: its ``Idempotency-Key``.
     """
-    # Not the whole token: a retry may come with a renewed one.
+    # Hash only the name, rights and prefix: a retry may come with a renewed token.
     rights = ",".join(sorted(token.rights - {"admin"}))
     client = f"{token.name} {rights} {token.prefix}".encode()
-    # No ``Idempotency-Key`` has a space.
+    # The space is a safe separator: no ``Idempotency-Key`` has one.
     return f"{key} {hashlib.blake2b(client, digest_size=12).hexdigest()}"

@@ -24,9 +24,10 @@ from twisted_kvs.web.port.request import HttpRequest
 
 STEP_S = 2.0
 SAMPLES_KEPT = 150
-REST = 200
-"""If the node has to list the keys, it then rests this many times as long.  The web UI
-stays open for days, so listing gets half a percent of the time."""
+LISTING_PAUSE_FACTOR = 200
+"""If counting needs a listing of the keys, the next listing waits this many times as
+long as that one took.  The web UI stays open for days, so listing gets half a percent
+of the time."""
 _WRITES = (Kind.PUT, Kind.DELETE, Kind.BATCH, Kind.BULK)
 _SERVER_ERROR = 500
 
@@ -111,7 +112,9 @@ class ActivityApi:
     async def _describe(self, with_keys: bool, refused: list[Refusal]) -> Answer:
         key_counter, databases, counted_at = self._node.key_counter, None, None
         if with_keys:
-            counts = await key_counter.databases(EMPTY_PAYLOAD, rest=REST)
+            counts = await key_counter.databases(
+                EMPTY_PAYLOAD, rest=LISTING_PAUSE_FACTOR
+            )
             counted_at = key_counter.counted_at
             databases = [
                 DatabaseCount(db=db, keys=one.keys, expiring=one.expiring)
@@ -131,7 +134,7 @@ class ActivityApi:
 
 
 def _count_requests(requests: RequestMetrics, now: float) -> _Totals:
-    # Without lists and the feed: the page itself asks for those all the time.
+    # Leave out listings and the change feed: the web UI requests them all the time.
     reads = list(requests.kinds[Kind.GET].statuses.items())
     writes = [one for kind in _WRITES for one in requests.kinds[kind].statuses.items()]
     return _Totals(

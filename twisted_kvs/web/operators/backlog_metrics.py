@@ -22,29 +22,29 @@ _COUNTED = {
 }
 
 
-class BacklogCollector:
-    """Collects the metrics of consumer groups; there are none without groups."""
+class ConsumerGroupMetrics:
+    """Collects the metrics of consumer groups; yields nothing without any."""
 
-    def __init__(self, backlogs: ConsumerLag) -> None:
-        self._backlogs = backlogs
+    def __init__(self, consumer_lag: ConsumerLag) -> None:
+        self._consumer_lag = consumer_lag
         self.shows_names = False
         """Whether the client of the running scrape may read all keys."""
 
     def metrics(self) -> Iterator[Metric]:
-        if not (backlogs := self._backlogs.count()):
+        if not (backlogs := self._consumer_lag.count()):
             return
         yield gauge("kvs_consumer_groups", "Consumer groups of streams.", len(backlogs))
         for field, what in _COUNTED.items():
-            counts = [getattr(one, field) for one in backlogs]
+            counts = [getattr(backlog, field) for backlog in backlogs]
             name = f"kvs_consumer_groups_{field}_entries"
             yield gauge(name, f"{what}; the sum of all.", sum(counts))
             if not self.shows_names:
                 continue
-            most = nlargest(NAMED_MAX, zip(counts, backlogs, strict=True))
+            largest = nlargest(NAMED_MAX, zip(counts, backlogs, strict=True))
             yield gauge(
                 f"kvs_consumer_group_{field}_entries",
                 f"{what}; of the {NAMED_MAX} groups with the most.",
-                {_labels(one): count for count, one in most},
+                {_labels(backlog): count for count, backlog in largest},
                 *_LABELS,
             )
 

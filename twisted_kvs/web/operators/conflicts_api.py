@@ -51,20 +51,25 @@ class LostWrites(Success, frozen=True):
     """The members whose lists are missing."""
 
 
-async def answer_conflicts(node: NodeApi, asked: AskLosses) -> Answer:
-    """Return the losses that the members have found."""
-    (found, silent), sites = await node.conflicts.gather(asked), node.members.sites
+async def answer_conflicts(node: NodeApi, question: AskLosses) -> Answer:
+    """
+    Return the writes that have lost a conflict, as the members have recorded them.
+    """
+    (found, unanswered), sites = (
+        await node.conflicts.gather(question),
+        node.members.sites,
+    )
     lost = [
         LostWrite(
-            **fields_of(one.key),
-            what=one.what,
-            field=one.field if one.what == "field" else UNSET,
-            lost_to=one.lost_to,
-            timestamp=stamp(one.ts),
-            origin=Origin(one.node, sites.of(Name(one.node)) or ""),
-            winner=Origin(one.winner, sites.of(Name(one.winner)) or ""),
+            **fields_of(loss.key),
+            what=loss.what,
+            field=loss.field if loss.what == "field" else UNSET,
+            lost_to=loss.lost_to,
+            timestamp=stamp(loss.ts),
+            origin=Origin(loss.node, sites.of(Name(loss.node)) or ""),
+            winner=Origin(loss.winner, sites.of(Name(loss.winner)) or ""),
         )
-        for one in found.losses
+        for loss in found.losses
     ]
     until = stamp(found.dropped_ts) if found.dropped_ts else None
-    return Answer(200, to_json(LostWrites(lost, until, [*silent])))
+    return Answer(200, to_json(LostWrites(lost, until, [*unanswered])))

@@ -17,7 +17,7 @@ from twisted_kvs.web.messages.parsing import parse_body
 from twisted_kvs.web.port.request import HttpRequest
 
 REPLY_BYTES_MAX = 256 * 1024
-"""More is of no use to a person, and takes a browser seconds to show."""
+"""A longer reply is truncated: a browser would take seconds to show it."""
 
 
 class RunCommand(Protocol):
@@ -54,7 +54,7 @@ def answer_console(request: HttpRequest, run: RunCommand | None) -> Deferred[Ans
     if run is None:
         raise NotFound("this node has no Redis port; start it with KVS_REDIS_LISTEN")
     headers = request.headers
-    # Only JSON: a form of a foreign site cannot send that.
+    # Accept only JSON, which a form on a foreign web site cannot send.
     fields = parse_body(
         request.body,
         content_type=headers.get(b"content-type"),

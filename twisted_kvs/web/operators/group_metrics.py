@@ -1,4 +1,4 @@
-"""The metrics of a machine with groups: labels those of each, and merges them."""
+"""Labels the metrics of each group, and merges them into the machine's metrics."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _FAMILY = re.compile(
 _END = b"# EOF\n"
 
 
-class OfGroup(Collector):
+class GroupLabelCollector(Collector):
     """Adds the label ``group`` to the metrics of other collectors."""
 
     def __init__(self, collectors: Sequence[Collector], group: int) -> None:

@@ -6,7 +6,7 @@ Each scrape creates the metric families from what the node's parts declare
 nothing.
 
 Invariant: the values of labels are from a fixed set, or members and their sites.  Only
-``backlog_metrics.py`` and the refused Redis commands have others, up to a limit.
+``backlog_metrics.py`` and the refused Redis commands have other values, up to a limit.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from twisted_kvs.slots import WHOLE, SlotRange
 from twisted_kvs.web.api import Answer
 from twisted_kvs.web.port.request import HttpRequest
 
-from .group_metrics import OfGroup
+from .group_metrics import GroupLabelCollector
 
 
 class NodeCollector(Collector):
@@ -45,28 +45,31 @@ class NodeCollector(Collector):
 class MetricsApi:
     """Answers with the metrics of a node and its process."""
 
-    def __init__(self, *own: Collector, slot_range: SlotRange = WHOLE) -> None:
+    def __init__(
+        self, *collectors_of_node: Collector, slot_range: SlotRange = WHOLE
+    ) -> None:
         """:param slot_range: with groups, every sample has the label ``group``."""
         self._registry = CollectorRegistry()
-        collectors = [*own, ProcessCollector(registry=None)]
+        collectors = [*collectors_of_node, ProcessCollector(registry=None)]
         if slot_range.groups > 1:
-            collectors = [OfGroup(collectors, slot_range.number)]
+            collectors = [GroupLabelCollector(collectors, slot_range.number)]
         for one in collectors:
             self._registry.register(one)
 
     def answer(self, request: HttpRequest) -> Answer:
         """Return all metrics, in the format that the client accepts."""
         accepted = request.headers.get(b"accept", b"").decode("latin-1")
-        write, content_type = _form(accepted)
+        write, content_type = _encoder_for(accepted)
         return Answer(200, write(self._registry), content_type=content_type)
 
 
-def _form(accepted: str) -> tuple[Callable[[CollectorRegistry], bytes], str]:
+def _encoder_for(accepted: str) -> tuple[Callable[[CollectorRegistry], bytes], str]:
     """Return the encoder for an ``Accept`` header, and its content type."""
     try:
         return choose_encoder(accepted)
     except (TypeError, ValueError):
-        # It raises for a version such as "abc"; the client gets the default format.
+        # ``choose_encoder`` raises for a version such as "abc"; the client gets the
+        # default format.
         return choose_encoder("")
 
 
@@ -77,13 +80,13 @@ def _family(metric: Metric) -> Family:
     family = make(name, help_text, labels=labels)
     if isinstance(value, (int, float, Histogram)):
         value = {(): value}
-    for key, one in value.items():
+    for key, measured in value.items():
         texts = [key] if isinstance(key, str) else key
         if isinstance(family, HistogramMetricFamily):
-            assert isinstance(one, Histogram)
-            buckets = [(floatToGoString(le), n) for le, n in one.cumulative()]
-            family.add_metric(texts, buckets, one.total)
+            assert isinstance(measured, Histogram)
+            buckets = [(floatToGoString(le), n) for le, n in measured.cumulative()]
+            family.add_metric(texts, buckets, measured.total)
         else:
-            assert not isinstance(one, Histogram)
-            family.add_metric(texts, one)
+            assert not isinstance(measured, Histogram)
+            family.add_metric(texts, measured)
     return family

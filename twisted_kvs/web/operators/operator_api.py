@@ -22,7 +22,7 @@ from twisted_kvs.web.port.client_gate import ClientGate
 from twisted_kvs.web.port.request import HttpRequest, Right
 
 from .activity_api import ActivityApi
-from .backlog_metrics import BacklogCollector
+from .backlog_metrics import ConsumerGroupMetrics
 from .conflicts_api import answer_conflicts
 from .console_api import RunCommand, answer_console
 from .metrics_api import MetricsApi
@@ -37,9 +37,9 @@ class OperatorApi:
     node: NodeApi
     port: PortState
     counts: GroupCounts
-    samples: ActivityApi
-    registry: MetricsApi
-    backlogs: BacklogCollector
+    activity_api: ActivityApi
+    metrics_api: MetricsApi
+    consumer_groups: ConsumerGroupMetrics
     client_gate: ClientGate | None
     """None if clients need no token."""
     run_command: RunCommand | None
@@ -58,8 +58,8 @@ class OperatorApi:
     def metrics(self, request: HttpRequest) -> Answer:
         """Return all metrics, in the format that the client accepts."""
         gate = self.client_gate
-        self.backlogs.shows_names = gate is None or gate.reads_all(request)
-        return self.registry.answer(request)
+        self.consumer_groups.shows_names = gate is None or gate.reads_all(request)
+        return self.metrics_api.answer(request)
 
     @app.route("/", methods=["GET"])
     @answers(Kind.OTHER, Right.NONE)
@@ -79,7 +79,7 @@ class OperatorApi:
     @answers(Kind.STATUS, Right.ADMIN)
     def activity(self, request: HttpRequest) -> Deferred[Answer]:
         """Return recent requests and lag, the number of keys, and refused commands."""
-        return self.samples.answer(request, self.port.refused_commands.refusals())
+        return self.activity_api.answer(request, self.port.refused_commands.refusals())
 
     @app.route("/kvs/conflicts", methods=["GET"])
     @answers(Kind.STATUS, Right.READ, names=listed_names)

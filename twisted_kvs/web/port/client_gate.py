@@ -2,8 +2,8 @@
 Checks the access tokens of clients, for all routes in one place.
 
 Invariant: the body of a request is not read before its token was checked.  Operations
-that write call ``check_writes`` when they have parsed the body; all others need not
-check anything.
+that write call ``check_writes`` when they have parsed the body; other operations need
+not check anything.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ def check_writes(token: AccessToken, writes: Sequence[Write]) -> None:
     """
     Check that a token allows the keys of writes, and reading if one has a condition.
 
-    :raises Forbidden: if it does not.
+    :raises Forbidden: if the token lacks a key or that right.
     """
     for at, write in enumerate(writes):
         try:

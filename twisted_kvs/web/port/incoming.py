@@ -1,8 +1,9 @@
 """
 The body of a request, for an operation that reads it while it arrives.
 
-Invariant: at most ``HELD_BYTES_MAX`` and one read of the socket wait in memory.  Above
-it the port reads no more from the client until the operation has taken what is there.
+Invariant: at most ``BUFFER_BYTES_MAX`` and one read of the socket wait in memory.
+Above that limit the port reads no more from the client until the operation has taken
+what is there.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from twisted.internet.interfaces import IPushProducer, IReactorTime
 
 from twisted_kvs.core.errors import KVSError
 
-HELD_BYTES_MAX = 256 * 1024
+BUFFER_BYTES_MAX = 256 * 1024
 
 
 class IncomingBody:
@@ -24,10 +25,10 @@ class IncomingBody:
         """
         self._client, self._clock = client, clock
         self._pieces: list[bytes] = []
-        self._held = 0
+        self._buffered_bytes = 0
         self._paused = False
         self._awaited: Deferred[None] | None = None
-        self._since = clock.seconds()
+        self._waiting_since = clock.seconds()
         self.complete = False
         self.error: KVSError | None = None
         """The error that has ended the reading of the body; None if there is none."""
@@ -36,11 +37,11 @@ class IncomingBody:
         """
         Wait for the next bytes of the request body; return None at its end.
 
-        :param limit_s: return nothing if nothing arrives for so long.
+        :param limit_s: return empty bytes if nothing arrives for so long.
         :raises KVSError: if the node reads no more; what was not taken is dropped.
         """
         if not (self._pieces or self.complete or self.error):
-            self._since, self._awaited = self._clock.seconds(), Deferred()
+            self._waiting_since, self._awaited = self._clock.seconds(), Deferred()
             if limit_s is not None:
                 self._awaited.addTimeout(limit_s, self._clock, lambda *_: None)
             await self._awaited
@@ -49,7 +50,7 @@ class IncomingBody:
             raise self.error
         if not self._pieces:
             return None if self.complete else b""
-        data, self._pieces, self._held = b"".join(self._pieces), [], 0
+        data, self._pieces, self._buffered_bytes = b"".join(self._pieces), [], 0
         if self._paused:
             self._paused = False
             self._client.resumeProducing()
@@ -57,14 +58,18 @@ class IncomingBody:
 
     def waited_s(self) -> float:
         """Return for how long the operation has waited for the client."""
-        return 0.0 if self._awaited is None else self._clock.seconds() - self._since
+        return (
+            0.0
+            if self._awaited is None
+            else self._clock.seconds() - self._waiting_since
+        )
 
     def feed(self, data: bytes) -> None:
         if self.error is not None:
             return
         self._pieces.append(data)
-        self._held += len(data)
-        if self._held > HELD_BYTES_MAX:
+        self._buffered_bytes += len(data)
+        if self._buffered_bytes > BUFFER_BYTES_MAX:
             self._paused = True
             self._client.pauseProducing()
         self._wake()

@@ -38,8 +38,8 @@ class OpenStream:
         end: Callable[[bool], None],
     ) -> None:
         """
-        :param send: sends bytes; the caller calls ``ask`` for the first piece, and when
-            there is room for more.
+        :param send: sends bytes; the caller calls ``fetch_next`` for the first piece,
+            and when there is room for more.
         :param end: called when there are no more pieces; False: because of an error.
         """
         self.status = stream.status
@@ -48,13 +48,13 @@ class OpenStream:
         self._awaited: Deferred[bytes | None] | None = None
         self._closed = False
 
-    def ask(self) -> None:
+    def fetch_next(self) -> None:
         """Fetch and send the next piece, unless one is awaited already."""
         if self._awaited is None and not self._closed:
             self._awaited = ensureDeferred(self._pieces.next())
-            self._awaited.addCallbacks(self._take, self._fail)
+            self._awaited.addCallbacks(self._send_piece, self._fail)
 
-    def _take(self, piece: bytes | None) -> None:
+    def _send_piece(self, piece: bytes | None) -> None:
         self._awaited = None
         if self._closed:
             return
@@ -63,7 +63,7 @@ class OpenStream:
         elif piece and self._chunked:
             self._send(b"%x\r\n%b\r\n" % (len(piece), piece))
         else:
-            # An empty chunk would end the answer.
+            # Do not encode an empty piece as a chunk, which would end the answer.
             self._send(piece)
 
     def _fail(self, failure: Failure) -> None:

@@ -41,7 +41,7 @@ class Bad(Struct, gc=False):
 
 
 Event: TypeAlias = HttpRequest | bytes | Bad
-"""The head of a request, a piece of its body, or invalid input."""
+"""A request up to its headers, a piece of its body, or invalid input."""
 
 Events: TypeAlias = tuple[list[Event], bytes | None]
 """The events parsed from input up to the end of one request, and the input left over
@@ -52,19 +52,19 @@ class SimpleReader:
     """
     The fast path of the HTTP parser: reads unambiguous requests only.
 
-    Their head arrives as a whole, the method is a usual one, and the body is empty or
-    has a ``Content-Length``.
+    Their headers arrive in one piece, the method is a usual one, and the body is empty
+    or has a ``Content-Length``.
     """
 
-    _missing = 0
+    _missing_bytes = 0
     """Bytes of the body that have not arrived yet."""
 
     def feed(self, data: bytes) -> Events | None:
         """Parse input into events; return None if the request needs ``WebReader``."""
-        if self._missing:
-            body = data[: self._missing]
-            self._missing -= len(body)
-            return [body], None if self._missing else data[len(body) :]
+        if self._missing_bytes:
+            body = data[: self._missing_bytes]
+            self._missing_bytes -= len(body)
+            return [body], None if self._missing_bytes else data[len(body) :]
         first = _FIRST_LINE.match(data)
         if first is None:
             return None
@@ -74,7 +74,9 @@ class SimpleReader:
             return None
         lines = data[start:end]
         # Most clients repeat the same headers in every request.
-        read = _read_again if len(lines) <= _CACHED_BYTES_MAX else _read_headers
+        read = (
+            _read_headers_cached if len(lines) <= _CACHED_BYTES_MAX else _read_headers
+        )
         found = read(lines)
         if found is None:
             return None
@@ -85,7 +87,7 @@ class SimpleReader:
         body = data[start:end]
         if len(data) >= end:
             return [HttpRequest(method, path, query, headers, length, body)], data[end:]
-        self._missing = end - len(data)
+        self._missing_bytes = end - len(data)
         return [HttpRequest(method, path, query, headers, length), body], None
 
 
@@ -111,7 +113,7 @@ def _read_headers(lines: bytes) -> tuple[Mapping[bytes, bytes], int] | None:
     return (headers, int(length)) if _LENGTH.fullmatch(length) else None
 
 
-_read_again = lru_cache(maxsize=1024)(_read_headers)
+_read_headers_cached = lru_cache(maxsize=1024)(_read_headers)
 
 
 class _WebRequest(Request):
@@ -131,21 +133,21 @@ class WebReader(HTTPChannel):
     Twisted; ``tests/test_library_internals.py`` fails if they change.
     """
 
-    # Limits of Twisted, whose own answer to a longer head has no body.
+    # Set Twisted's limits; its own answer to longer headers has no body.
     totalHeadersSize = MAX_LENGTH = HEAD_BYTES_MAX
     requestFactory = _WebRequest
-    _head_bytes = 0
+    _header_bytes = 0
     _request_line = b""
 
     def feed(self, data: bytes) -> Events:
         self.events: list[Event] = []
-        self._rest: bytes | None = None
+        self._remaining: bytes | None = None
         self.dataReceived(data)
-        return self.events, self._rest
+        return self.events, self._remaining
 
     def lineReceived(self, line: bytes) -> None:
-        self._head_bytes += len(line)
-        if self._head_bytes > HEAD_BYTES_MAX:
+        self._header_bytes += len(line)
+        if self._header_bytes > HEAD_BYTES_MAX:
             self.lineLengthExceeded(line)
         else:
             self._request_line = self._request_line or line
@@ -163,14 +165,16 @@ class WebReader(HTTPChannel):
         read: Request = self.requests[-1]
         method, target, version = self._request_line.split()
         request = HttpRequest.of(method, target, read.requestHeaders, self.length)
-        request.keeps = self.checkPersistence(read, version)
-        request.is_old = version != b"HTTP/1.1"
+        request.keep_alive = self.checkPersistence(read, version)
+        request.is_http_10 = version != b"HTTP/1.1"
         expected = request.headers.get(b"expect", b"").lower()
-        request.expects = expected == b"100-continue" and not request.is_old
+        request.expects_continue = (
+            expected == b"100-continue" and not request.is_http_10
+        )
         self.events.append(request)
 
     def allContentReceived(self) -> None:
-        self._rest = b"".join(self._dataBuffer) + self.clearLineBuffer()
+        self._remaining = b"".join(self._dataBuffer) + self.clearLineBuffer()
 
     def lineLengthExceeded(self, line: bytes) -> None:
         error = f"the headers are too large; the limit is {HEAD_BYTES_MAX} bytes"

@@ -26,7 +26,10 @@ class Site(Connections, Factory):
 
     @cached_property
     def _handshakes(self) -> TurnBudget:
-        """Not the budget of commands, which would queue behind the handshakes."""
+        """
+        The time budget of TLS handshakes; separate, so that commands do not queue
+        behind them.
+        """
         return TurnBudget(self.reactor)
 
     def _defer(self, handshake: Callable[[], None]) -> bool:
@@ -36,8 +39,9 @@ class Site(Connections, Factory):
 
     def _is_working(self) -> bool:
         return self.state.clients.requests.used > 0 and any(
-            isinstance(one, Connection) and one.stage is Activity.ANSWERING
-            for one in self._open
+            isinstance(connection, Connection)
+            and connection.activity is Activity.ANSWERING
+            for connection in self._open
         )
 
     def buildProtocol(self, addr: IAddress | None) -> Connection | TlsServer:
@@ -45,7 +49,7 @@ class Site(Connections, Factory):
         if certificates is None:
             return connection
         required = certificates.files.required
-        refuse = partial(connection.refuse_misled, _PLAIN) if required else None
+        refuse = partial(connection.refuse_tls_mismatch, _PLAIN) if required else None
         return TlsServer(
             connection, certificates.server, refuse=refuse, defer=self._defer
         )
