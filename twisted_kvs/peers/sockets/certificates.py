@@ -20,6 +20,7 @@ from twisted.logger import Logger
 
 from twisted_kvs.clock import seconds
 from twisted_kvs.core.errors import BadConfiguration
+from twisted_kvs.metrics import Metric, gauge
 from twisted_kvs.text import repaired_pem
 
 RETRY_S = 1.0
@@ -85,6 +86,14 @@ class Certificates:
         :returns: seconds since the epoch; 0 if it had expired when it was read.
         """
         return self._newest().expires
+
+    def metrics(self) -> Iterator[Metric]:
+        yield gauge(
+            "kvs_certificate_expires_timestamp_seconds",
+            "When the first certificate of this node's TLS chain expires, the CA "
+            "included, in seconds since the epoch; 0 if it had when it was read.",
+            self.expires(),
+        )
 
     def read_again(self) -> None:
         """Reload the TLS files now, and log whether they can be used."""
