@@ -101,7 +101,7 @@ class GroupConnection(Protocol):
         self._clock, self._group, self._served = clock, group, served
         self._numbers = count(1)
         self._open_calls: dict[int, _OpenCall] = {}
-        self._expiry_timer: IDelayedCall | None = None
+        self._timer: IDelayedCall | None = None
         self._input = bytearray()
         self._output: list[_Message] = []
         self._unsent_bytes = 0
@@ -118,8 +118,8 @@ class GroupConnection(Protocol):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._why_unavailable = "has stopped"
-        if self._expiry_timer is not None:
-            self._expiry_timer.cancel()
+        if self._timer is not None:
+            self._timer.cancel()
         self._expire_calls()
 
     def call(self, procedure: Procedure[_A, _R], argument: _A) -> Deferred[_R]:
@@ -132,10 +132,8 @@ class GroupConnection(Protocol):
         answered: Deferred[_R] = Deferred()
         self.send(number, procedure.name, argument)
         self._open_calls[number] = _OpenCall(answered, procedure, until)
-        if self._expiry_timer is None:
-            self._expiry_timer = self._clock.callLater(
-                EXPIRY_CHECK_S, self._expire_calls
-            )
+        if self._timer is None:
+            self._timer = self._clock.callLater(EXPIRY_CHECK_S, self._expire_calls)
         return answered
 
     def send(self, number: int, name: str, content: object) -> None:
@@ -220,7 +218,7 @@ class GroupConnection(Protocol):
             self.send(-number, error.code, (message, error.at))
 
     def _expire_calls(self) -> None:
-        now, self._expiry_timer = self._clock.seconds(), None
+        now, self._timer = self._clock.seconds(), None
         late = [
             n
             for n, call in self._open_calls.items()
@@ -229,23 +227,21 @@ class GroupConnection(Protocol):
         for answered in [self._open_calls.pop(number).answered for number in late]:
             text = f"the process of group {self._group} did not answer"
             answered.errback(Unanswered(text))
-        if self._open_calls and self._expiry_timer is None:
-            self._expiry_timer = self._clock.callLater(
-                EXPIRY_CHECK_S, self._expire_calls
-            )
+        if self._open_calls and self._timer is None:
+            self._timer = self._clock.callLater(EXPIRY_CHECK_S, self._expire_calls)
 
 
 class GroupConnections:
     """The RPC connections of one group's process to all others of its machine."""
 
     def __init__(self, clock: IReactorTime, slot_range: SlotRange) -> None:
-        self.slot_range = slot_range
+        self.slot_range, self.groups = slot_range, range(slot_range.groups)
         self._served: _Served = {}
         self.relay_ids = count(slot_range.number, slot_range.groups)
         """Yields ids for relayed commands; they are unique on the machine."""
         self.by_group = {
             group: GroupConnection(clock, group, self._served)
-            for group in range(slot_range.groups)
+            for group in self.groups
             if group != slot_range.number
         }
         """The connection to each other group; attach the sockets once all procedures
@@ -278,8 +274,7 @@ class GroupConnections:
         """
         Call all groups, this one too; return the results in the order of the groups.
         """
-        groups = range(self.slot_range.groups)
-        return gather([self.call(group, procedure, argument) for group in groups])
+        return gather([self.call(group, procedure, argument) for group in self.groups])
 
 
 def gather(calls: list[Deferred[_R]]) -> Deferred[list[_R]]:

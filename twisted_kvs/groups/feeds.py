@@ -127,7 +127,7 @@ class MergedFeed:
         """:raises KVSError: if a causal payload is invalid, or has too many groups."""
         self._connections, self._parts = connections, parts
         self._watch_options, self._ends = watch_options, ends
-        self._groups = range(connections.slot_range.groups)
+        self._groups = connections.groups
         self._client_payloads = parts.split_payloads(tokens)
         self._reader = ""
         self._batches: DeferredQueue[tuple[int, GroupBatch | Failure | None]]
@@ -140,26 +140,19 @@ class MergedFeed:
         Read the first batch of each group; raise ``KVSError`` if a group has none.
         """
         since, prefix = self._watch_options.since, self._watch_options.prefix
-        since_by_group = dict.fromkeys(self._groups, since)
+        cursors = dict.fromkeys(self._groups, since)
         if since not in ("", NOW):
-            since_by_group = self._parts.split_checkpoint(since, prefix=prefix)
-        await self._open(
-            since_by_group if len(since_by_group) == len(self._groups) else {}
-        )
+            cursors = self._parts.split_checkpoint(since, prefix=prefix)
+        await self._open(cursors if len(cursors) == len(self._groups) else {})
 
-    async def _open(self, since_by_group: dict[int, str]) -> None:
+    async def _open(self, cursors: dict[int, str]) -> None:
         self.close()
         self._reader, self._batches = secrets.token_hex(8), DeferredQueue()
-        self._checkpoints, self._ended_count, self._must_send_reset = (
-            {},
-            0,
-            not any(since_by_group.values()),
-        )
+        self._checkpoints, self._ended_count = {}, 0
+        self._must_send_reset = not any(cursors.values())
         calls = []
         for group in self._groups:
-            watch_options = replace(
-                self._watch_options, since=since_by_group.get(group, "")
-            )
+            watch_options = replace(self._watch_options, since=cursors.get(group, ""))
             token = self._client_payloads.get(group, "")
             request = OpenFeed(self._reader, watch_options, token, self._ends)
             calls.append(self._connections.call(group, OPEN, request))
@@ -173,9 +166,8 @@ class MergedFeed:
                 self.close()
                 raise NotServing(f"the feed of group {group} has ended; try again")
             # The reader gets one reset for all groups.
-            self._batches.put(
-                (group, batch._replace(reset=False) if self._must_send_reset else batch)
-            )
+            reset = batch.reset and not self._must_send_reset
+            self._batches.put((group, batch._replace(reset=reset)))
 
     async def next(self) -> bytes | None:
         while True:

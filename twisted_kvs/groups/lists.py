@@ -61,15 +61,15 @@ IMPORT: Procedure[tuple[Library, bool], bool] = Procedure(
 def serve_lists(connections: GroupConnections, node: NodeApi) -> None:
     """Let all processes list and load the keys of this group."""
 
-    async def look(argument: tuple[str, RequestOptions]) -> tuple[Listed, str]:
+    async def list_keys(argument: tuple[str, RequestOptions]) -> tuple[Listed, str]:
         token, options = argument
         payload = node.payloads.decode(token)
-        result = await node.reads.look(Operation.KEYS, "", payload, options)
-        if isinstance(result, Rejected):
-            raise result.error
-        assert isinstance(result, Listed), result
-        return replace(result, payload=EMPTY_PAYLOAD), node.tokens.encode(
-            result.payload
+        listed = await node.reads.look(Operation.KEYS, "", payload, options)
+        if isinstance(listed, Rejected):
+            raise listed.error
+        assert isinstance(listed, Listed), listed
+        return replace(listed, payload=EMPTY_PAYLOAD), node.tokens.encode(
+            listed.payload
         )
 
     async def load(batch: LoadedBatch) -> tuple[BatchResult, str, bool]:
@@ -84,7 +84,7 @@ def serve_lists(connections: GroupConnections, node: NodeApi) -> None:
         return is_stored
 
     connections.serve(IMPORT, import_)
-    connections.serve(LIST_KEYS, look)
+    connections.serve(LIST_KEYS, list_keys)
     connections.serve(LOAD, load)
 
 
@@ -101,12 +101,8 @@ class AllGroups:
         client_left: Callable[[], bool] = bool,
     ) -> None:
         """:raises KVSError: if a causal payload is invalid, or has too many groups."""
-        self._connections, self._parts, self._client_left = (
-            connections,
-            parts,
-            client_left,
-        )
-        self._tokens = parts.split_payloads(tokens)
+        self._connections, self._parts = connections, parts
+        self._tokens, self._client_left = parts.split_payloads(tokens), client_left
         self.stale = False
 
     def token(self) -> str:
@@ -122,18 +118,17 @@ class AllGroups:
     async def look(self, options: RequestOptions) -> Listed:
         """Return a page of keys merged from the groups; ``token`` has the payload."""
         selection, slot_range = options.selection, self._connections.slot_range
-        options_of = dict.fromkeys(range(slot_range.groups), options)
+        queries = dict.fromkeys(range(slot_range.groups), options)
         if selection.keys:
-            options_of = {
+            queries = {
                 group: replace(options, selection=replace(selection, keys=keys))
                 for group, keys in _by_group(slot_range, selection.keys, str).items()
             }
-        sent = {group: self._tokens.get(group, "") for group in options_of}
+        sent = {group: self._tokens.get(group, "") for group in queries}
         calls = [
-            self._connections.call(n, LIST_KEYS, (sent[n], options_of[n]))
-            for n in options_of
+            self._connections.call(n, LIST_KEYS, (sent[n], queries[n])) for n in queries
         ]
-        results = dict(zip(options_of, await gather(calls), strict=True))
+        results = dict(zip(queries, await gather(calls), strict=True))
         for group, (_, token) in results.items():
             self._advance(group, sent[group], token)
         page = merge_pages([page for page, _ in results.values()], selection)
@@ -141,9 +136,8 @@ class AllGroups:
         return page
 
     def divide(self, writes: tuple[Write, ...]) -> Iterable[tuple[Write, ...]]:
-        return _by_group(
-            self._connections.slot_range, writes, lambda write: write.key
-        ).values()
+        slot_range = self._connections.slot_range
+        return _by_group(slot_range, writes, lambda write: write.key).values()
 
     async def change(
         self,

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from operator import itemgetter
 from typing import TypeAlias
 
 import msgspec
@@ -45,23 +46,21 @@ def machine_operations(connections: GroupConnections) -> MachineOperations:
     """
     Return, by path, the HTTP operations that ask all groups and merge the answers.
     """
-    ask_all, ask_tolerantly = (
-        partial(_ask_all, connections),
-        partial(_ask_tolerantly, connections),
-    )
+    ask_all = partial(_ask_all, connections)
+    ask_tolerantly = partial(_ask_tolerantly, connections)
+    status = partial(ask_tolerantly, _SHORT_HTTP, _status)
+    check_all = partial(ask_all, itemgetter(0))
     # A view change that fails in some groups can be repeated in all.
-    update_view = partial(_one_or_all, connections, partial(ask_all, _first_answer))
+    update_view = partial(_one_or_all, connections, check_all)
     return {
-        b"/health/live": partial(ask_all, _first_answer),
-        b"/health/ready": partial(ask_all, _first_answer),
-        b"/health/primary": partial(ask_all, _first_answer),
+        b"/health/live": check_all,
+        b"/health/ready": check_all,
+        b"/health/primary": check_all,
         b"/kv-store/get_node_details": partial(ask_all, _details),
         b"/kv-store/get_all_replicas": partial(ask_all, _replicas),
         b"/kv-store/update_view": update_view,
         b"/kv-store/update-view": update_view,
-        b"/kvs/status": partial(
-            _one_or_all, connections, partial(ask_tolerantly, _SHORT_HTTP, _status)
-        ),
+        b"/kvs/status": partial(_one_or_all, connections, status),
         b"/kvs/activity": partial(ask_tolerantly, _SHORT_HTTP, _activity),
         b"/kvs/conflicts": partial(ask_all, _conflicts),
         b"/kvs/console": partial(_console, connections),
@@ -72,12 +71,12 @@ def machine_operations(connections: GroupConnections) -> MachineOperations:
 def _one_or_all(
     connections: GroupConnections, of_all: _Operation, request: HttpRequest
 ) -> Deferred[Answer]:
-    group = parse_group(request.query, range(connections.slot_range.groups))
+    group = parse_group(request.query, connections.groups)
     return of_all(request) if group is None else relay(connections, group, request)
 
 
 def _console(connections: GroupConnections, request: HttpRequest) -> Deferred[Answer]:
-    group = parse_group(request.query, range(connections.slot_range.groups))
+    group = parse_group(request.query, connections.groups)
     return relay(connections, group or 0, request, LONG_HTTP)
 
 
@@ -88,10 +87,7 @@ def _ask_all(
         failed = [one for one in answers if one.status != _OK]
         return failed[0] if failed else merge(answers)
 
-    calls = [
-        relay(connections, group, request)
-        for group in range(connections.slot_range.groups)
-    ]
+    calls = [relay(connections, group, request) for group in connections.groups]
     return gather(calls).addCallback(answer)
 
 
@@ -117,15 +113,8 @@ def _ask_tolerantly(
         has_answer = any(one.status == _OK for one in answers)
         return merge(answers) if has_answer else answers[connections.slot_range.number]
 
-    groups = range(connections.slot_range.groups)
-    calls = [
-        relay(connections, n, request, procedure).addErrback(to_answer) for n in groups
-    ]
-    return gather(calls).addCallback(answer)
-
-
-def _first_answer(answers: list[Answer]) -> Answer:
-    return answers[0]
+    calls = [relay(connections, n, request, procedure) for n in connections.groups]
+    return gather([call.addErrback(to_answer) for call in calls]).addCallback(answer)
 
 
 def _details(answers: list[Answer]) -> Answer:

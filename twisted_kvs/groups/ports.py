@@ -86,8 +86,7 @@ def make_ports(
     serve_catalog(connections, node)
     GroupFeeds(connections, node)
     router = GroupRouter(connections, port.match, machine_operations(connections))
-    line = f"{GROUPS_HEADER}: {connections.slot_range.groups}; {node.me}"
-    own = port.with_routes(
-        router.match_own, f"{line}; {connections.slot_range.number}\r\n"
-    )
+    number, groups = connections.slot_range
+    line = f"{GROUPS_HEADER}: {groups}; {node.me}"
+    own = port.with_routes(router.match_own, f"{line}; {number}\r\n")
     return own, port.with_routes(router.match_public, f"{line}\r\n")

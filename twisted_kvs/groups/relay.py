@@ -73,10 +73,8 @@ def relay(
     """
     Relay an HTTP request to a group; fail with a ``KVSError`` if it cannot answer.
     """
-    is_large = len(request.body) > LARGE_BYTES
-    return connections.call(
-        group, LONG_HTTP if is_large else procedure, RelayedRequest.of(request)
-    )
+    procedure = LONG_HTTP if len(request.body) > LARGE_BYTES else procedure
+    return connections.call(group, procedure, RelayedRequest.of(request))
 
 
 def relay_commands(

@@ -36,8 +36,7 @@ class GroupRouter:
         """:param match: finds the routes of this group."""
         self._slot_range = connections.slot_range
         self._match, self._machine_operations = match, operations
-        groups = range(self._slot_range.groups)
-        self._relays = [partial(relay, connections, group) for group in groups]
+        self._relays = [partial(relay, connections, n) for n in connections.groups]
 
     def match_own(self, request: HttpRequest) -> Route:
         """Return the route of a request at the group's own port."""

@@ -90,12 +90,8 @@ class ConnectedShards(Shards):
             wait_s=PROBE_TIMEOUT_S,
         )
         own = await self._master.shard(reached)
-        shards = [
-            shard or self._guess(own, group)
-            for group, shard in zip(
-                self._connections.by_group, await calls, strict=True
-            )
-        ]
+        answers = zip(self._connections.by_group, await calls, strict=True)
+        shards = [shard or self._guess(own, group) for group, shard in answers]
         shards.insert(number, own)
         self._shards_cache.put(reached, (now() + PROBE_CACHE_S, shards))
         return shards
@@ -130,9 +126,8 @@ class ConnectedShards(Shards):
         """Add up the subscribers of all groups that answer."""
         total = await super().count(question)
         wait_s = self._node.settings.read_try_s
-        for counts in await self._ask_all(
-            SUBSCRIBERS, lambda _: question, wait_s=wait_s
-        ):
+        calls = self._ask_all(SUBSCRIBERS, lambda _: question, wait_s=wait_s)
+        for counts in await calls:
             total.update(counts)
         return total
 

@@ -99,10 +99,8 @@ class Deliveries:
         written, unsent = outbox.socket.written, outbox.socket.undelivered_bytes()
         for delivery in self.unwritten:
             delivery.end += written
-            delivery.not_before, delivery.deadline = (
-                not_before,
-                now + reading_limit_s(unsent),
-            )
+            delivery.not_before = not_before
+            delivery.deadline = now + reading_limit_s(unsent)
         self._written += self.unwritten
         self.unwritten = []
         if self._timer is None:

@@ -59,9 +59,8 @@ class SlowEntry(NamedTuple):
     def reply(self) -> Reply:
         """Return the entry as SLOWLOG GET shows it."""
         words = self.command
-        shown: list[Reply] = [
-            *(_first_command(words) if isinstance(words, bytes) else words)
-        ]
+        words = _first_command(words) if isinstance(words, bytes) else words
+        shown: list[Reply] = [*words]
         if self.other_count:
             shown.append(b"... (%d more commands)" % self.other_count)
         times = self.wall_us // 1_000_000, round(self.seconds * 1e6)
@@ -117,17 +116,15 @@ class Tracer:
         if now - began >= self._slow_s and results[0][0] is not Kind.WATCH:
             self._log(client, started, len(results), now - began)
         if self.monitors and client not in self.monitors:
-            parsed = (
-                split_commands(commands) if isinstance(commands, bytes) else commands
-            )
+            if isinstance(commands, bytes):
+                commands = split_commands(commands)
             prefix = f"{self._wall_us() / 1e6:.6f} [{client.database} {client.address}]"
-            for words in parsed[: len(results)]:
+            for words in commands[: len(results)]:
                 command = self._commands.get(words[0].upper())
                 if command is None or not command.takes(len(words)):
                     continue
-                line = " ".join(
-                    [prefix, *map(_quoted, _shortened(words, *_MONITOR_LIMITS))]
-                )
+                shown = map(_quoted, _shortened(words, *_MONITOR_LIMITS))
+                line = " ".join([prefix, *shown])
                 for show in list(self.monitors.values()):
                     show(Status(line))
 
@@ -147,12 +144,9 @@ class Tracer:
             shown, count = [b"EXEC", *_shortened(first, *_SLOWLOG_LIMITS)], len(queue)
         else:
             shown = _shortened(commands[0], *_SLOWLOG_LIMITS)
-        sender = client.address, client.name
-        self.entries.append(
-            SlowEntry(
-                self._next_number, self._wall_us(), seconds, shown, count - 1, *sender
-            )
-        )
+        sender, times = (client.address, client.name), (self._wall_us(), seconds)
+        entry = SlowEntry(self._next_number, *times, shown, count - 1, *sender)
+        self.entries.append(entry)
         self._next_number += 1
 
 

@@ -167,7 +167,5 @@ def _refusal(
 
     :param intended: the route that the request would have taken.
     """
-    answer = refusal(request, error)
-    return Route(
-        lambda _: answer, intended.kind if intended else Kind.OTHER, Right.KNOWN
-    )
+    answer, kind = refusal(request, error), intended.kind if intended else Kind.OTHER
+    return Route(lambda _: answer, kind, Right.KNOWN)

@@ -101,9 +101,8 @@ def _adopt_sockets(reactor: Any, connections: GroupConnections) -> None:
     for group, connection in connections.by_group.items():
         with socket.socket(fileno=GROUP_SOCKET_FD + group) as end:
             end.setblocking(False)
-            reactor.adoptStreamConnection(
-                end.fileno(), end.family, _ConnectionFactory(connection)
-            )
+            factory = _ConnectionFactory(connection)
+            reactor.adoptStreamConnection(end.fileno(), end.family, factory)
 
 
 def close_together(

@@ -97,9 +97,8 @@ class GroupChild(ProcessProtocol):
 
     def childDataReceived(self, childFD: int, data: bytes) -> None:
         self.heard_at = seconds()
-        *lines, partial_line = (self._partial_lines.pop(childFD, b"") + data).split(
-            b"\n"
-        )
+        buffered = self._partial_lines.pop(childFD, b"") + data
+        *lines, partial_line = buffered.split(b"\n")
         if len(partial_line) > LINE_BYTES_MAX:
             lines.append(partial_line)
         else:

@@ -206,6 +206,4 @@ def first_view(names: Sequence[Name], slot_range: SlotRange, k: int | None) -> V
     # empty disk starts with this view, too, and must not change a view that a split has
     # copied.
     front = names[rotation:] if rotation else ()
-    return View(
-        entries | {name: Member(0, True, entries[name].first) for name in front}
-    )
+    return View(entries | {n: Member(0, True, entries[n].first) for n in front})

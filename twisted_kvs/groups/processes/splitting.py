@@ -299,12 +299,10 @@ class _MachineStores:
         return stores
 
     def _split(self, identity: Identity, originals: list[_Original]) -> None:
-        needed = (
-            sum(part.space_needed_bytes for part in originals)
-            + self._groups * GROUP_BYTES
-        )
+        needed = sum(store.space_needed_bytes for store in originals)
+        needed += self._groups * GROUP_BYTES
         if (free := shutil.disk_usage(self._root).free) < needed:
-            raise self._disk_full_error(identity, needed, f"{free // MIB} MiB are free")
+            raise self._disk_full(identity, needed, f"{free // MIB} MiB are free")
         progress = _Progress(originals, self._groups)
         progress.begin(self._root, needed)
         try:
@@ -313,7 +311,7 @@ class _MachineStores:
         except Exception as error:
             self._finish(identity.parts)
             if type(error) is DiskFull:
-                raise self._disk_full_error(
+                raise self._disk_full(
                     identity, needed, "the disk became full"
                 ) from error
             raise
@@ -323,7 +321,7 @@ class _MachineStores:
         progress.end()
         trim_heap()
 
-    def _disk_full_error(self, identity: Identity, needed: int, fault: str) -> DiskFull:
+    def _disk_full(self, identity: Identity, needed: int, fault: str) -> DiskFull:
         return DiskFull(
             f"{GROUPS.shown}: got {self._groups}, but the split of {self._root} needs "
             f"{-(-needed // MIB)} MiB of free space, and {fault}; nothing is lost: "

@@ -214,9 +214,7 @@ def _kill(client: RedisClient, words: list[bytes]) -> int:
     if skips not in {b"yes", b"no"}:
         raise RedisError(SYNTAX)
     clients = client.shared.clients
-    chosen = [
-        other for other in clients.values() if other is not client or skips == b"no"
-    ]
+    chosen = [c for c in clients.values() if c is not client or skips == b"no"]
     for option, word in filters.items():
         chosen = _filtered(chosen, option, word)
     for other in chosen:

@@ -11,12 +11,7 @@ from twisted_kvs.commands.patterns.channel_names import (
     check_listener,
     check_name,
 )
-from twisted_kvs.commands.replies import (
-    Pushed,
-    RedisError,
-    Reply,
-    Several,
-)
+from twisted_kvs.commands.replies import Pushed, RedisError, Reply, Several
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.resp.client import RedisClient
 from twisted_kvs.resp.subscriptions.channels import CHANNELS_MAX
@@ -67,9 +62,7 @@ def unsubscribe(client: RedisClient, args: Args, *, pattern: bool = False) -> Re
     replies: list[Reply] = []
     names = [channel_of(args.name, name) for name in args.rest()]
     of_shards = bool(channel_of(args.name, b""))
-    for name in names or [
-        one for one in subscribed if one.startswith(SHARD) == of_shards
-    ]:
+    for name in names or [x for x in subscribed if x.startswith(SHARD) == of_shards]:
         _leave(client, name, pattern=pattern)
         replies.append(_confirmation(client, args, name))
     return Several(replies or [_confirmation(client, args, None)])

@@ -165,14 +165,11 @@ class BlockingCommand:
         if needs is StepKind.READS:
             routing = client.routing(needs, batch.plans)
         else:
-            is_global = self._call.command.writes or node.steps.rules.is_ordered(
-                planned
-            )
+            rules, recent = node.steps.rules, not client.has_used_keys
+            is_global = self._call.command.writes or rules.is_ordered(planned)
             site = "" if is_global else node.members.sites.own
-            majority = node.steps.rules.needs_majority(planned)
-            routing = Routing(
-                needs, True, not client.has_used_keys, site, majority=majority
-            )
+            majority = rules.needs_majority(planned)
+            routing = Routing(needs, True, recent, site, majority=majority)
         [outcome] = await node.steps.run(self, batch, routing)
         client.has_used_keys = True
         if not isinstance(outcome, Shaped):

@@ -201,7 +201,7 @@ class Tracking:
         if running is None:
             return
         count = self._batch_count - running.since
-        is_checkable = running.is_fresh and count <= len(self._recent_changes)
+        can_check = running.is_fresh and count <= len(self._recent_changes)
         recent = list(islice(reversed(self._recent_changes), count))
         read, prefixes = running.read, tracker.prefixes
         if tracker.noloop:
@@ -213,9 +213,7 @@ class Tracking:
         for name, past in read.items():
             if prefixes and not name.startswith(prefixes):
                 continue
-            if not is_checkable or any(
-                tracker.has_changed(name, past, p) for p in recent
-            ):
+            if not can_check or any(tracker.has_changed(name, past, p) for p in recent):
                 self._invalidate(tracker, name)
             elif not prefixes and name not in tracker.names:
                 self._track(tracker, name, past)
@@ -265,7 +263,7 @@ class Tracking:
             for name in filter(self.readers.__contains__, names):
                 await turn.keep()
                 for tracker, past in list(self.readers.get(name, {}).items()):
-                    if _must_invalidate(tracker, name, past, changes):
+                    if _is_affected(tracker, name, past, changes):
                         self._invalidate(tracker, name)
             for tracker in list(self._broadcast):
                 await turn.keep()
@@ -301,7 +299,7 @@ def _name(key: str) -> bytes:
     return database_and_name(key)[1]
 
 
-def _must_invalidate(
+def _is_affected(
     tracker: Tracker, name: bytes, read: VersionVector, changes: _Changes
 ) -> bool:
     if tracker.noloop and tracker.running and name in tracker.running.written:
@@ -311,9 +309,7 @@ def _must_invalidate(
 
 def _broadcast(tracker: Tracker, names: Iterable[bytes], changes: _Changes) -> None:
     matching = [name for name in names if name.startswith(tracker.prefixes)]
-    changed = [
-        name for name in matching if _must_invalidate(tracker, name, EMPTY, changes)
-    ]
+    changed = [name for name in matching if _is_affected(tracker, name, EMPTY, changes)]
     for prefix in tracker.prefixes if changed else ():
         if some := [name for name in changed if name.startswith(prefix)]:
             tracker.send(some)

@@ -225,11 +225,8 @@ class Master:
         self._is_publishing = False
         if self.obstacle() or (primary == self._published and not self._node_has_gone):
             return
-        published, node_has_gone, reached = (
-            self._published,
-            self._node_has_gone,
-            clients(),
-        )
+        published, node_has_gone = self._published, self._node_has_gone
+        reached = clients()
         self._published, self._node_has_gone = primary, False
         for deliver, beginning in self._channels.listeners(SWITCH):
             if deliver in reached:

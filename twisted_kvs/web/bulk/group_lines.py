@@ -54,17 +54,17 @@ class GroupPart(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     @classmethod
     def of(cls, name: bytes, copy: FlatGroup) -> GroupPart:
         return cls(
-            _name_to_json(name),
-            _id_to_json(copy.last),
+            _json_name(name),
+            _json_id(copy.last),
             copy.read,
             [
-                (_name_to_json(one.name), one.seen_ms, one.active_ms)
+                (_json_name(one.name), one.seen_ms, one.active_ms)
                 for one in copy.consumers
             ],
             [
                 (
-                    _id_to_json(at),
-                    _name_to_json(one.consumer),
+                    _json_id(at),
+                    _json_name(one.consumer),
                     one.delivered_ms,
                     one.deliveries,
                 )
@@ -88,11 +88,11 @@ class GroupPart(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         )
 
 
-def _name_to_json(name: bytes) -> _Name:
+def _json_name(name: bytes) -> _Name:
     return name.decode() if is_readable(name) else Bytes(name)
 
 
-def _id_to_json(entry_id: bytes) -> str:
+def _json_id(entry_id: bytes) -> str:
     return id_text(id_at(entry_id)).decode()
 
 

@@ -116,10 +116,9 @@ class Load:
             error = ended
         except Exception:
             # The lines before the failed one must still be stored.
-            _log.failure("internal error at line {number}", number=self._line_count + 1)
-            error = _error_at_line(
-                self._line_count + 1, InternalError("see this node's log")
-            )
+            number = self._line_count + 1
+            _log.failure("internal error at line {number}", number=number)
+            error = _error_at_line(number, InternalError("see this node's log"))
         with suppress(KVSError):
             await self._write_window()
         await self._end_long_line()
@@ -197,9 +196,7 @@ class Load:
             for _ in check_line_nesting(line):
                 await deferLater(self._clock, 0)
             parsed = parse_line(
-                line,
-                first=number == 1,
-                value_bytes_max=self._settings.value_bytes_max,
+                line, first=number == 1, value_bytes_max=self._settings.value_bytes_max
             )
             if isinstance(parsed, Library):
                 await self._put_library(parsed)
@@ -282,7 +279,7 @@ class Load:
 
     async def _write(self, batch: LoadBatch, writes: tuple[Write, ...]) -> None:
         try:
-            await self._write_with_retries(batch, writes)
+            await self._write_retrying(batch, writes)
         except KVSError as error:
             self._fail(batch, error)
 
@@ -290,7 +287,7 @@ class Load:
         if self._batch_error is None or batch.first_line < (self._batch_error.at or 0):
             self._batch_error = _error_at_line(batch.first_line, error, batch.appended)
 
-    async def _write_with_retries(
+    async def _write_retrying(
         self, batch: LoadBatch, writes: tuple[Write, ...]
     ) -> None:
         """Execute writes of a batch; retry while the node is overloaded."""
@@ -315,9 +312,8 @@ class Load:
                 error: KVSError = Overloaded("other clients write the same keys")
             except KVSError as failed:
                 error = failed
-            ended = (
-                self._body.error or self._batch_error or self._clock.seconds() >= until
-            )
+            is_late = self._clock.seconds() >= until
+            ended = self._body.error or self._batch_error or is_late
             # Retry lists only after overload: another replica would not recognize the
             # batch, and would add its elements again.
             has_lists = any(is_sequence(write.value) for write in writes)
@@ -374,16 +370,14 @@ def _too_long(bytes_max: int) -> KVSError:
     return TooLarge(f"the line is too long; the limit is {bytes_max} bytes")
 
 
-def _error_at_line(
-    number: int, error: KVSError, continued_keys: Iterable[str] = ()
-) -> KVSError:
+def _error_at_line(number: int, error: KVSError, keys: Iterable[str] = ()) -> KVSError:
     """
     Return an error that names the first line which is not stored.
 
-    :param continued_keys: the keys whose values this line may continue.
+    :param keys: the keys whose values this line may continue.
     """
     message = f"line {number}: {error}"
-    for key in continued_keys:
+    for key in keys:
         message += (
             f". The value of {in_words(key)} may be incomplete: overwrite it by "
             "a load with all its lines"

@@ -186,10 +186,7 @@ def only_once(pairs: list[tuple[str, str]], allowed: Iterable[str]) -> dict[str,
 
 
 def parse_json(
-    text: bytes,
-    *,
-    depth_max: int | None = JSON_DEPTH_MAX,
-    what: str = "the body",
+    text: bytes, *, depth_max: int | None = JSON_DEPTH_MAX, what: str = "the body"
 ) -> dict[str, msgspec.Raw]:
     """
     Read a JSON object.

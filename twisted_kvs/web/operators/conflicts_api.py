@@ -55,10 +55,8 @@ async def answer_conflicts(node: NodeApi, question: AskLosses) -> Answer:
     """
     Return the writes that have lost a conflict, as the members have recorded them.
     """
-    (found, unanswered), sites = (
-        await node.conflicts.gather(question),
-        node.members.sites,
-    )
+    found, unanswered = await node.conflicts.gather(question)
+    sites = node.members.sites
     lost = [
         LostWrite(
             **fields_of(loss.key),

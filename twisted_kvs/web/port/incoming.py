@@ -58,11 +58,7 @@ class IncomingBody:
 
     def waited_s(self) -> float:
         """Return for how long the operation has waited for the client."""
-        return (
-            0.0
-            if self._awaited is None
-            else self._clock.seconds() - self._waiting_since
-        )
+        return self._clock.seconds() - self._waiting_since if self._awaited else 0.0
 
     def feed(self, data: bytes) -> None:
         if self.error is not None:

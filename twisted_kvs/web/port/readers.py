@@ -74,9 +74,7 @@ class SimpleReader:
             return None
         lines = data[start:end]
         # Most clients repeat the same headers in every request.
-        read = (
-            _read_headers_cached if len(lines) <= _CACHED_BYTES_MAX else _read_headers
-        )
+        read = _read_cached if len(lines) <= _CACHED_BYTES_MAX else _read_headers
         found = read(lines)
         if found is None:
             return None
@@ -113,7 +111,7 @@ def _read_headers(lines: bytes) -> tuple[Mapping[bytes, bytes], int] | None:
     return (headers, int(length)) if _LENGTH.fullmatch(length) else None
 
 
-_read_headers_cached = lru_cache(maxsize=1024)(_read_headers)
+_read_cached = lru_cache(maxsize=1024)(_read_headers)
 
 
 class _WebRequest(Request):
@@ -167,10 +165,8 @@ class WebReader(HTTPChannel):
         request = HttpRequest.of(method, target, read.requestHeaders, self.length)
         request.keep_alive = self.checkPersistence(read, version)
         request.is_http_10 = version != b"HTTP/1.1"
-        expected = request.headers.get(b"expect", b"").lower()
-        request.expects_continue = (
-            expected == b"100-continue" and not request.is_http_10
-        )
+        expect = request.headers.get(b"expect", b"").lower()
+        request.expects_continue = expect == b"100-continue" and not request.is_http_10
         self.events.append(request)
 
     def allContentReceived(self) -> None:
