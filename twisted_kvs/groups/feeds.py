@@ -2,6 +2,7 @@
 Merges the change feeds of all groups of a machine into one (G6).
 
 Each group sends its feed in batches (``GroupBatch``), which are interleaved whole.
+
 Invariants: a checkpoint has a part for each group, and says ``live`` only if all parts
 do.  If the feed of one group resets, all feeds do, and the reader sees one reset.  For
 each reader, at most one unread batch of each group is buffered.
@@ -184,10 +185,11 @@ class MergedFeed:
                     return None
             elif batch.reset:
                 await self._open({})
-            elif piece := self._encode_batch(group, batch):
+            elif piece := self._take_batch(group, batch):
                 return piece
 
-    def _encode_batch(self, group: int, batch: GroupBatch) -> bytes:
+    def _take_batch(self, group: int, batch: GroupBatch) -> bytes:
+        """Return the lines of a batch, and ask its group for the next batch."""
         batches, self._checkpoints[group] = self._batches, batch.end
         call = self._connections.call(group, NEXT, self._reader)
         call.addBoth(lambda result: batches.put((group, result)))
