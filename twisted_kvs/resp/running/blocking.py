@@ -65,7 +65,7 @@ class BlockingCommand:
         """The outcome that the primary has sent, its payload, and the id that
         ``Confirmations.begin`` has returned (R43)."""
         self._sleep: Deferred[None] | None = None
-        self._waiter_id = self._node.blocked.add(self)
+        self._wait_id = self._node.blocked.add(self)
 
     def serve(self, outcome: bytes, past: Payload) -> None:
         """Take the outcome that the primary has sent."""
@@ -93,7 +93,7 @@ class BlockingCommand:
             outcome = await self._wait()
         finally:
             client.interrupt, client.is_blocked = None, False
-            self._node.blocked.remove(self._waiter_id)
+            self._node.blocked.remove(self._wait_id)
             if self._served is not None:
                 self._node.steps.confirmations.end(self._served[2])
         if outcome is not None:
@@ -155,9 +155,8 @@ class BlockingCommand:
         client, node, last = self._client, self._node, needs is StepKind.WRITES
         waited_s = node.runtime.now() - self._began
         lease_s = _LEASE_TRIES * node.blocked.renew_s
-        wait = Wait(
-            self._waiter_id, waited_s, lease_s, again=client.is_blocked, last=last
-        )
+        again = client.is_blocked
+        wait = Wait(self._wait_id, waited_s, lease_s, again=again, last=last)
         token, planned = client.token(), self._planned
         if planned is None or planned.step.token != token:
             planned = self._planned = plan([self._call], {}, token)
