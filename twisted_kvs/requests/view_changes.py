@@ -10,8 +10,8 @@ from __future__ import annotations
 from dataclasses import KW_ONLY, dataclass
 from typing import NamedTuple
 
-from twisted.internet.defer import Deferred, ensureDeferred, gatherResults
 from twisted.internet.defer import TimeoutError as DeferredTimeoutError
+from twisted.internet.defer import ensureDeferred, gatherResults
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
@@ -220,7 +220,7 @@ class ViewRequests:
     async def _ask_all(
         self, peers: list[Name], request: PeerRequest, limit_s: float
     ) -> dict[Name, PeerAnswer | PeerError]:
-        async def one(peer: Name) -> PeerAnswer | PeerError:
+        async def ask(peer: Name) -> PeerAnswer | PeerError:
             try:
                 return await self.messenger.ask(
                     peer, request, connect_s=limit_s, total_s=limit_s
@@ -228,10 +228,7 @@ class ViewRequests:
             except PeerError as error:
                 return error
 
-        asked: list[Deferred[PeerAnswer | PeerError]] = [
-            ensureDeferred(one(peer)) for peer in peers
-        ]
-        answers = await gatherResults(asked)
+        answers = await gatherResults([ensureDeferred(ask(peer)) for peer in peers])
         return dict(zip(peers, answers, strict=True))
 
 

@@ -125,10 +125,7 @@ class KeyEvents:
                 self._size_bytes -= _size(self._commits.popleft()[1])
 
     def _changes(self, commit: Commit) -> list[KeyChange]:
-        durable, wall_us = (
-            self._replica.antichains.durable,
-            self._runtime.wall_us(),
-        )
+        durable, wall_us = self._replica.antichains.durable, self._runtime.wall_us()
         removed: defaultdict[str, list[Version]] = defaultdict(list)
         for version in commit.removed:
             removed[version.key].append(version)

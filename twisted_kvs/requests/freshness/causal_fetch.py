@@ -197,13 +197,10 @@ class _Fetch:
         this node were busy with a large delta."""
         self._asked_all = False
         """Whether all live replicas have been asked for the missing writes."""
-        self._timers = [
-            self._runtime.clock.callLater(self._limit_s, self._time_is_up),
-            self._runtime.clock.callLater(
-                min(self._runtime.settings.causal_read_spread_s, self._limit_s),
-                self._ask_all,
-            ),
-        ]
+        later = self._runtime.clock.callLater
+        spread_s = min(self._runtime.settings.causal_read_spread_s, self._limit_s)
+        self._timers = [later(self._limit_s, self._time_is_up)]
+        self._timers.append(later(spread_s, self._ask_all))
 
     async def run(self) -> None:
         """
@@ -241,8 +238,7 @@ class _Fetch:
         for timer in self._timers:
             if timer.active():
                 timer.cancel()
-        if not self._done.called:
-            self._done.callback(None)
+        self._finish()
 
     def _is_leaving(self, name: Name) -> bool:
         """

@@ -220,10 +220,7 @@ class Rounds:
     def _needed(self) -> VersionVector:
         """Return the writes that the next primary must have."""
         replica_set, mark = self.replica_set, self.runtime.settings.patterns_mark
-        writes, stored = (
-            self.replica.majority_writes,
-            self.committer.stored,
-        )
+        writes, stored = self.replica.majority_writes, self.committer.stored
         heard = [one for one in map(replica_set.of, self.members.peers) if one.wall_us]
         # A member with other patterns may send requests for any key.
         if writes is None or any(one.patterns_mark != mark for one in heard):

@@ -54,8 +54,7 @@ class HedgedRead(Generic[_T]):
         self._until = runtime.now() + within_s
         self._result: Deferred[_T | None] = Deferred()
         self._running = 0
-        self._refusals: list[Refused] = []
-        self._asked = 0
+        self._asked = self._overloaded = 0
         self._timer: IDelayedCall | None = None
 
     async def answer(self) -> _T | None:
@@ -73,8 +72,7 @@ class HedgedRead(Generic[_T]):
             # cancel one only by closing its connection, which is expensive with high
             # latency.
             self._stop_timer()
-        refused = [r for r in self._refusals if r.status == Overloaded.status]
-        if answer is None and 0 < len(refused) == self._asked:
+        if answer is None and 0 < self._overloaded == self._asked:
             raise Overloaded(ALL_OVERLOADED)
         return answer
 
@@ -106,7 +104,7 @@ class HedgedRead(Generic[_T]):
         else:
             self._asked += 1
             if isinstance(answer, Refused):
-                self._refusals.append(answer)
+                self._overloaded += answer.status == Overloaded.status
             elif not self._result.called:
                 self._result.callback(answer)
         self._running -= 1

@@ -88,8 +88,7 @@ class OutageTrends:
         return {name: now - at.steady_s for name, at in self.blocked_since.items()}
 
     def _store_sites(self) -> None:
-        replica, committer = self._replica, self._committer
-        members = self._members
+        members, replica, committer = self._members, self._replica, self._committer
         sites = {n: site for n in members.view.order if (site := members.site_of(n))}
         if sites != replica.sites and not committer.full:
             replica.set_sites(sites)
