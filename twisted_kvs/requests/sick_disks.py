@@ -1,12 +1,12 @@
 """
-Redis reads that go around a disk which stalls or fails, and still keep their order.
+Answers Redis reads at other replicas while a disk stalls or fails, in the right order.
 
-While the primary's disk stalls, its peers may already have the writes of its commit.  A
-read that must see these is answered by such a peer.  From then on so are all others,
-until the commit ends: the primary's store would show an older state.
+While the primary's disk stalls, its peers may already have the writes of its commit.
+Such a peer answers a read that must see those writes.  From then on peers answer all
+reads until the commit ends, because the primary's store would show an older state.
 
-While no replica can store the writes of the others, none can fetch an acknowledged
-write that it lacks.  So a read asks all of them, and takes the newest answer.
+If the disks of all replicas fail, no replica can fetch an acknowledged write that it
+lacks.  A read then asks all replicas, and takes the newest answer.
 
 Rules: R8, eager push; R30, one order for Redis clients.
 """
@@ -64,7 +64,7 @@ class SickDisks:
     early_answers: EarlyAnswers
 
     def after_shown(self, request: KeyRequest) -> KeyRequest:
-        """Let a read see the writes that peers have shown in this node's place."""
+        """Add to a read's payload the writes that peers have shown for this node."""
         if not (shown := self.speculative.shown_by_peers()):
             return request
         vector, lamport = request.payload
@@ -72,8 +72,8 @@ class SickDisks:
 
     async def read_during_commit(self, request: KeyRequest) -> Result | None:
         """
-        Wait for this node's commit if a read must see its writes.  Return the answer of
-        a peer that has them if the commit is slow, else None.
+        Wait for this node's commit if a read must see its writes.  If the commit is
+        slow, return the answer of a peer that has the writes; otherwise return None.
 
         :raises Overloaded: if the request's time is up.
         """
@@ -110,14 +110,14 @@ class SickDisks:
         here: Callable[[KeyRequest], Awaitable[Result]],
     ) -> Result:
         """
-        Repeat a read at all near replicas, and return the result that has seen the
-        writes of all the others.  If there is none, the writes of a single key are
-        concurrent, and the ``first`` result stands.
+        Repeat a read at all near replicas, and return the result that covers the writes
+        of all other results.  If no result does and the read has a single key, the
+        writes are concurrent, and ``first`` is returned.
 
         :param here: runs the read at this node.
-        :raises NotServing: if there is none for several keys.
+        :raises NotServing: if the read has several keys, and no result covers the rest.
         """
-        # The session may name writes of other keys, which no one replica has.
+        # Drop the payload: it may name writes of other keys, which no one replica has.
         request = replace(request, payload=EMPTY_PAYLOAD)
         sites, peers = self.members.sites, self.replica_set.serving_peers()
         asked = [self._ask(request, [n]) for n in peers if not sites.is_distant(n)]
@@ -144,7 +144,7 @@ class SickDisks:
 
 
 def _unordered(request: KeyRequest) -> KeyRequest:
-    # With a bound on staleness, each answer would count as stale for a distant site.
+    # Drop the staleness bound, too: a distant site would make each answer stale.
     return request.with_options(ordered=False, max_staleness_s=None)
 
 

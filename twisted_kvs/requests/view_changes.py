@@ -73,9 +73,11 @@ class ViewRequests:
         If the view already is as wanted, the answer is the same as after a change.
 
         :param kind: "add", "remove", or "last" to move it to the end of the order.
-        :raises BadRequest: if that cannot be done with this node; nothing is changed.
-        :raises NotServing: if this node has not joined yet: it would found a cluster.
-            For a move also while a member is silent or has another view.
+        :raises BadRequest: if the change is impossible for this member; nothing is
+            changed.
+        :raises NotServing: if this node has not joined yet: the change would found a
+            new cluster.  A move is also refused while a member is silent or has another
+            view.
         """
         members = self.members
         members.check_joined()
@@ -90,7 +92,8 @@ class ViewRequests:
             probed.add(name)
         answers = await self._probe(sorted(probed), deadline)
         told = {n for n, a in answers.items() if isinstance(a, HelloAnswer)}
-        # The time of a probe may not suffice for a new connection to a far member.
+        # A far member does not count as dead: the time of a probe may not suffice for a
+        # new connection to it.
         dead = sorted(n for n in probed - told if not members.sites.is_far(n))
         self._found_dead(dead)
         change = None
@@ -148,12 +151,12 @@ class ViewRequests:
         """Apply a view change that another node has made; roles change at once."""
         members = self.members
         if peer in members.view.members:
-            # Before the change, which may remove the dead members.
+            # Record the dead members first, because the change may remove them.
             self._found_dead(tell.dead)
         change = self.view_changes.adopt(View(tell.view), tell.replica_count)
         self.standing.view_changed(change)
         if peer not in members.view.members and not members.removed:
-            return  # Its view was refused, so it says nothing about our members.
+            return  # The peer's view was refused, so ignore whom it believes dead.
         self._found_dead(tell.dead)
         self.standing.settle()
 
@@ -183,7 +186,7 @@ class ViewRequests:
     async def _until_durable(self, change: ViewChange | None, deadline: float) -> None:
         commit = self.replica.last_commit if change is None else change.commit
         try:
-            # Leaves time to send the change to the members.
+            # Leave time to send the change to the members.
             await self.committer.durable(commit).addTimeout(
                 self._limit_s(deadline, share=2 / 3), self.runtime.clock
             )
@@ -195,8 +198,8 @@ class ViewRequests:
 
     def _limit_s(self, deadline: float, *, share: float = 1.0) -> float:
         """
-        Return the seconds that one phase of a view change may take: a share of the time
-        left.
+        Return the seconds that one phase of a view change may take: at most this
+        fraction of the time left.
         """
         left = deadline - self.runtime.now()
         probe_s = self.runtime.settings.probe_s + self.members.longest_delay_s() / 2
@@ -234,8 +237,8 @@ class ViewRequests:
 
 def _views(answers: dict[Name, PeerAnswer | PeerError], sent: View) -> dict[Name, View]:
     """
-    Return the views of the peers that have answered a probe; an answer without one
-    means ``sent``.
+    Return the views of the peers that have answered a probe; an answer without a view
+    means that the peer's view equals ``sent``.
     """
     return {
         peer: sent if answer.vectors is None else View(answer.vectors.view)

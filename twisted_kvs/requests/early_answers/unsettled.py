@@ -2,9 +2,9 @@
 The clients' side of early answers (R55).
 
 The writes that an early answer shows may be lost, so they enter no causal payload.  The
-clients' node keeps them as *unsettled*, and names them in each request.  A replica that
-lacks them refuses it, and the node closes its Redis connections.  To *settle* them is
-to wait until they are as safe as any acknowledged write.
+clients' node keeps them as *unsettled writes*, and names them in each request.  A
+replica that lacks them refuses the request, and the node closes its Redis connections.
+The writes are settled when they are as safe as any acknowledged write.
 
 Rule: R55, early answers.
 """
@@ -106,7 +106,7 @@ class UnsettledWrites:
         return Payload(join(payload.vector, seen), payload.lamport)
 
     def beat(self) -> None:
-        """Settle while the clients are idle, so that they learn of a loss, too."""
+        """Settle the writes of idle clients, so that they learn of a loss, too."""
         before, self._at_last_beat = self._at_last_beat, self.vector
         if self.vector and self.vector == before and self._checking.called:
             self._checking = ensureDeferred(self._try_settle())
@@ -119,7 +119,7 @@ class UnsettledWrites:
 
     def settle_within(self, limit_s: float) -> Deferred[bool]:
         """Settle the writes seen so far; return whether that has worked in time."""
-        # A Deferred of its own: a cancelled request would count against the primary.
+        # Shield the request from the timeout, which would count against the primary.
         settled: Deferred[bool] = Deferred()
         ensureDeferred(self._try_settle()).chainDeferred(settled)
         return settled.addTimeout(limit_s, self.runtime.clock, lambda *_: False)

@@ -6,8 +6,9 @@ The feed (R26) shows only the current state of a key.  So while there are reader
 replica also remembers what its last commits have changed.  Expiries are not writes:
 they come from the store's index of expiry times.
 
-Invariant: the position of a reader is its checkpoint and its ``ExpiryCursor``.  Each
-dot and each time is passed once, so no event is sent twice, whichever replica is asked.
+Invariant: a reader's checkpoint and its ``ExpiryCursor`` say what it has received.
+Each dot and each time is passed once, so no event is sent twice, whichever replica is
+asked.
 
 Rules: R26, feed; R31, renewals; R32, join; R36, pub/sub and keyspace notifications.
 """
@@ -97,7 +98,7 @@ def _is_same_write(one: Version, other: Version) -> bool:
 
 
 class KeyEvents:
-    """Records the changes of recent commits, and turns pages into events."""
+    """Records the changes of recent commits, and turns feed pages into events."""
 
     def __init__(
         self, runtime: Runtime, replica: Replica, storage: SqliteStorage
@@ -156,7 +157,7 @@ class KeyEvents:
     ) -> tuple[list[KeyEvent], ExpiryCursor]:
         """
         Return the keyspace events for a page of the change feed, and the reader's next
-        position among the expiries.
+        expiry cursor.
 
         :param page: must have been read in this reactor turn.
         :param done: the vector of the changes that the reader had received before the
@@ -199,7 +200,7 @@ class KeyEvents:
         self, place: ExpiryCursor, wall_us: int
     ) -> tuple[list[str], ExpiryCursor]:
         """
-        Return the next keys whose values have expired, and the reader's position after
+        Return the next keys whose values have expired, and the reader's cursor after
         them.
         """
         if place.is_complete:
@@ -240,7 +241,8 @@ class KeyEvents:
 
     def _due(self, place: ExpiryCursor) -> list[tuple[Expiry, str]]:
         below, found = Expiry(place.below_us, Cursor(place.below_dot)), []
-        # Mostly nothing is due, and the index may be full of earlier times.
+        # Read one entry first: mostly nothing has expired, and the index may be full of
+        # earlier times.
         for most in (1, EXAMINED_MAX):
             found = self._storage.expiring(below, versions_max=most)
             found = [one for one in found if one[0].expires > place.done_us]

@@ -1,6 +1,6 @@
 """
-Causal consistency: before a node answers, it fetches the *missing* writes: those that
-the client's payload names and the node lacks (R14).
+Causal consistency: before a node answers, it fetches the missing writes that the
+client's payload names (R14).
 
 This node pulls them from the nodes that made them, and after ``causal_read_spread_s``
 from all other live replicas in parallel.  Requests share pulls.  If the payload
@@ -8,7 +8,7 @@ abbreviates retired actors by a marker that this node does not know, the node fi
 gossips with those peers, because pulls bring no retired actors (R20).
 
 If no node has a write, this node remembers that for ``lost_dots_s``, so that a lost
-write delays one read and not all (hole H12).
+write delays only the first read (hole H12).
 
 Rules: R3, write; R14, read; R20, retired actors; R39, sites.
 """
@@ -116,7 +116,7 @@ class CausalFetch:
         Ask a peer for the missing writes.
 
         :returns: fires with True if asking this peer again is useless for now, and with
-            False if it or this node was only busy.
+            False if the peer or this node was only busy.
         """
         if has_marker(missing):
             return ensureDeferred(self._learn_markers(peer))
@@ -130,8 +130,8 @@ class CausalFetch:
 
     def obtainable(self, missing: VersionVector) -> VersionVector:
         """
-        Return the missing writes that are worth waiting for: without those that no node
-        could send a moment ago.
+        Return the missing writes that are worth waiting for: leave out the writes that
+        no node could send a moment ago.
 
         Later dots of the same actor are left out, too: the version vector can cover
         them only after the lost one.  A dot that has arrived since is no longer lost.
@@ -188,8 +188,8 @@ class _Fetch:
         self._done: Deferred[None] = Deferred()
         self._asked: set[Name] = set()
         self._distant: list[Name] = []
-        """The distant nodes that made missing writes.  Near replicas are asked before
-        them: one of those has probably shown the writes to the client (R39)."""
+        """The distant nodes that made missing writes.  They are asked last, because a
+        near replica has probably shown the writes to the client (R39)."""
         self._waiting = 0
         """How many pulls and pauses before a retry are under way."""
         self._busy: set[Name] = set()
@@ -204,7 +204,7 @@ class _Fetch:
 
     async def run(self) -> None:
         """
-        Pull the missing writes and wait for them; returns at once if none can be had.
+        Pull the missing writes and wait for them; return at once if no node has them.
         """
         missing = self._owner.obtainable(self._missing())
         if not missing:

@@ -19,7 +19,11 @@ class SessionPast:
         version vectors."""
 
     def advance(self) -> bool:
-        """Count this node's whole store as seen; False if it lacks a seen write."""
+        """
+        Count this node's whole store as seen by the clients.  Return False, and change
+        nothing, if the store lacks a write that they have seen or that a stored write
+        depends on.
+        """
         durable = self._replica.durable
         if durable is not self._covering:
             # A causally closed version vector covers all that this turn shows.

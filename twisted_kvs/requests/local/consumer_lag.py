@@ -26,7 +26,8 @@ from twisted_kvs.replication.primary import PrimaryOrder
 STREAMS_MAX = 10_000
 """Limit for the streams that a node keeps track of."""
 WORK_US = 20_000
-"""A scrape counts no further group after this much work; the next one goes on there."""
+"""A scrape counts no further consumer group after this much work; the next scrape
+continues there."""
 
 
 class Backlog(NamedTuple):
@@ -39,7 +40,7 @@ class Backlog(NamedTuple):
 
 
 class ConsumerLag:
-    """Keeps track of the streams with consumer groups, and counts them in turns."""
+    """Keeps track of the streams with consumer groups, and counts them round-robin."""
 
     def __init__(
         self, keyspace: Callable[[], Keyspace], primary_order: PrimaryOrder
@@ -49,7 +50,7 @@ class ConsumerLag:
         self._streams: OrderedDict[str, dict[bytes, Backlog]] = OrderedDict()
         """The last counts, in the order in which they are renewed."""
         self._next = b""
-        """The group of the first stream whose turn it is."""
+        """The consumer group of the first stream at which counting continues."""
 
     def note(self, version: Version) -> None:
         """Keep track of a key if this version of it has consumer groups."""
@@ -59,7 +60,7 @@ class ConsumerLag:
             self._streams[version.key] = {}
 
     def count(self) -> list[Backlog]:
-        """Renew some counts, and return all."""
+        """Update as many counts as there is time for, and return all counts."""
         if not (self._streams and self._primary_order.is_primary):
             return []
         keyspace = self._keyspace()
@@ -75,7 +76,7 @@ class ConsumerLag:
         return [one for counts in self._streams.values() for one in counts.values()]
 
     def _renew(self, keyspace: Keyspace, key: str) -> bool:
-        """Count the groups of a stream; return whether there was time for all."""
+        """Count a stream's consumer groups; return whether there was time for all."""
         counts, groups = self._streams[key], {}
         if keyspace.kind(key) is STREAM:
             found = ConsumerGroup.all_of(keyspace.sequence(key, STREAM))

@@ -1,6 +1,7 @@
 """
-What steps need where several primaries run them: which keys leave their site, which
-counters return ids (R48), and the records of reads of lists (R49).
+The rules for steps in a cluster with several primaries: which keys are served by the
+cluster's primary instead of the site's, and which counters return ids (R48).  Also
+keeps the records of list reads (R49).
 
 Rules: R28, lost writes; R48, ordered keys and ids; R49, late elements;
 R53, majority keys.
@@ -40,10 +41,11 @@ class SiteRules:
         self.majority_keys = compiled(settings.majority_keys)
         leaving = settings.ordered_keys if has_site else ()
         self.ordered_keys = compiled(leaving + settings.majority_keys)
-        """The keys whose commands leave this node's site, and the majority keys."""
+        """The keys whose commands go to the cluster's primary, majority keys
+        included."""
 
     def is_ordered(self, plan: StepPlan) -> bool:
-        """Return whether a step names a key that leaves this node's site."""
+        """Return whether a step names a key that only the cluster's primary serves."""
         return _names_any(plan, self.ordered_keys)
 
     def needs_majority(self, plan: StepPlan) -> bool:

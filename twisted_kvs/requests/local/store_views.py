@@ -30,7 +30,7 @@ def node_parts(
     has_shortcuts: bool,
     linked_keys: LinkedKeys,
 ) -> NodeParts:
-    """Return the parts that reads and writes have in common."""
+    """Return the parts of a node that both reading and writing steps use."""
     return NodeParts(
         rng=runtime.rng,
         wall_us=runtime.wall_us,
@@ -78,8 +78,8 @@ def applied_state(replica: Replica) -> StateReader:
 
 def unchanged_state(replica: Replica) -> StateReader:
     """
-    Return the durable state, as far as it equals the applied one in this turn.  It
-    raises ``RunLater`` at any other key.
+    Return the durable state, as far as it equals the applied state in this turn.  The
+    reader raises ``RunLater`` for a key with uncommitted writes, and for any search.
     """
     antichains = replica.antichains
     changed = set(map(head_of, antichains.pending_keys()))

@@ -35,8 +35,9 @@ from twisted_kvs.storage.committer import Committer
 from .voter import LEASE_S, Voter
 
 RECENT_S = 0.1
-"""A write may begin at most this long after a successful round.  In a new partition it
-would stay unacknowledged, and appear when the partition heals."""
+"""A write may begin at most this long after a successful round.  A later write might
+fall into a new partition.  It would stay unacknowledged, and appear when the partition
+heals."""
 LACKS_WRITES = (
     "the primary lacks writes that an earlier one may have acknowledged; start that "
     "node, or remove it if it is lost for good"
@@ -46,16 +47,16 @@ NO_VOTES = "too few members have confirmed the primary"
 
 @dataclass(eq=False, slots=True)
 class Decision:
-    """A request from before it runs until a majority has confirmed it."""
+    """Tracks a request from before it runs until a majority has confirmed it."""
 
     base: VersionVector
-    """It sees at least these writes."""
+    """The request sees at least these writes."""
     writes: bool
 
 
 @dataclass(eq=False, slots=True)
 class _Poll:
-    """The questions of one round that have the same form."""
+    """One phase of a round: the same request for votes, sent to several members."""
 
     asked: AskVote
     granted: set[Name]
@@ -85,7 +86,7 @@ class Rounds:
         self.open: dict[Decision, None] = {}
         """The decisions that can still be confirmed, the oldest first."""
         self.failure: str | None = None
-        """Why the last round has failed; None if it has not."""
+        """Why the last round has failed; None if it has succeeded."""
         self._waiting: list[Deferred[bool]] = []
         self._runs = False
         self._term, self._began, self._ended = -1, 0.0, 0.0
@@ -138,7 +139,7 @@ class Rounds:
 
     @contextmanager
     def deciding(self, *, writes: bool) -> Iterator[Decision]:
-        """Keep a decision open; rounds then fail if another primary was ahead of it."""
+        """Track a request; rounds fail if it has missed writes of another primary."""
         decision = Decision(self.replica.durable.vv, writes)
         self.open[decision] = None
         try:
@@ -173,7 +174,7 @@ class Rounds:
         self._runs = False
 
     async def _round(self) -> str | None:
-        """Ask the members for their votes; return why there is no majority, if so."""
+        """Ask the members for their votes; return None, or why the round has failed."""
         order, durable = self.primary_order, self.replica.durable
         reached, began = self.reached(), self.runtime.now()
         term = order.term if order.is_primary else None
@@ -203,12 +204,12 @@ class Rounds:
 
     async def _witnesses(self, names: list[Name]) -> list[Name]:
         """
-        Choose the members whose answers arrive.  Another would record writes that it
-        cannot fetch, and then vote for no other primary.
+        Return the members whose answers reach this node.  Any other member would record
+        writes that it cannot fetch, and then vote for no other primary.
         """
         peer, replicas = self.members.peer, self.members.replicas()
         if any(peer(name).failed_since is not None for name in names):
-            # This node may be the one that receives nothing.
+            # Probe the proxies first: this node may be the one that receives nothing.
             hello = Hello(self.messenger.header())
             others = [name for name in names if name not in replicas]
             await DeferredList(
@@ -222,7 +223,8 @@ class Rounds:
         replica_set, mark = self.replica_set, self.runtime.settings.patterns_mark
         writes, stored = self.replica.majority_writes, self.committer.stored
         heard = [one for one in map(replica_set.of, self.members.peers) if one.wall_us]
-        # A member with other patterns may send requests for any key.
+        # Require all writes if a member has other patterns: it may send requests for
+        # any key.
         if writes is None or any(one.patterns_mark != mark for one in heard):
             return stored.vv
         return writes.visible(stored)
@@ -238,7 +240,7 @@ class Rounds:
             self._behind.clear()
 
     async def _keep_asking(self, name: Name) -> None:
-        """Ask one question at a time, or fast rounds would swamp a far member."""
+        """Send a member one poll at a time, or fast rounds would swamp a far member."""
         asked = None
         try:
             while (poll := self._latest[name]) is not asked and not poll.ended.called:

@@ -55,7 +55,8 @@ class BlockedPopServer:
         self._sending: dict[Ticket, float] = {}
         """Since when each outcome waits for the disk or is on its way."""
         self._serving: set[bool] = set()
-        """Which requests for blocked commands run: one with votes, one without."""
+        """The requests for blocked commands that are running: True for the one with the
+        votes of a majority, False for the one without."""
         self._first: list[Name] = []
 
     def serves_beyond(self, site: str) -> bool:
@@ -150,7 +151,7 @@ class BlockedPopServer:
         self._serve_soon()
 
     def wake(self, key: str | None) -> None:
-        """Serve the blocked commands of a key that were not ready; None: all keys."""
+        """Retry the blocked commands that wait for a key; None stands for all keys."""
         self.room.written(None if key is None else [key])
         self._serve_soon()
 
@@ -189,8 +190,8 @@ class BlockedPopServer:
 
     def beat(self) -> None:
         """
-        Drop the commands of dead or restarted nodes, and resend this node's own to a
-        new primary; call it in each gossip round.
+        Drop the commands of dead or restarted nodes, and resend this node's own
+        commands to a new primary; call it in each gossip round.
         """
         alive = self._members.alive() if self.room and self._led() is not None else ()
         self.room.expire(lambda one: one.node not in alive or self._has_restarted(one))

@@ -1,6 +1,6 @@
 """
 The client's node confirms the pops whose replies it has sent, by removing their
-receipts.  The primary undoes the others (R43).
+receipts.  The primary undoes all other pops (R43).
 
 Rules: R43, pops; R55, early answers.
 """
@@ -28,22 +28,23 @@ from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.replica.replica import Replica
 
 CONFIRM_S = 0.1
-"""Confirmations are collected for so long, so that many pops share one commit."""
+"""How long confirmations are collected, so that many pops share one commit."""
 FINISH_S = 1.0
-"""A node that stops repeats a refused confirmation for so long.  One try may take
-longer, as behind a slow disk."""
+"""How long a stopping node retries a refused confirmation.  A single try may take
+longer, as with a slow disk."""
 ORPHANS_MAX = 100_000
 """Limit for the receipts that wait for the return of a primary."""
 _IN_TRANSIT_S = 0.5
 """Allows for clocks that run at different rates, when ages of two nodes are
 compared."""
 Settle: TypeAlias = Callable[[bool], None]
-"""Ends the hold of a pop; call it once, with whether its reply was sent."""
+"""Confirms a pop, or lets the primary undo it.  Call it once: with True if the reply
+was sent."""
 
 
 @define(eq=False, repr=False, slots=False)
 class Confirmations:
-    """Confirms pops, and tells the primary which others it may still confirm."""
+    """Confirms pops, and tells the primary which pops may still be confirmed."""
 
     _log = Logger()
 
@@ -53,7 +54,7 @@ class Confirmations:
 
     def __attrs_post_init__(self) -> None:
         self._open: dict[int, float] = {}
-        """When each request began that may pop, and has not been answered."""
+        """The start times of the unanswered requests that may pop."""
         self._numbers = count()
         self._sending: dict[int, list[str]] = {}
         self._answered: dict[str, None] = {}
@@ -105,7 +106,8 @@ class Confirmations:
     def keep_orphans(self) -> None:
         """
         Remember the open receipts, because early answers were lost (R55).  The next
-        primary may lack them, so they are confirmed again when they arrive.
+        primary may lack them, so they are confirmed again when the primary asks about
+        them.
         """
         for key in chain(self._answered, *self._sending.values()):
             self._orphans.put(key, True)
@@ -156,7 +158,7 @@ class Confirmations:
         self.stop()
         until = self._runtime.now() + FINISH_S
         while self._answered and self._runtime.now() < until:
-            # A Deferred of its own: a cancelled request would be sent elsewhere.
+            # Shield the request from cancellation, or it would be sent elsewhere.
             flushed: Deferred[None] = Deferred()
             ensureDeferred(self._remove_answered()).chainDeferred(flushed)
             await flushed

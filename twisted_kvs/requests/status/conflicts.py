@@ -1,9 +1,9 @@
 """
-Keeps a node's list of the writes that have lost to concurrent ones, in memory.
+Keeps a node's list of conflicts in memory: writes that have lost to concurrent ones.
 
-A key is *contested* when it gets a version from a peer and then has several.  Such keys
-are examined in the background, in slices.  The list of the cluster is the merge of all
-members' lists, so it is the same at every node.
+A key may have a conflict if it gets a version from a peer and then has several
+siblings.  Such keys are examined in the background, in slices.  The list of the cluster
+is the merge of all members' lists, so it is the same at every node.
 
 Rules: R5, winner; R7, a pull is one atomic delta; R35, databases and other keys;
 R47, pages.
@@ -54,22 +54,22 @@ from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 
 STEPS_MAX, SCANNED_MAX = 100, 200
-"""Limits for the steps of a slice, and for the versions that one step scans.  Any other
-step examines one key or page."""
+"""Limits for the units of work in a slice, and for the versions that one unit of a scan
+reads.  Any other unit examines one key or page."""
 QUEUED_MAX = 2000
-"""With more waiting keys, a commit examines the excess at once, in three steps each:
-they hold values."""
+"""Limit for the queued keys, whose values stay in memory.  A commit examines any excess
+at once, with three units of work for each key."""
 ASK_S = 0.6
 """How long a member may take to answer; clients give up on a node after a second."""
 LOG_AFTER_S, LOG_EVERY_S = 5.0, 60.0
-"""How long losses are collected for a log line, and the least time between two."""
+"""How long conflicts are collected for a log line, and the least time between lines."""
 
 _Steps = Iterator[Iterable[Loss]]
 
 
 @define(eq=False, repr=False, slots=False)
 class Conflicts:
-    """Finds, lists and logs the losses of this node, and asks peers for theirs."""
+    """Finds, lists and logs the conflicts at this node, and asks peers for theirs."""
 
     _log = Logger()
 
@@ -82,7 +82,8 @@ class Conflicts:
 
     def __attrs_post_init__(self) -> None:
         self._queue = deque[_Steps]()
-        """The last one runs first, so that no values wait for a long scan."""
+        """The pending work.  The last entry runs first, so that no values wait in
+        memory for a long scan."""
         self._slices, self._is_stopped = LoopingCall(self._work), False
         self._slices.clock = self._runtime.clock
         self._kept, self._added, self._added_bytes = Losses([]), list[Loss](), 0
@@ -90,10 +91,11 @@ class Conflicts:
         self._origins: dict[bytes, str] = {}
 
     def committed(self, commit: Commit) -> None:
-        """Queue the keys that a durable commit has contested."""
+        """Queue the keys that a durable commit has left with several siblings."""
         queue = self._queue
         if queue and not commit.lone:
-            # These siblings are gone before a scan reaches them.
+            # Examine the removed siblings now: they are gone before a scan reaches
+            # them.
             for key, removed in groupby(commit.removed, lambda one: one.key):
                 queue.append(self._examine(key, tuple(removed)))
         if had := commit.validate and commit.validate.covered:
@@ -106,7 +108,7 @@ class Conflicts:
             self._slices.start(WAIT_S, now=False)
 
     def beat(self) -> None:
-        """Log the new losses if that is due."""
+        """Log the new conflicts if it is time."""
         if self._runtime.now() < self._log_at or self._queue:
             return
         kept, self._log_at = self._trim(), math.inf
@@ -128,18 +130,18 @@ class Conflicts:
             self._slices.stop()
 
     def answer(self, asked: AskLosses) -> Losses:
-        """Return the losses that this node has found."""
+        """Return the conflicts that this node has found."""
         kept, prefixes = self._trim(), ranges_of(asked.prefix)
         found = [one for one in kept.losses if one.key.startswith(prefixes)]
         if asked.keys:
             found = [one for one in found if one.key in asked.keys]
         elif "" in prefixes:
-            # That stands only for the keys of database 0 (R35).
+            # The empty prefix stands only for the keys of database 0 (R35).
             found = [v for v in found if v.key[0] in prefixes or not is_marked(v.key)]
         return newest([Losses(found[: asked.limit + 1], kept.dropped_ts)], asked.limit)
 
     async def gather(self, asked: AskLosses) -> tuple[Losses, list[Name]]:
-        """Return the losses of all members, and the members that did not answer."""
+        """Return the conflicts of all members, and the members that did not answer."""
         members, answers = self._members, {self._members.me: self.answer(asked)}
         may_ask = self._protocol.version >= LOSSES_PROTOCOL
         peers = sorted(members.peers & members.alive()) if may_ask else []
@@ -215,7 +217,7 @@ class Conflicts:
         if not is_paged(won.value):
             yield lost_items(key, State.of(won.value), partial(self._origin, siblings))
         elif len({frozenset(content_of(one).items) for one in values if one}) > 1:
-            # The sides have different trees, so no page is contested.
+            # The sides have different trees, so no page has several siblings.
             yield from self._walk(key, "")
 
     def _walk(self, key: str, under: str) -> _Steps:

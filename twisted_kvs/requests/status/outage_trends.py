@@ -1,6 +1,6 @@
 """
-What an operator must see coming in a long outage: since when members block compaction
-(R12), when the disk will be full, and since when this node has no primary.
+Tracks the trends that an operator must watch in a long outage: since when members block
+compaction (R12), when the disk will be full, and since when this node has no primary.
 
 Nothing here changes how the node replicates or answers.
 
@@ -34,7 +34,8 @@ SAMPLES_MAX = 61
 SAMPLES_MIN = 6
 """In its first five minutes a store grows by its write-ahead log, which is no trend."""
 AT_CAP = 0.95
-"""From this share of the cap on, the data is at its cap; eviction leaves headroom."""
+"""From this fraction of the cap on, the data is at its cap; eviction leaves
+headroom."""
 
 
 class _Sample(NamedTuple):
@@ -124,7 +125,7 @@ class OutageTrends:
 
     def metrics(self) -> Iterator[Metric]:
         blocked, peers = self.blocked_s(), sorted(self._members.peers)
-        # The second one is its first name, which dashboards may still use.
+        # The second name is the metric's former name, which dashboards may still use.
         for name in "kvs_compaction_blocked_seconds", "kvs_compaction_held_up_seconds":
             yield gauge(
                 name,
@@ -153,7 +154,7 @@ class OutageTrends:
         replica_set, blocked = self._replica_set, self._compactor.blocked_by()
         replica, committer = self._replica, self._committer
         # The compactor names no member in its first seconds.  So a member that blocked
-        # before the start still does, until it reports the writes of that time.
+        # before the start counts as blocking until it reports the writes of that time.
         self._blocked_at_start = {
             name
             for name in self._blocked_at_start & self._members.peers

@@ -26,13 +26,13 @@ from twisted_kvs.replication.replica_set import ReplicaSet
 
 _MARKERS = re.compile("|".join([one.marker for one in LIBRARIES])).fullmatch
 _KEYS_MAX, _KEY_LENGTH_MAX = 20, 200
-"""Only so many keys of a step are looked at, and no longer ones."""
+"""Limits for how many keys of a step are examined, and for their length."""
 _WARNINGS_MAX = 20
-"""Clients choose the prefixes of keys, so there may be any number of them."""
+"""Limit for the warnings: clients choose the key prefixes, so there may be many."""
 
 
 class PatternAdvice:
-    """Looks at the keys that this node's clients write, and at its peers' patterns."""
+    """Examines the keys that this node's clients write, and its peers' patterns."""
 
     _log = Logger()
 
@@ -64,7 +64,8 @@ class PatternAdvice:
             members.sites.of(peer) is not None and not members.sites.is_local(peer)
             for peer in members.peers
         )
-        # A balancer leads clients to one node, and the operator may ask another.
+        # Repeat the warnings of peers: a balancer leads clients to one node, and the
+        # operator may ask another.
         for peer in sorted(members.peers):
             for key in self._peer(peer).keys_at_risk[:_WARNINGS_MAX]:
                 if found := _MARKERS(key, is_marked(key)):
@@ -110,7 +111,7 @@ class PatternAdvice:
         )
 
     def _warn(self, found: re.Match[str]) -> bool:
-        """Log the patterns that a library lacks; False if there is nothing new."""
+        """Log the patterns that a library lacks; return False if nothing is new."""
         library, prefix = _library(found)
         settings, key, mark = self._settings, found[0], found.string[: found.start()]
         counter = mark + key.rpartition(":")[0] + ":id"

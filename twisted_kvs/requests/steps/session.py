@@ -1,8 +1,8 @@
 """
 The session that all Redis clients of a node share, since they send no causal payload.
 
-They see what any of them has seen or written, also when another node answers.  Clients
-that keep a pool of connections need that.
+Each client sees what any of them has seen or written, even if another node answers.
+Clients that keep a pool of connections need that.
 
 A step is a command or transaction that a replica runs atomically.  The commands of one
 turn of the reactor share a request if they write, or go to another node (R59).
@@ -104,7 +104,9 @@ class RedisSession(SessionPast):
         """Takes the lone SETs for a healthy primary."""
 
     def settle_within(self, limit_s: float) -> Deferred[bool]:
-        """Wait until all that the clients have seen is durable; False if time is up."""
+        """
+        Wait until all writes that clients have seen are durable; False on timeout.
+        """
         return self._unsettled.settle_within(limit_s)
 
     async def export(self) -> Payload:
@@ -117,7 +119,7 @@ class RedisSession(SessionPast):
         """Join another node's session; return whether its writes have arrived."""
         payload, members = self._replica.durable.expand(packed), self._door.members
         if members.sites.own or not members.is_replica:
-            # Before the payload is shared, or the node's other clients would wait, too.
+            # Wait before joining the payload, or the node's other clients would wait.
             arrived = await self._requests.barrier(payload)
             self.learn(payload)
             return arrived is not None
@@ -142,7 +144,7 @@ class RedisSession(SessionPast):
         self.written = join(self.written, vector)
 
     def _lost(self) -> None:
-        self.written = EMPTY  # Its clients are gone.
+        self.written = EMPTY  # The clients that wrote are disconnected.
 
     def send(
         self, batch: StepBatch, routing: Routing, has_left: Callable[[], bool]
@@ -153,13 +155,13 @@ class RedisSession(SessionPast):
         It is no coroutine, because that would add a tenth to the cost of a step.
 
         :param has_left: returns whether the client may have given up.
-        :returns: the outcome of each one that has run; see ``run_steps``.
+        :returns: the outcome of each step that has run; see ``run_steps``.
         """
         writes = routing.needs is not _READS
         if writes and has_left():
             return fail(ClientLeft())
         is_local_read = not (writes or self._requests.travel(routing))
-        # A message costs more than the wait for others, if there are any.
+        # Share a message if other requests are running: waiting for them costs less.
         shares = self._door.in_flight.count and self._requests.travel(routing)
         if (
             routing.alone
@@ -181,12 +183,12 @@ class RedisSession(SessionPast):
             return None
         if self._door.may_set(self):
             return self.sets
-        # The primary counts a TTL from when it runs the step.
+        # A SET with a TTL needs a step, so that the primary starts the TTL.
         is_direct = not write.expires and self._direct_reads.primary()
         return self._forwarded_sets if is_direct else None
 
     def set(self, sets: SharedRequests[None, Write], part: Part[Write]) -> None:
-        """Execute one client's single SET, with those of others if there are many."""
+        """Execute one client's single SET, in a shared request if many are active."""
         shares = sets is self._forwarded_sets and self._door.in_flight.count
         if (shares or not sets.skips(None)) and sets.share(None, part):
             return
@@ -336,7 +338,7 @@ class RedisSession(SessionPast):
         return [OK] * count
 
     async def page(self, selection: Selection, routing: Routing) -> Listed:
-        """Return a page of keys, with all that the clients have seen (R24)."""
+        """Return a page of a listing that includes all writes seen by clients (R24)."""
         options = RequestOptions(
             selection=selection,
             ordered=routing.ordered and self._requests.travel(routing),

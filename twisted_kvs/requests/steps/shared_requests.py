@@ -2,11 +2,11 @@
 Lets the commands of different Redis clients share a request (R59).
 
 A request costs about twice as much as a small write in it.  So what the clients send in
-one turn of the reactor is collected, and becomes one request.  They do not wait for
-each other, so any order is right.
+one turn of the reactor is collected, and becomes one request.  The clients do not wait
+for each other, so any order is right.
 
 Invariant: the error or the departure of one client fails no command of another, unless
-a replica has left their request unanswered.  Then it may have run, as a whole.
+a replica has left their request unanswered.  Then the whole request may have run.
 
 Rule: R59, shared requests.
 """
@@ -30,9 +30,9 @@ from twisted_kvs.requests.write.coalescer import LONG_WAIT_S
 from .sending import SHARED_BYTES_MAX
 
 FEW_PARTS, UNSHARED_MAX = 2, 16
-"""A request with at most the first number of parts shows that few clients are active.
-The second number says how many parts may then be sent at once, unshared.  The next one
-waits for the end of its turn again, to find out whether more clients have come."""
+"""A request with at most ``FEW_PARTS`` parts shows that few clients are active.  Then
+the next ``UNSHARED_MAX`` parts are sent at once, each alone.  The part after them waits
+for the end of its turn again, to find out whether more clients have come."""
 _OF_ONE_CLIENT = CapReached, ClientLeft, SentAgain, ValueDamaged
 _Route = TypeVar("_Route", bound=Hashable)
 _Item = TypeVar("_Item")
@@ -44,7 +44,7 @@ Done: TypeAlias = Callable[[list[Reply] | Failure], object]
 
 
 class Part(Struct, Generic[_Item]):
-    """One client's share of a request."""
+    """One client's part of a shared request."""
 
     items: Sequence[_Item]
     """Its steps, or the writes of its SETs."""
@@ -128,7 +128,7 @@ class SharedRequests(Generic[_Route, _Item]):
             self._leave(route, request.parts)
 
     def _regroup(self, route: _Route, parts: list[Part[_Item]], size: int) -> None:
-        """Send parts again, so many at a time; fail those that must not write."""
+        """Send parts again, ``size`` at a time; fail those whose client has left."""
         for at in range(0, len(parts), size):
             staying = []
             for part in parts[at : at + size]:
@@ -149,8 +149,8 @@ class SharedRequests(Generic[_Route, _Item]):
                 start, end = end, end + len(part.items)
                 if own := outcomes[start:end]:
                     served.append((part.done, own))
-            # Resend the rest in requests that fit into a turn, so that all are queued
-            # at the primary before the next commands of the served clients.
+            # Resend the remaining parts in requests that fit into a turn, so that all
+            # are queued at the primary before the next commands of the served clients.
             self._regroup(route, parts[len(served) :], len(served))
             for done, own in served:
                 done(own)
