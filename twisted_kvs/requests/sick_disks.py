@@ -63,7 +63,7 @@ class SickDisks:
     forwarder: Forwarder
     early_answers: EarlyAnswers
 
-    def after_shown(self, request: KeyRequest) -> KeyRequest:
+    def with_shown_writes(self, request: KeyRequest) -> KeyRequest:
         """Add to a read's payload the writes that peers have shown for this node."""
         if not (shown := self.speculative.shown_by_peers()):
             return request
@@ -78,13 +78,13 @@ class SickDisks:
         :raises Overloaded: if the request's time is up.
         """
         replica_set, replica = self.replica_set, self.replica
-        own = restrict(request.payload.vector, [replica.actor])
+        minted = restrict(request.payload.vector, [replica.actor])
         is_slow = bool(shown := self.speculative.shown_by_peers())
-        needed = join(own, meet(shown, replica.applied_vv))
-        while replica.is_committing(own) and not leq(needed, replica.durable.vv):
+        needed = join(minted, meet(shown, replica.applied_vv))
+        while replica.is_committing(minted) and not leq(needed, replica.durable.vv):
             if is_slow and not request.options.majority:
                 peers = self.forwarder.targets()
-                holders = [name for name in peers if leq(own, replica_set.of(name).vv)]
+                holders = [n for n in peers if leq(minted, replica_set.of(n).vv)]
                 if (found := await self._ask(request, holders)) and found.fresh:
                     self.speculative.note_shown(found.payload.vector)
                     return found
@@ -95,7 +95,7 @@ class SickDisks:
             is_slow = True
         return None
 
-    def lacks_sound_primary(self, site: str) -> bool:
+    def no_replica_can_store(self, site: str) -> bool:
         """Whether no replica in the failover order can store the writes of peers."""
         order = self.primary_order.of(site)
         if (first := order.first) is None:
@@ -107,30 +107,30 @@ class SickDisks:
         self,
         request: KeyRequest,
         first: Result,
-        here: Callable[[KeyRequest], Awaitable[Result]],
+        read_here: Callable[[KeyRequest], Awaitable[Result]],
     ) -> Result:
         """
         Repeat a read at all near replicas, and return the result that covers the writes
         of all other results.  If no result does and the read has a single key, the
         writes are concurrent, and ``first`` is returned.
 
-        :param here: runs the read at this node.
+        :param read_here: runs the read at this node.
         :raises NotServing: if the read has several keys, and no result covers the rest.
         """
         # Drop the payload: it may name writes of other keys, which no one replica has.
         request = replace(request, payload=EMPTY_PAYLOAD)
         sites, peers = self.members.sites, self.replica_set.serving_peers()
         asked = [self._ask(request, [n]) for n in peers if not sites.is_distant(n)]
-        results = [await one for one in [*map(ensureDeferred, asked)]]
+        results = [await answer for answer in [*map(ensureDeferred, asked)]]
         if results and self.replica.holds_all:
             with suppress(NotServing, ValueDamaged):
-                results.append(await here(_unordered(request)))
-        found = [one for one in results if isinstance(one, Replied | Listed)]
-        found = [one for one in found if one.fresh]
-        for one in (first, *found):
-            if one.fresh and all(leq(_seen(other), _seen(one)) for other in found):
-                return one
-        if not found or len(request.keys) == 1:
+                results.append(await read_here(_unordered(request)))
+        answers = [answer for answer in results if isinstance(answer, Replied | Listed)]
+        answers = [answer for answer in answers if answer.fresh]
+        for answer in (first, *answers):
+            if answer.fresh and all(leq(_seen(one), _seen(answer)) for one in answers):
+                return answer
+        if not answers or len(request.keys) == 1:
             return first
         if len(request.options.steps) > 1:
             # Steps that only share a request need no common replica.

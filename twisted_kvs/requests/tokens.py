@@ -19,20 +19,20 @@ class ClientTokens:
     def __init__(self, replica: Replica, payloads: PayloadCodec) -> None:
         self._replica = replica
         self._payloads = payloads
-        self._last = EMPTY_PAYLOAD, ""
+        self._last_encoded = EMPTY_PAYLOAD, ""
         """The last causal payload that was encoded, and its token: the writes of one
         reactor turn are answered with the same payload."""
 
     def encode(self, payload: Payload) -> str:
-        if payload is self._last[0]:
-            return self._last[1]
+        if payload is self._last_encoded[0]:
+            return self._last_encoded[1]
         replica, packed = self._replica, payload
         if replica.shared_generation != NOTHING:
             vector, lamport = payload
             vector = replica.durable.retired.pack(vector, replica.shared_generation)
             packed = Payload(vector, lamport)
         token = self._payloads.encode(packed)
-        self._last = payload, token
+        self._last_encoded = payload, token
         return token
 
     def checkpoint(self, checkpoint: Checkpoint) -> str:
@@ -53,5 +53,5 @@ class ClientTokens:
         :raises BadCheckpoint: if the token is no checkpoint, or not one for all keys
             with this prefix.
         """
-        found = self._payloads.decode_checkpoint(token, prefix=prefix)
-        return found.convert(self._replica.durable.retired.unpack)
+        checkpoint = self._payloads.decode_checkpoint(token, prefix=prefix)
+        return checkpoint.convert(self._replica.durable.retired.unpack)

@@ -91,11 +91,11 @@ class ViewRequests:
         if adding and name != members.me:
             probed.add(name)
         answers = await self._probe(sorted(probed), deadline)
-        told = {n for n, a in answers.items() if isinstance(a, HelloAnswer)}
+        answered = {n for n, a in answers.items() if isinstance(a, HelloAnswer)}
         # A far member does not count as dead: the time of a probe may not suffice for a
         # new connection to it.
-        dead = sorted(n for n in probed - told if not members.sites.is_far(n))
-        self._found_dead(dead)
+        dead = sorted(n for n in probed - answered if not members.sites.is_far(n))
+        self._mark_dead(dead)
         change = None
         if kind == "add" and name not in members.view.members:
             change = self.view_changes.add(name, self._view_of(name, answers))
@@ -105,11 +105,11 @@ class ViewRequests:
             change = self.view_changes.put_last(name, _views(answers, sent))
         self.standing.view_changed(change)
         self.standing.settle()
-        await self._until_durable(change, deadline)
-        await self._tell(sorted(told), dead, deadline)
+        await self._wait_durable(change, deadline)
+        await self._send_view(sorted(answered), dead, deadline)
         # Read again: another node may have changed the view meanwhile.
         view = members.view
-        alive = (told | {members.me}) & (view.members or {members.me})
+        alive = (answered | {members.me}) & (view.members or {members.me})
         return ViewResult(view.numbers.get(name, 0), len(alive))
 
     async def admit(self, name: Name) -> None:
@@ -128,8 +128,8 @@ class ViewRequests:
         self._check_admissible(name)
         change = self.view_changes.add(name, self._view_of(name, answers))
         self.standing.view_changed(change)
-        await self._until_durable(change, deadline)
-        await self._tell(sorted(members.peers & members.alive()), [], deadline)
+        await self._wait_durable(change, deadline)
+        await self._send_view(sorted(members.peers & members.alive()), [], deadline)
 
     def _check_admissible(self, name: Name) -> None:
         members = self.members
@@ -147,20 +147,20 @@ class ViewRequests:
                 "view may be out of date"
             )
 
-    def told(self, peer: Name, tell: AnnounceView) -> None:
+    def apply_announced(self, peer: Name, message: AnnounceView) -> None:
         """Apply a view change that another node has made; roles change at once."""
         members = self.members
         if peer in members.view.members:
             # Record the dead members first, because the change may remove them.
-            self._found_dead(tell.dead)
-        change = self.view_changes.adopt(View(tell.view), tell.replica_count)
+            self._mark_dead(message.dead)
+        change = self.view_changes.adopt(View(message.view), message.replica_count)
         self.standing.view_changed(change)
         if peer not in members.view.members and not members.removed:
             return  # The peer's view was refused, so ignore whom it believes dead.
-        self._found_dead(tell.dead)
+        self._mark_dead(message.dead)
         self.standing.settle()
 
-    def _found_dead(self, names: list[Name]) -> None:
+    def _mark_dead(self, names: list[Name]) -> None:
         for name in names:
             if name != self.members.me:
                 self.members.liveness.found_dead(name, self.runtime.now())
@@ -183,12 +183,12 @@ class ViewRequests:
             return self.members.view
         return View(answer.vectors.view)
 
-    async def _until_durable(self, change: ViewChange | None, deadline: float) -> None:
+    async def _wait_durable(self, change: ViewChange | None, deadline: float) -> None:
         commit = self.replica.last_commit if change is None else change.commit
         try:
             # Leave time to send the change to the members.
             await self.committer.durable(commit).addTimeout(
-                self._limit_s(deadline, share=2 / 3), self.runtime.clock
+                self._limit_s(deadline, fraction=2 / 3), self.runtime.clock
             )
         except DeferredTimeoutError:
             raise Overloaded(
@@ -196,14 +196,14 @@ class ViewRequests:
                 "repeat the request"
             ) from None
 
-    def _limit_s(self, deadline: float, *, share: float = 1.0) -> float:
+    def _limit_s(self, deadline: float, *, fraction: float = 1.0) -> float:
         """
         Return the seconds that one phase of a view change may take: at most this
         fraction of the time left.
         """
         left = deadline - self.runtime.now()
         probe_s = self.runtime.settings.probe_s + self.members.longest_delay_s() / 2
-        return max(0.0, min(probe_s, left * share))
+        return max(0.0, min(probe_s, left * fraction))
 
     async def _probe(
         self, peers: list[Name], deadline: float
@@ -211,14 +211,16 @@ class ViewRequests:
         hello = Hello(self.messenger.header())
         return await self._ask_all(peers, hello, self._limit_s(deadline))
 
-    async def _tell(self, peers: list[Name], dead: list[Name], deadline: float) -> None:
-        tell = AnnounceView(
+    async def _send_view(
+        self, peers: list[Name], dead: list[Name], deadline: float
+    ) -> None:
+        announcement = AnnounceView(
             header=self.messenger.header(),
             view=dict(self.members.view.entries),
             replica_count=self.replica.membership.replica_count,
             dead=dead,
         )
-        await self._ask_all(peers, tell, self._limit_s(deadline))
+        await self._ask_all(peers, announcement, self._limit_s(deadline))
 
     async def _ask_all(
         self, peers: list[Name], request: PeerRequest, limit_s: float

@@ -26,7 +26,7 @@ from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.values import Binary, pack
 from twisted_kvs.requests.feed.waiters import PAUSE_MAX_S, FeedWaiters
 from twisted_kvs.requests.in_flight import InFlight
-from twisted_kvs.requests.local.listing_throttle import SHARE, ListingThrottle
+from twisted_kvs.requests.local.listing_throttle import TIME_RATIO, ListingThrottle
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.api import Answer
 
@@ -272,16 +272,16 @@ class PaceTests(SynchronousTestCase):
         throttle = make_pace(clock, busy)
         for _ in range(2):
             began = clock.seconds()
-            turn = Deferred.fromCoroutine(throttle.turn())
+            turn = Deferred.fromCoroutine(throttle.wait())
             while not turn.called:
                 clock.advance(0.001)
-            throttle.took(0.01)
+            throttle.charge(0.01)
         return clock.seconds() - began
 
     def test_pages_get_a_tenth_of_a_busy_loop(self) -> None:
         """A busy event loop delays the next page, but an idle one does not."""
         self.assertLess(self.wait(0.1), 0.002)
-        self.assertAlmostEqual(self.wait(0.9), 0.01 / SHARE)
+        self.assertAlmostEqual(self.wait(0.9), 0.01 / TIME_RATIO)
 
 
 class LiveTests(ClusterCase):
@@ -296,9 +296,9 @@ class LiveTests(ClusterCase):
 
         def read_page(_: object) -> None:
             clock.advance(0.01)
-            live.turn().addCallback(read_page)
+            live.wait_to_read().addCallback(read_page)
 
-        live.turn().addCallback(read_page)
+        live.wait_to_read().addCallback(read_page)
         for _ in range(100):
             clock.advance(0.001)
         waiting = live.wait("k", None, 10)

@@ -210,7 +210,7 @@ class ListTests(_Heals):
             return lost_versions(*arguments)
 
         self.patch(conflicts, "lost_versions", counted)
-        self.patch(conflicts, "STEPS_MAX", 10)
+        self.patch(conflicts, "UNITS_MAX", 10)
         pairs = " ".join(f"k{n} secret{{0}}" for n in range(400))
         with capturedLogs() as events:
             self.diverge("", f"MSET {pairs.format(1)}", f"MSET {pairs.format(2)}")
@@ -225,18 +225,18 @@ class ListTests(_Heals):
     def test_written_before_it_is_examined(self) -> None:
         """A write that replaces the siblings at once does not hide the loss."""
         self.start(2, k=2, delta_part_versions_max=1)
-        self.patch(conflicts, "STEPS_MAX", 0)
+        self.patch(conflicts, "UNITS_MAX", 0)
         self.diverge("SET a 0", "SET k 1; SET b 1", "SET k 2; SET c 2")
         self.cluster.advance(5)
         self.do(0, "SET k 3")
-        self.patch(conflicts, "STEPS_MAX", 10)
+        self.patch(conflicts, "UNITS_MAX", 10)
         self.cluster.advance(1)
         self.assertEqual([one.key for one in self.listed().losses], ["k"])
 
     def test_full_queue(self) -> None:
         """A commit examines the keys for which the queue has no room."""
         self.start(2, k=2)
-        self.patch(conflicts, "STEPS_MAX", 0)
+        self.patch(conflicts, "UNITS_MAX", 0)
         self.patch(conflicts, "QUEUED_MAX", 0)
         self.diverge("", "MSET a 1 b 1", "MSET a 2 b 2")
         self.cluster.advance(5)

@@ -48,7 +48,7 @@ class UnsettledWrites:
         self._is_wanted = bool(self.runtime.settings.redis_commit_ms)
         self._at_last_beat, self._checking = self.vector, succeed(True)
 
-    def option(self) -> WireVector | None:
+    def for_request(self) -> WireVector | None:
         """
         Return the unsettled writes to name in a request to the primary of this site;
         None if this node wants no early answers.
@@ -100,7 +100,7 @@ class UnsettledWrites:
         for learn in self.on_settled:
             learn(seen)
 
-    async def into(self, payload: Payload, seen: VersionVector) -> Payload:
+    async def settle_into(self, payload: Payload, seen: VersionVector) -> Payload:
         """Settle writes, and return a payload that covers them."""
         await self.settle(seen)
         return Payload(join(payload.vector, seen), payload.lamport)

@@ -38,7 +38,7 @@ EXPIRY_S = 0.1
 """How often a reader of keyspace events asks which values have expired."""
 GRACE_US = 250_000
 """The delay of an ``expired`` event: a new TTL of another node may be on its way."""
-UNREAD_S = 15.0
+READER_TIMEOUT_S = 15.0
 """A replica stops recording changes if no reader has asked for this long."""
 CHANGES_BYTES_MAX, CHANGE_BYTES = 8 * 2**20, 250
 """The memory limit for the changes recorded for keyspace events, and about what one
@@ -66,21 +66,21 @@ def describe(dot: Dot, before: Antichain, after: Antichain, wall_us: int) -> Key
     assert new is not None, "a write leaves a version"
     if old and old.expires == new.expires and _is_same_write(old, new):
         return KeyChange(dot, new.key)
-    had = visible(before, wall_us=wall_us)
-    lapsed = old.expires if old and not had and not old.is_over(0) else 0
+    old_value = visible(before, wall_us=wall_us)
+    lapsed = old.expires if old and not old_value and not old.is_over(0) else 0
     if new.is_over(0):
-        if had and is_eviction(had, new, wall_us):
+        if old_value and is_eviction(old_value, new, wall_us):
             return KeyChange(dot, new.key, ("evicted",))
         # Without a value before, one may have come and gone within the commit.
         is_second = old is not None and any(one.dot == old.dot for one in after)
-        is_told = had or not (new.is_seal or lapsed or is_second)
-        return KeyChange(dot, new.key, ("del",) if is_told else (), lapsed)
-    names: list[EventName] = [] if had else ["new"]
-    if not (had and _is_same_write(had, new)):
+        is_deleted = old_value or not (new.is_seal or lapsed or is_second)
+        return KeyChange(dot, new.key, ("del",) if is_deleted else (), lapsed)
+    names: list[EventName] = [] if old_value else ["new"]
+    if not (old_value and _is_same_write(old_value, new)):
         names.append("set")
     elif not new.expires:
         names.append("persist")
-    if new.expires and not (had and had.expires == new.expires):
+    if new.expires and not (old_value and old_value.expires == new.expires):
         names.append("expire")
     return KeyChange(dot, new.key, tuple(names), lapsed, new.expires)
 
@@ -133,7 +133,7 @@ class KeyEvents:
         sealed = [seal for bulk in commit.bulk_seals for seal in bulk.seals()]
         unstored: dict[str, Antichain] = {seal.key: (seal,) for seal in sealed}
         written = *commit.insert, *sealed
-        came, changes, keys = {one.dot for one in written}, [], set()
+        new_dots, changes, keys = {one.dot for one in written}, [], set()
         for version in written:
             key = version.key
             if is_internal(key):
@@ -142,7 +142,7 @@ class KeyEvents:
                 changes.append(KeyChange(version.dot, key))
                 continue
             keys.add(key)
-            before = (*[one for one in after if one.dot not in came], *removed[key])
+            before = (*[one for one in after if one.dot not in new_dots], *removed[key])
             change = describe(version.dot, before, after, wall_us)
             if not version.is_seal and version.ts < change.lapsed:
                 in_time = describe(version.dot, before, after, version.ts)
@@ -153,7 +153,7 @@ class KeyEvents:
         return changes
 
     def read(
-        self, page: FeedPage, done: VersionVector, place: ExpiryCursor
+        self, page: FeedPage, done: VersionVector, cursor: ExpiryCursor
     ) -> tuple[list[KeyEvent], ExpiryCursor]:
         """
         Return the keyspace events for a page of the change feed, and the reader's next
@@ -163,25 +163,25 @@ class KeyEvents:
         :param done: the vector of the changes that the reader had received before the
             page.
         """
-        self._wanted_until = self._runtime.now() + UNREAD_S
+        self._wanted_until = self._runtime.now() + READER_TIMEOUT_S
         wall_us = self._runtime.wall_us()
-        if not place.upto_us:
-            place = ExpiryCursor(wall_us, wall_us)
+        if not cursor.upto_us:
+            cursor = ExpiryCursor(wall_us, wall_us)
         events = []
         for one in self._changes_of(page, done):
-            is_told = one.late and not place.is_ahead(one.late.lapsed)
-            change = one.late if one.late and is_told else one
-            if place.is_ahead(change.lapsed):
+            was_sent = one.late and not cursor.is_ahead(one.late.lapsed)
+            change = one.late if one.late and was_sent else one
+            if cursor.is_ahead(change.lapsed):
                 events.append(KeyEvent(change.key, "expired"))
             events += [KeyEvent(change.key, name) for name in change.names]
-            if change.expires and not place.is_ahead(change.expires):
+            if change.expires and not cursor.is_ahead(change.expires):
                 events.append(KeyEvent(change.key, "expired"))
         if page.live:
             # Only now has the reader received all writes that the expiry index
             # reflects.
-            expired, place = self._expired(place, wall_us)
+            expired, cursor = self._expired(cursor, wall_us)
             events += [KeyEvent(key, "expired") for key in expired]
-        return events, place
+        return events, cursor
 
     def _changes_of(self, page: FeedPage, done: VersionVector) -> list[KeyChange]:
         def is_new(dot: Dot) -> bool:
@@ -193,24 +193,24 @@ class KeyEvents:
                 break
             remembered += [one for one in reversed(changes) if is_new(one.dot)]
         known = {change.dot for change in remembered}
-        others = _guess(page, lambda dot: is_new(dot) and dot not in known)
+        others = _infer(page, lambda dot: is_new(dot) and dot not in known)
         return [*reversed(remembered), *others]
 
     def _expired(
-        self, place: ExpiryCursor, wall_us: int
+        self, cursor: ExpiryCursor, wall_us: int
     ) -> tuple[list[str], ExpiryCursor]:
         """
         Return the next keys whose values have expired, and the reader's cursor after
         them.
         """
-        if place.is_complete:
-            upto_us = max(place.upto_us, self._settled_us(place, wall_us - GRACE_US))
-            place = ExpiryCursor(place.upto_us, upto_us, upto_us + 1, START)
-        found = self._due(place)
+        if cursor.is_complete:
+            upto_us = max(cursor.upto_us, self._final_us(cursor, wall_us - GRACE_US))
+            cursor = ExpiryCursor(cursor.upto_us, upto_us, upto_us + 1, START)
+        found = self._read_expiries(cursor)
         if len(found) < EXAMINED_MAX:
-            after = ExpiryCursor(place.upto_us, place.upto_us)
+            after = ExpiryCursor(cursor.upto_us, cursor.upto_us)
         else:
-            after = ExpiryCursor(place.done_us, place.upto_us, *found[-1][0])
+            after = ExpiryCursor(cursor.done_us, cursor.upto_us, *found[-1][0])
         antichains = self._replica.antichains
         expired: dict[str, None] = {}
         for position, key in reversed(found):
@@ -221,11 +221,11 @@ class KeyEvents:
         for key in antichains.pending_keys():
             shown = visible(antichains.durable(key))
             ends = shown.expires if shown else 0
-            if place.is_ahead(ends) and not after.is_ahead(ends):
+            if cursor.is_ahead(ends) and not after.is_ahead(ends):
                 expired[key] = None
         return list(expired), after
 
-    def _settled_us(self, place: ExpiryCursor, upto_us: int) -> int:
+    def _final_us(self, cursor: ExpiryCursor, upto_us: int) -> int:
         """
         Return a time up to which ``expired`` events may be sent: no pending commit
         changes a TTL that ends by then.
@@ -233,25 +233,25 @@ class KeyEvents:
         antichains = self._replica.antichains
         for key in antichains.pending_keys():
             shown = visible(antichains.durable(key))
-            if shown and place.upto_us < shown.expires <= upto_us:
+            if shown and cursor.upto_us < shown.expires <= upto_us:
                 applied = visible(antichains.applied(key))
                 if applied is None or applied.expires != shown.expires:
                     upto_us = shown.expires - 1
         return upto_us
 
-    def _due(self, place: ExpiryCursor) -> list[tuple[Expiry, str]]:
-        below, found = Expiry(place.below_us, Cursor(place.below_dot)), []
+    def _read_expiries(self, cursor: ExpiryCursor) -> list[tuple[Expiry, str]]:
+        below, found = Expiry(cursor.below_us, Cursor(cursor.below_dot)), []
         # Read one entry first: mostly nothing has expired, and the index may be full of
         # earlier times.
         for most in (1, EXAMINED_MAX):
             found = self._storage.expiring(below, versions_max=most)
-            found = [one for one in found if one[0].expires > place.done_us]
+            found = [one for one in found if one[0].expires > cursor.done_us]
             if not found:
                 break
         return found
 
 
-def _guess(page: FeedPage, is_unknown: Callable[[Dot], bool]) -> list[KeyChange]:
+def _infer(page: FeedPage, is_unknown: Callable[[Dot], bool]) -> list[KeyChange]:
     """
     Infer keyspace events from the current state of keys, for writes whose changes were
     not recorded, such as those of a multi-part delta.

@@ -41,7 +41,7 @@ from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.committer import Committer
 
 LOST_ACTORS_MAX = 4096
-LOOK_S = 0.005
+POLL_S = 0.005
 """How often a request that waits for the writes of a distant node checks whether their
 push has arrived, which usually takes less time than a pull."""
 
@@ -73,17 +73,17 @@ class CausalFetch:
         ``key`` must see, or time is up.
         """
         settings = self.runtime.settings
-        left = deadline - settings.answer_reserve_s - self.runtime.now()
+        left_s = deadline - settings.answer_reserve_s - self.runtime.now()
         delay_s = self.members.longest_delay_s()
-        limit = min(settings.causal_read_s + delay_s, left)
+        max_s = min(settings.causal_read_s + delay_s, left_s)
         # A pull may have to follow one that is under way.
-        suffices = limit >= settings.causal_read_spread_s + 2 * delay_s
+        suffices = max_s >= settings.causal_read_spread_s + 2 * delay_s
 
         def missing() -> VersionVector:
             return self.replica.lacks(key, self._expanded(vector))
 
-        if limit > 0:
-            await self._wait(_Fetch(self, missing, limit, timeout_means_lost=suffices))
+        if max_s > 0:
+            await self._wait(_Fetch(self, missing, max_s, timeout_means_lost=suffices))
 
     async def for_write(self, key: str, vector: VersionVector, deadline: float) -> None:
         """
@@ -91,15 +91,15 @@ class CausalFetch:
         a PUT creates ``key`` or replaces its value (R3).
         """
         settings, replica = self.runtime.settings, self.replica
-        left = deadline - settings.answer_reserve_s - self.runtime.now()
+        left_s = deadline - settings.answer_reserve_s - self.runtime.now()
 
         def missing() -> VersionVector:
             full = self._expanded(vector)
             return replica.lacks(key, full) if replica.applied_lacks(key, full) else {}
 
-        if left > 0:
-            limit = min(settings.put_wait_s + self.members.longest_delay_s(), left)
-            await self._wait(_Fetch(self, missing, limit, timeout_means_lost=False))
+        if left_s > 0:
+            max_s = min(settings.put_wait_s + self.members.longest_delay_s(), left_s)
+            await self._wait(_Fetch(self, missing, max_s, timeout_means_lost=False))
 
     async def _wait(self, fetch: _Fetch) -> None:
         self.fetches += 1
@@ -190,12 +190,12 @@ class _Fetch:
         self._distant: list[Name] = []
         """The distant nodes that made missing writes.  They are asked last, because a
         near replica has probably shown the writes to the client (R39)."""
-        self._waiting = 0
+        self._pending_count = 0
         """How many pulls and pauses before a retry are under way."""
         self._busy: set[Name] = set()
         """Peers that may still have the missing writes: the pull failed because they or
         this node were busy with a large delta."""
-        self._asked_all = False
+        self._has_asked_all = False
         """Whether all live replicas have been asked for the missing writes."""
         later = self._runtime.clock.callLater
         spread_s = min(self._runtime.settings.causal_read_spread_s, self._limit_s)
@@ -225,14 +225,14 @@ class _Fetch:
             self._await_push()
         for name in sorted(origins & alive):
             self._ask(name)
-        if not (self._waiting or self._replica.is_committing(missing)):
+        if not (self._pending_count or self._replica.is_committing(missing)):
             self._ask_all()
         await self._done
 
     def _await_push(self) -> None:
         self._check()
         if not self._done.called:
-            self._timers.append(self._runtime.clock.callLater(LOOK_S, self._await_push))
+            self._timers.append(self._runtime.clock.callLater(POLL_S, self._await_push))
 
     def stop(self) -> None:
         for timer in self._timers:
@@ -254,24 +254,24 @@ class _Fetch:
         self._asked.add(name)
         if self._members.skipped(name):
             return
-        self._waiting += 1
+        self._pending_count += 1
         self._owner.ask(name, self._missing()).addCallback(self._answered, name)
 
     def _ask_all(self) -> None:
-        if self._done.called or self._asked_all:
+        if self._done.called or self._has_asked_all:
             return
-        self._asked_all = True
+        self._has_asked_all = True
         for name in (*self._distant, *self._members.replicas()):
             self._ask(name)
-        if not self._waiting:
+        if not self._pending_count:
             self._give_up()
 
-    def _answered(self, settled: bool, name: Name) -> None:
-        self._waiting -= 1
+    def _answered(self, is_final: bool, name: Name) -> None:
+        self._pending_count -= 1
         self._check()
         if self._done.called:
             return
-        if settled:
+        if is_final:
             self._busy.discard(name)
         else:
             self._busy.add(name)
@@ -282,19 +282,19 @@ class _Fetch:
     def _retry_later(self, name: Name) -> None:
 
         def ask() -> None:
-            self._waiting -= 1
+            self._pending_count -= 1
             self._asked.discard(name)
             self._ask(name)
             self._continue()
 
-        self._waiting += 1
+        self._pending_count += 1
         wait_s = self._runtime.settings.busy_wait_s
         self._timers.append(self._runtime.clock.callLater(wait_s, ask))
 
     def _continue(self) -> None:
-        if self._done.called or self._waiting:
+        if self._done.called or self._pending_count:
             return
-        if self._asked_all:
+        if self._has_asked_all:
             self._give_up()
         else:
             self._ask_all()

@@ -49,10 +49,10 @@ class ConsumerLag:
         self._keyspace, self._primary_order = keyspace, primary_order
         self._streams: OrderedDict[str, dict[bytes, Backlog]] = OrderedDict()
         """The last counts, in the order in which they are renewed."""
-        self._next = b""
+        self._next_group = b""
         """The consumer group of the first stream at which counting continues."""
 
-    def note(self, version: Version) -> None:
+    def track(self, version: Version) -> None:
         """Keep track of a key if this version of it has consumer groups."""
         if version.key not in self._streams and count_groups(version.value):
             if len(self._streams) >= STREAMS_MAX:
@@ -66,16 +66,16 @@ class ConsumerLag:
         keyspace = self._keyspace()
         for key in list(self._streams):
             with suppress(KVSError):
-                if not self._renew(keyspace, key):
+                if not self._recount(keyspace, key):
                     break
-            self._next = b""
+            self._next_group = b""
             if counts := self._streams.pop(key):
                 self._streams[key] = counts
             if keyspace.meter.us > WORK_US:
                 break
         return [one for counts in self._streams.values() for one in counts.values()]
 
-    def _renew(self, keyspace: Keyspace, key: str) -> bool:
+    def _recount(self, keyspace: Keyspace, key: str) -> bool:
         """Count a stream's consumer groups; return whether there was time for all."""
         counts, groups = self._streams[key], {}
         if keyspace.kind(key) is STREAM:
@@ -83,10 +83,10 @@ class ConsumerLag:
             groups = {group.cursor.name: group for group in found}
         for name in counts.keys() - groups.keys():
             del counts[name]
-        due = [name for name in groups if name >= self._next]
-        for name in due:
-            if name != due[0] and keyspace.meter.us > WORK_US:
-                self._next = name
+        remaining = [name for name in groups if name >= self._next_group]
+        for name in remaining:
+            if name != remaining[0] and keyspace.meter.us > WORK_US:
+                self._next_group = name
                 return False
             group = groups[name]
             counts[name] = Backlog(

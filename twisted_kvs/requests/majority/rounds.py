@@ -88,13 +88,13 @@ class Rounds:
         self.failure: str | None = None
         """Why the last round has failed; None if it has succeeded."""
         self._waiting: list[Deferred[bool]] = []
-        self._runs = False
+        self._is_running = False
         self._term, self._began, self._ended = -1, 0.0, 0.0
         """The term, start and end of the last round that gave this primary a
         majority."""
-        self._latest: dict[Name, _Poll] = {}
+        self._polls: dict[Name, _Poll] = {}
         """The newest poll for each member that is being asked."""
-        self._behind: set[Name] = set()
+        self._skipped: set[Name] = set()
         """The replicas whose last vote was missing; no round waits for them."""
 
     @property
@@ -153,8 +153,8 @@ class Rounds:
         if until is not None:
             left_s = max(until - self.runtime.now(), 0)
             granted.addTimeout(left_s, self.runtime.clock, lambda *_: False)
-        if not self._runs:
-            self._runs = True
+        if not self._is_running:
+            self._is_running = True
             ensureDeferred(self._run())
         return granted
 
@@ -171,7 +171,7 @@ class Rounds:
             for granted in waiting:
                 if not granted.called:
                     granted.callback(self.failure is None)
-        self._runs = False
+        self._is_running = False
 
     async def _round(self) -> str | None:
         """Ask the members for their votes; return None, or why the round has failed."""
@@ -187,7 +187,7 @@ class Rounds:
             vector=durable.clock,
         )
         replicas = [name for name in reached if name in self.members.replicas()]
-        polls = [_Poll(asked, granted := set[Name](), set(replicas) - self._behind)]
+        polls = [_Poll(asked, granted := set[Name](), set(replicas) - self._skipped)]
         await self._poll(polls[0], replicas)
         if not self.is_majority(granted):
             others = await self._witnesses([n for n in reached if n not in granted])
@@ -232,21 +232,21 @@ class Rounds:
     async def _poll(self, poll: _Poll, names: list[Name]) -> None:
         if poll.awaited:
             for name in names:
-                is_asked, self._latest[name] = name in self._latest, poll
+                is_asked, self._polls[name] = name in self._polls, poll
                 if not is_asked:
                     ensureDeferred(self._keep_asking(name))
             await poll.ended
         else:
-            self._behind.clear()
+            self._skipped.clear()
 
     async def _keep_asking(self, name: Name) -> None:
         """Send a member one poll at a time, or fast rounds would swamp a far member."""
         asked = None
         try:
-            while (poll := self._latest[name]) is not asked and not poll.ended.called:
+            while (poll := self._polls[name]) is not asked and not poll.ended.called:
                 await self._ask(name, asked := poll)
         finally:
-            del self._latest[name]
+            del self._polls[name]
 
     async def _ask(self, name: Name, poll: _Poll) -> None:
         vote: object = None
@@ -259,7 +259,7 @@ class Rounds:
             poll.lacks_writes = True
             self.lost_writes.wanted(vote.vector)
         if not poll.asked.witness:
-            (self._behind.discard if is_granted else self._behind.add)(name)
+            (self._skipped.discard if is_granted else self._skipped.add)(name)
         poll.awaited.discard(name)
         is_decided = not poll.awaited or self.is_majority(poll.granted)
         if is_decided and not poll.ended.called:

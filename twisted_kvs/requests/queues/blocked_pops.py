@@ -52,12 +52,12 @@ class BlockedPopServer:
     def __attrs_post_init__(self) -> None:
         self.room = WaitingRoom(self._runtime.now, self._ask_majority)
         self.clients = BlockedClients(self._runtime, self._unsettled)
-        self._sending: dict[Ticket, float] = {}
+        self._sending_since: dict[Ticket, float] = {}
         """Since when each outcome waits for the disk or is on its way."""
         self._serving: set[bool] = set()
         """The requests for blocked commands that are running: True for the one with the
         votes of a majority, False for the one without."""
-        self._first: list[Name] = []
+        self._primaries: list[Name] = []
 
     def serves_beyond(self, site: str) -> bool:
         """Return whether a request has just unblocked a client outside of a site."""
@@ -73,7 +73,7 @@ class BlockedPopServer:
         :returns: the callback for the request's result, which sends or revokes them.
         """
         served, self.room.served = dict(self.room.served), []
-        self._sending.update(dict.fromkeys(served, self._runtime.now()))
+        self._sending_since.update(dict.fromkeys(served, self._runtime.now()))
 
         ended: Deferred[Result | None] = Deferred()
         ensureDeferred(self._deliver(served, request, ended))
@@ -100,13 +100,13 @@ class BlockedPopServer:
         if result is None:
             self.room.revoke(served.__contains__)
             for ticket in served:
-                self._sending.pop(ticket, None)
+                self._sending_since.pop(ticket, None)
             return
         vector, lamport = result.payload
         early = result.early if isinstance(result, WriteOutcome) else None
         for node in dict.fromkeys([ticket.node for ticket in served]):
-            own = [one for one in served.items() if one[0].node == node]
-            ensureDeferred(self._send(node, Served(own, vector, lamport, early)))
+            outcomes = [one for one in served.items() if one[0].node == node]
+            ensureDeferred(self._send(node, Served(outcomes, vector, lamport, early)))
 
     async def _send(self, node: Name, served: Served) -> None:
         answer: object = None
@@ -118,7 +118,7 @@ class BlockedPopServer:
                     node, served, connect_s=1, total_s=SEND_S
                 )
         for ticket, _ in served.outcomes:
-            self._sending.pop(ticket, None)
+            self._sending_since.pop(ticket, None)
             if answer == ServedAnswer(ticket.boot_id):
                 self.room.delivered(ticket)
         if not isinstance(answer, ServedAnswer):
@@ -129,7 +129,7 @@ class BlockedPopServer:
         """Return the age of the oldest outcome on its way to a node; 0 if none."""
         now = self._runtime.now()
         return now - min(
-            [at for t, at in self._sending.items() if t.node == node], default=now
+            [at for t, at in self._sending_since.items() if t.node == node], default=now
         )
 
     def revoke(self, node: Name) -> None:
@@ -137,7 +137,7 @@ class BlockedPopServer:
         Drop the outcomes that a node has not got and that are not being sent.  Call it
         before their pops are undone, or the elements could be delivered twice.
         """
-        self.room.revoke(lambda one: one.node == node and one not in self._sending)
+        self.room.revoke(lambda t: t.node == node and t not in self._sending_since)
 
     def committed(self, commit: Commit) -> None:
         """
@@ -145,8 +145,8 @@ class BlockedPopServer:
         """
         if not self.room:
             return
-        own = {version.dot for version in commit.minted}
-        keys = [one.key for one in commit.insert if one.dot not in own]
+        minted = {version.dot for version in commit.minted}
+        keys = [one.key for one in commit.insert if one.dot not in minted]
         self.room.written(keys if commit.validate is None else None)
         self._serve_soon()
 
@@ -171,14 +171,14 @@ class BlockedPopServer:
             await deferLater(self._runtime.clock, 0)
             with suppress(KVSError):
                 while self.room.parked if votes else self.room.ready:
-                    if (site := self._led()) is None or (votes and site):
+                    if (site := self._led_site()) is None or (votes and site):
                         break
                     await self._runtime.turn.keep()
                     await self._serve(site, votes)
         finally:
             self._serving.remove(votes)
 
-    def _led(self) -> str | None:
+    def _led_site(self) -> str | None:
         """
         Return the site whose primary this node is.  Return an empty string if it is the
         primary of the cluster, and None if it is no primary.
@@ -193,16 +193,17 @@ class BlockedPopServer:
         Drop the commands of dead or restarted nodes, and resend this node's own
         commands to a new primary; call it in each gossip round.
         """
-        alive = self._members.alive() if self.room and self._led() is not None else ()
+        is_serving = self.room and self._led_site() is not None
+        alive = self._members.alive() if is_serving else ()
         self.room.expire(lambda one: one.node not in alive or self._has_restarted(one))
         if self.room:
             self.room.unpark()  # The majority may be lost by now.
             self._serve_soon()
         if self.clients:
-            order = self._primary_order
-            first = order.queue()[:1] + order.of(self._members.sites.own).queue()[:1]
-            before, self._first = self._first, first
-            if before != first:
+            order, site = self._primary_order, self._members.sites.own
+            primaries = order.queue()[:1] + order.of(site).queue()[:1]
+            before, self._primaries = self._primaries, primaries
+            if before != primaries:
                 self.clients.wake_all()
 
     def _has_restarted(self, ticket: Ticket) -> bool:

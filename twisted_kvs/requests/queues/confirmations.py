@@ -53,7 +53,7 @@ class Confirmations:
     """Deletes receipts, after the writes of ``past``."""
 
     def __attrs_post_init__(self) -> None:
-        self._open: dict[int, float] = {}
+        self._open_requests: dict[int, float] = {}
         """The start times of the unanswered requests that may pop."""
         self._numbers = count()
         self._sending: dict[int, list[str]] = {}
@@ -71,12 +71,12 @@ class Confirmations:
         number to pass to ``end``.
         """
         number = next(self._numbers)
-        self._open[number] = self._runtime.now() if since is None else since
+        self._open_requests[number] = self._runtime.now() if since is None else since
         return number
 
     def end(self, number: int) -> None:
         """Let the primary undo the pops since ``begin`` that were not confirmed."""
-        del self._open[number]
+        del self._open_requests[number]
 
     def hold(self, receipts: list[str], past: Payload) -> Settle:
         """Keep the primary from undoing pops while their reply is being sent."""
@@ -98,12 +98,12 @@ class Confirmations:
         self.past = Payload(join(self.past.vector, past.vector), past.lamport)
         self._flush_soon()
 
-    def follow(self, settled: VersionVector) -> None:
+    def come_after(self, settled: VersionVector) -> None:
         """Let the next confirmations come after pops that were answered early (R55)."""
         if self._answered or self._sending:
             self.past = Payload(join(self.past.vector, settled), self.past.lamport)
 
-    def keep_orphans(self) -> None:
+    def remember_orphans(self) -> None:
         """
         Remember the open receipts, because early answers were lost (R55).  The next
         primary may lack them, so they are confirmed again when the primary asks about
@@ -138,7 +138,7 @@ class Confirmations:
     def answer(self, asked: AskReceipts, replica: Replica) -> HeldReceipts:
         """Return the receipts that this node has confirmed or may still confirm."""
         now = self._runtime.now()
-        open_s = now - min(self._open.values(), default=now) + _IN_TRANSIT_S
+        open_s = now - min(self._open_requests.values(), default=now) + _IN_TRANSIT_S
         ages = asked.ages_s.items()
         known = set(self._answered).union(*self._sending.values())
         for key in asked.ages_s:

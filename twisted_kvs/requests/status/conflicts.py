@@ -53,7 +53,7 @@ from twisted_kvs.core.versions import Antichain, winner
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 
-STEPS_MAX, SCANNED_MAX = 100, 200
+UNITS_MAX, SCANNED_MAX = 100, 200
 """Limits for the units of work in a slice, and for the versions that one unit of a scan
 reads.  Any other unit examines one key or page."""
 QUEUED_MAX = 2000
@@ -64,7 +64,7 @@ ASK_S = 0.6
 LOG_AFTER_S, LOG_EVERY_S = 5.0, 60.0
 """How long conflicts are collected for a log line, and the least time between lines."""
 
-_Steps = Iterator[Iterable[Loss]]
+_Work = Iterator[Iterable[Loss]]
 
 
 @define(eq=False, repr=False, slots=False)
@@ -81,12 +81,12 @@ class Conflicts:
     _protocol: CommonProtocol
 
     def __attrs_post_init__(self) -> None:
-        self._queue = deque[_Steps]()
+        self._queue = deque[_Work]()
         """The pending work.  The last entry runs first, so that no values wait in
         memory for a long scan."""
         self._slices, self._is_stopped = LoopingCall(self._work), False
         self._slices.clock = self._runtime.clock
-        self._kept, self._added, self._added_bytes = Losses([]), list[Loss](), 0
+        self._conflicts, self._added, self._added_bytes = Losses([]), list[Loss](), 0
         self._logged, self._logged_at, self._log_at = set[Loss](), -math.inf, math.inf
         self._origins: dict[bytes, str] = {}
 
@@ -98,12 +98,12 @@ class Conflicts:
             # them.
             for key, removed in groupby(commit.removed, lambda one: one.key):
                 queue.append(self._examine(key, tuple(removed)))
-        if had := commit.validate and commit.validate.covered:
-            queue.appendleft(self._scan(had, self._replica.durable.vv))
+        if covered := commit.validate and commit.validate.covered:
+            queue.appendleft(self._scan(covered, self._replica.durable.vv))
         for key, siblings in commit.contested.items():
             queue.append(self._examine(key, siblings))
         for _ in range(3 * (len(queue) - QUEUED_MAX)):
-            self._step()
+            self._work_once()
         if queue and not (self._slices.running or self._is_stopped):
             self._slices.start(WAIT_S, now=False)
 
@@ -111,16 +111,16 @@ class Conflicts:
         """Log the new conflicts if it is time."""
         if self._runtime.now() < self._log_at or self._queue:
             return
-        kept, self._log_at = self._trim(), math.inf
-        if new := set(kept.losses) - self._logged:
-            self._logged, self._logged_at = set(kept.losses), self._runtime.now()
-            places = {self._members.sites.of(Name(v.node)) or v.node for v in new}
+        conflicts, self._log_at = self._merge_added(), math.inf
+        if new := set(conflicts.losses) - self._logged:
+            self._logged, self._logged_at = set(conflicts.losses), self._runtime.now()
+            origins = {self._members.sites.of(Name(v.node)) or v.node for v in new}
             self._log.warn(
                 "writes made at {places} have lost to concurrent ones (keys: {keys}"
                 "{more}, databases: {databases}); see kvs ls --conflicts --db N",
-                places=", ".join(sorted(places - {""})) or "unknown nodes",
+                places=", ".join(sorted(origins - {""})) or "unknown nodes",
                 keys=len({one.key for one in new}),
-                more=" or more" if kept.dropped_ts else "",
+                more=" or more" if conflicts.dropped_ts else "",
                 databases=sorted({database_and_name(one.key)[0] for one in new}),
             )
 
@@ -131,14 +131,14 @@ class Conflicts:
 
     def answer(self, asked: AskLosses) -> Losses:
         """Return the conflicts that this node has found."""
-        kept, prefixes = self._trim(), ranges_of(asked.prefix)
-        found = [one for one in kept.losses if one.key.startswith(prefixes)]
+        known, prefixes = self._merge_added(), ranges_of(asked.prefix)
+        found = [one for one in known.losses if one.key.startswith(prefixes)]
         if asked.keys:
             found = [one for one in found if one.key in asked.keys]
         elif "" in prefixes:
             # The empty prefix stands only for the keys of database 0 (R35).
             found = [v for v in found if v.key[0] in prefixes or not is_marked(v.key)]
-        return newest([Losses(found[: asked.limit + 1], kept.dropped_ts)], asked.limit)
+        return newest([Losses(found[: asked.limit + 1], known.dropped_ts)], asked.limit)
 
     async def gather(self, asked: AskLosses) -> tuple[Losses, list[Name]]:
         """Return the conflicts of all members, and the members that did not answer."""
@@ -154,30 +154,30 @@ class Conflicts:
         silent = sorted(members.peers - answers.keys())
         return newest([*answers.values()], asked.limit), silent
 
-    def _trim(self) -> Losses:
+    def _merge_added(self) -> Losses:
         if self._added:
-            self._kept = newest([self._kept, Losses(self._added)])
+            self._conflicts = newest([self._conflicts, Losses(self._added)])
             self._added, self._added_bytes = [], 0
-        return self._kept
+        return self._conflicts
 
     def _work(self) -> None:
         until = self._runtime.now() + SLICE_S
-        for _ in range(STEPS_MAX):
-            self._step()
+        for _ in range(UNITS_MAX):
+            self._work_once()
             if not self._queue or self._runtime.now() >= until:
                 break
         if not self._queue:
             self._slices.stop()
 
-    def _step(self) -> None:
+    def _work_once(self) -> None:
         if not self._queue:
             return
         try:
             if (found := next(self._queue[-1], None)) is None:
                 self._queue.pop()
-            for loss in found or ():
-                self._added.append(loss)
-                self._added_bytes += loss.size
+            for conflict in found or ():
+                self._added.append(conflict)
+                self._added_bytes += conflict.size
         except ValueDamaged:
             return  # Reads report that, and other replicas have the value.
         except Exception:
@@ -187,9 +187,9 @@ class Conflicts:
             soonest = self._logged_at + LOG_EVERY_S
             self._log_at = max(self._runtime.now() + LOG_AFTER_S, soonest)
         if self._added_bytes > BYTES_MAX:
-            self._trim()
+            self._merge_added()
 
-    def _scan(self, done: VersionVector, upto: VersionVector) -> _Steps:
+    def _scan(self, done: VersionVector, upto: VersionVector) -> _Work:
         """Examine the keys of a delta in parts, which has bypassed memory (R7)."""
         antichains, storage = self._replica.antichains, self._storage
         while True:
@@ -203,7 +203,7 @@ class Conflicts:
                 return
             done = join(done, dict([*[dot for dot, _ in found], last]))
 
-    def _examine(self, key: str, siblings: Antichain) -> _Steps:
+    def _examine(self, key: str, siblings: Antichain) -> _Work:
         if len(siblings) < 2 or DAMAGED in (values := [one.value for one in siblings]):
             return
         if key.startswith(pages := pages_of(head_of(key), b"")):
@@ -220,7 +220,7 @@ class Conflicts:
             # The sides have different trees, so no page has several siblings.
             yield from self._walk(key, "")
 
-    def _walk(self, key: str, under: str) -> _Steps:
+    def _walk(self, key: str, under: str) -> _Work:
         """Examine the leaves below a path: one side may have split the page there."""
         antichains, path = self._replica.antichains, under
         while (won := winner(antichains.durable(key))) and is_paged(won.value):

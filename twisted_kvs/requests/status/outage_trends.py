@@ -33,7 +33,7 @@ SAMPLES_MAX = 61
 """The growth of the store is that of the last hour, so that a burst counts little."""
 SAMPLES_MIN = 6
 """In its first five minutes a store grows by its write-ahead log, which is no trend."""
-AT_CAP = 0.95
+AT_CAP_FRACTION = 0.95
 """From this fraction of the cap on, the data is at its cap; eviction leaves
 headroom."""
 
@@ -72,12 +72,12 @@ class OutageTrends:
 
     def beat(self) -> None:
         """Take note of the node's state; call after ``Compactor.beat``."""
-        self._note_blocking_members()
+        self._update_blocking_members()
         self._store_sites()
         now = self._runtime.now()
         if not self._samples or now - self._samples[-1].at >= SAMPLE_INTERVAL_S:
             cap = self._runtime.settings.data_bytes_max
-            is_at_cap = bool(cap and self._evictor.data_bytes >= AT_CAP * cap)
+            is_at_cap = bool(cap and self._evictor.data_bytes >= AT_CAP_FRACTION * cap)
             size = self._storage.size_bytes
             self._samples.append(_Sample(now, size, is_at_cap))
         if self.no_primary_s() is None:
@@ -150,7 +150,7 @@ class OutageTrends:
             self.no_primary_s() is None,
         )
 
-    def _note_blocking_members(self) -> None:
+    def _update_blocking_members(self) -> None:
         replica_set, blocked = self._replica_set, self._compactor.blocked_by()
         replica, committer = self._replica, self._committer
         # The compactor names no member in its first seconds.  So a member that blocked

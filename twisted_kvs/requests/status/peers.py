@@ -21,7 +21,7 @@ from twisted_kvs.replication.messaging.probes import Probes
 from twisted_kvs.replication.pushes.sender import Pushes
 from twisted_kvs.replication.replica_set import ReplicaSet
 
-LOOK_S, LOOK_MAX_S = 0.002, 0.05
+POLL_S, POLL_MAX_S = 0.002, 0.05
 """The first and the longest pause between two checks whether enough replicas have the
 writes that ``WAIT`` waits for."""
 
@@ -76,19 +76,19 @@ class Peers:
         """
         runtime, replica_set = self._runtime, self._replica_set
         now, me = runtime.now, runtime.me
-        until, pause_s = now() + limit_s, LOOK_S
+        until, pause_s = now() + limit_s, POLL_S
         own = own_writes(self._replica.durable.vv, me)
         vector = join(own, written)
         while True:
             replicas = self._members.replicas()
             behind = [n for n in replicas if not leq(vector, replica_set.vv_of(n))]
-            have = max(len(replicas) - len(behind) - 1, 0)
-            if have >= wanted or now() >= until or client_left():
-                return have
+            copies = max(len(replicas) - len(behind) - 1, 0)
+            if copies >= wanted or now() >= until or client_left():
+                return copies
             self._pushes.flush()
             # Replicas confirm writes only to the node that has made them.
             for name in behind if vector != own else ():
                 if name != me and name not in self._exchanges.under_way:
                     self._exchanges.start(name)
             await deferLater(runtime.clock, max(0, min(pause_s, until - now())))
-            pause_s = min(2 * pause_s, LOOK_MAX_S)
+            pause_s = min(2 * pause_s, POLL_MAX_S)

@@ -54,7 +54,7 @@ class PatternAdvice:
         """This node's patterns, and those that the libraries at risk lack."""
         self._warnings = 0
         self._has_peers = self._has_sites = False
-        self._logged: list[Name] = []
+        self._logged_peers: list[Name] = []
 
     def beat(self) -> None:
         """Log what the peers have reported; call it in each gossip round."""
@@ -70,8 +70,8 @@ class PatternAdvice:
             for key in self._peer(peer).keys_at_risk[:_WARNINGS_MAX]:
                 if found := _MARKERS(key, is_marked(key)):
                     self._warn(found)
-        logged, self._logged = self._logged, self.others()
-        for peer in [peer for peer in self._logged if peer not in logged]:
+        logged, self._logged_peers = self._logged_peers, self.mismatched_peers()
+        for peer in [peer for peer in self._logged_peers if peer not in logged]:
             self._log.warn(
                 "{peer} has other key patterns than this node, so jobs may be lost or "
                 "run twice; give all nodes the same KVS_ID_KEYS, KVS_ORDERED_KEYS "
@@ -79,7 +79,7 @@ class PatternAdvice:
                 peer=peer,
             )
 
-    def others(self) -> list[Name]:
+    def mismatched_peers(self) -> list[Name]:
         """Return the members whose patterns differ from this node's."""
         own = self._settings.patterns_mark
         return [
@@ -89,7 +89,7 @@ class PatternAdvice:
             and self._peer(peer).patterns_mark != own
         ]
 
-    def look_at(self, plans: Sequence[StepPlan]) -> None:
+    def examine(self, plans: Sequence[StepPlan]) -> None:
         """Warn once of each pattern that a library among the steps lacks."""
         for plan in plans if self._has_peers else ():
             keys = plan.declared_keys()[:_KEYS_MAX]
@@ -102,7 +102,7 @@ class PatternAdvice:
         yield gauge(
             "kvs_key_pattern_mismatches",
             "Members with other key patterns than this node.",
-            len(self.others()),
+            len(self.mismatched_peers()),
         )
         yield gauge(
             "kvs_libraries_at_risk",
@@ -110,10 +110,10 @@ class PatternAdvice:
             len(self.at_risk),
         )
 
-    def _warn(self, found: re.Match[str]) -> bool:
+    def _warn(self, marker: re.Match[str]) -> bool:
         """Log the patterns that a library lacks; return False if nothing is new."""
-        library, prefix = _library(found)
-        settings, key, mark = self._settings, found[0], found.string[: found.start()]
+        library, prefix = _library(marker)
+        settings, key, mark = self._settings, marker[0], marker.string[: marker.start()]
         counter = mark + key.rpartition(":")[0] + ":id"
         sample = mark + library.sample.format(key=key)
         if self._warnings >= _WARNINGS_MAX or _matches(settings.majority_keys, sample):
@@ -145,15 +145,15 @@ class PatternAdvice:
         return True
 
 
-def _library(found: re.Match[str]) -> tuple[Library, str]:
+def _library(marker: re.Match[str]) -> tuple[Library, str]:
     """Return the library whose marker was found, and the prefix of its keys."""
-    assert found.lastindex
-    return LIBRARIES[found.lastindex - 1], found[found.lastindex]
+    assert marker.lastindex
+    return LIBRARIES[marker.lastindex - 1], marker[marker.lastindex]
 
 
-def _is_certain(found: re.Match[str], keys: Sequence[str]) -> bool:
+def _is_certain(marker: re.Match[str], keys: Sequence[str]) -> bool:
     """Whether a marker has a default prefix, or another key of its step confirms it."""
-    library, prefix = _library(found)
+    library, prefix = _library(marker)
     return prefix in library.prefixes.values() or any(
         key.endswith(library.companions) for key in keys
     )

@@ -78,12 +78,12 @@ class RedisSession(SessionPast):
         self.written: VersionVector = EMPTY
         """Covers the writes of the clients' commands, at whichever node; for WAIT."""
         self._owed, self._unsettled = door.early_answers.owed, door.unsettled
-        self._unsettled.on_settled.append(self._settled)
-        self._unsettled.on_lost += self._lost, on_lost
+        self._unsettled.on_settled.append(self._learn_settled)
+        self._unsettled.on_lost += self._forget_written, on_lost
         is_early = bool(runtime.settings.redis_commit_ms)
         self._gets: list[tuple[str, Callable[[bytes], None]]] = []
         """The GETs for the primary: those under way, then those of the next message."""
-        self._direct = Routing(_READS, True, site=runtime.settings.site)
+        self._direct_routing = Routing(_READS, True, site=runtime.settings.site)
         """The routing of the steps that may be a direct read."""
         self._steps: SharedRequests[Routing, StepPlan] = SharedRequests(
             runtime.now,
@@ -139,11 +139,11 @@ class RedisSession(SessionPast):
         """Leave out the writes that the cluster has given up (R28)."""
         return below(vector, self._replica.durable.cuts)
 
-    def _settled(self, vector: VersionVector) -> None:
+    def _learn_settled(self, vector: VersionVector) -> None:
         self.learn(Payload(vector, 0))
         self.written = join(self.written, vector)
 
-    def _lost(self) -> None:
+    def _forget_written(self) -> None:
         self.written = EMPTY  # The clients that wrote are disconnected.
 
     def send(
@@ -160,14 +160,14 @@ class RedisSession(SessionPast):
         writes = routing.needs is not _READS
         if writes and has_left():
             return fail(ClientLeft())
-        is_local_read = not (writes or self._requests.travel(routing))
+        is_local_read = not (writes or self._requests.goes_elsewhere(routing))
         # Share a message if other requests are running: waiting for them costs less.
-        shares = self._door.in_flight.count and self._requests.travel(routing)
+        shares = self._door.in_flight.count and self._requests.goes_elsewhere(routing)
         if (
             routing.alone
             or is_local_read
             or not self._door.has_shortcuts
-            or (not shares and self._steps.skips(routing))
+            or (not shares and self._steps.sends_alone(routing))
         ):
             return self._send(routing, batch.plans, has_left if writes else None)
         outcomes: Deferred[list[Reply]] = Deferred()
@@ -190,7 +190,7 @@ class RedisSession(SessionPast):
     def set(self, sets: SharedRequests[None, Write], part: Part[Write]) -> None:
         """Execute one client's single SET, in a shared request if many are active."""
         shares = sets is self._forwarded_sets and self._door.in_flight.count
-        if (shares or not sets.skips(None)) and sets.share(None, part):
+        if (shares or not sets.sends_alone(None)) and sets.share(None, part):
             return
         try:
             writing = self._write(None, part.items, part.has_left)
@@ -261,7 +261,8 @@ class RedisSession(SessionPast):
             else:
                 outcomes.callback(list(map(unpack_reply, replies)))
 
-        primary = self._direct_reads.primary() if routing == self._direct else None
+        is_direct = routing == self._direct_routing
+        primary = self._direct_reads.primary() if is_direct else None
         if primary is None or not all(map(_is_simple, plans)):
             return request()
         outcomes: Deferred[list[Reply]] = Deferred()
@@ -273,7 +274,7 @@ class RedisSession(SessionPast):
         self, result: Replied | WriteOutcome
     ) -> list[Reply] | Deferred[list[Reply]]:
         """Add the result of a request to the session, and return its outcomes."""
-        self._take(result)
+        self._learn_result(result)
         if sum(map(len, result.replies)) > LONG_REPLY_BYTES:
             return ensureDeferred(self._unpack_long(result.replies))
         return list(map(unpack_reply, result.replies))
@@ -297,7 +298,7 @@ class RedisSession(SessionPast):
         return writing.addCallback(self._written, losses, len(writes))
 
     def _options(self) -> RequestOptions:
-        sites, seen = self._door.members.sites, self._unsettled.option()
+        sites, seen = self._door.members.sites, self._unsettled.for_request()
         return RequestOptions(ordered=not sites.is_solitary, site=sites.own, early=seen)
 
     def write_and_read(
@@ -317,7 +318,7 @@ class RedisSession(SessionPast):
             operation=_BATCH,
             writes=writes,
             options=RequestOptions(
-                site=self._direct.site, early=self._unsettled.option()
+                site=self._direct_routing.site, early=self._unsettled.for_request()
             ),
             payload=self.past,
             deadline=now + runtime.settings.request_s,
@@ -334,25 +335,25 @@ class RedisSession(SessionPast):
         self._unsettled.learn(result, losses)
         if not (isinstance(result, WriteOutcome) and result.early and self._owed):
             self._catch_up()
-            self._take(result)
+            self._learn_result(result)
         return [OK] * count
 
     async def page(self, selection: Selection, routing: Routing) -> Listed:
         """Return a page of a listing that includes all writes seen by clients (R24)."""
         options = RequestOptions(
             selection=selection,
-            ordered=routing.ordered and self._requests.travel(routing),
+            ordered=routing.ordered and self._requests.goes_elsewhere(routing),
             max_staleness_s=0.0 if routing.recent else None,
             site=routing.site,
         )
         reads = self._reads
         await self._unsettled.settle(self._unsettled.vector)
         page = await reads.look(Operation.KEYS, "", self.past, options, waits=True)
-        self._take(page)
+        self._learn_result(page)
         assert isinstance(page, Listed), page
         return page
 
-    def _take(self, result: Result) -> None:
+    def _learn_result(self, result: Result) -> None:
         self.learn(result.payload)
         if isinstance(result, Rejected):
             raise result.error

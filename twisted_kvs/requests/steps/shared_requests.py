@@ -33,7 +33,7 @@ FEW_PARTS, UNSHARED_MAX = 2, 16
 """A request with at most ``FEW_PARTS`` parts shows that few clients are active.  Then
 the next ``UNSHARED_MAX`` parts are sent at once, each alone.  The part after them waits
 for the end of its turn again, to find out whether more clients have come."""
-_OF_ONE_CLIENT = CapReached, ClientLeft, SentAgain, ValueDamaged
+_ERRORS_OF_ONE_CLIENT = CapReached, ClientLeft, SentAgain, ValueDamaged
 _Route = TypeVar("_Route", bound=Hashable)
 _Item = TypeVar("_Item")
 HasLeft: TypeAlias = Callable[[], bool]
@@ -79,16 +79,16 @@ class SharedRequests(Generic[_Route, _Item]):
     """Whether parts may be sent alone while few clients are active."""
 
     def __attrs_post_init__(self) -> None:
-        self._unshared = 0
+        self._unshared_left = 0
         self.open: dict[_Route, _Request[_Item]] = {}
 
-    def skips(self, route: _Route) -> bool:
+    def sends_alone(self, route: _Route) -> bool:
         """
         Return whether the caller should send its next part alone and at once, because
         few clients are active.
         """
-        self._unshared -= 1
-        return self._unshared >= 0 and route not in self.open
+        self._unshared_left -= 1
+        return self._unshared_left >= 0 and route not in self.open
 
     def add(self, route: _Route, part: Part[_Item]) -> None:
         """
@@ -96,7 +96,7 @@ class SharedRequests(Generic[_Route, _Item]):
         is idle.  The part's callback may run before this returns.
         """
         if not self.share(route, part):
-            self._leave(route, [part])
+            self._send_parts(route, [part])
 
     def share(self, route: _Route, part: Part[_Item]) -> bool:
         """
@@ -115,19 +115,19 @@ class SharedRequests(Generic[_Route, _Item]):
         self.open[route] = _Request(self._now(), [part], part.keys, part.size)
         if request is not None:
             # The budget of this turn must see how long many commands take.
-            self._leave(route, request.parts)
+            self._send_parts(route, request.parts)
         return True
 
     def _end_turn(self, route: _Route) -> None:
         request = self.open.pop(route)
         if self._is_eager:
-            self._unshared = UNSHARED_MAX if len(request.parts) <= FEW_PARTS else 0
+            self._unshared_left = UNSHARED_MAX if len(request.parts) <= FEW_PARTS else 0
         if self._now() - request.since > LONG_WAIT_S:
-            self._regroup(route, request.parts, len(request.parts))
+            self._resend(route, request.parts, len(request.parts))
         else:
-            self._leave(route, request.parts)
+            self._send_parts(route, request.parts)
 
-    def _regroup(self, route: _Route, parts: list[Part[_Item]], size: int) -> None:
+    def _resend(self, route: _Route, parts: list[Part[_Item]], size: int) -> None:
         """Send parts again, ``size`` at a time; fail those whose client has left."""
         for at in range(0, len(parts), size):
             staying = []
@@ -137,9 +137,9 @@ class SharedRequests(Generic[_Route, _Item]):
                 else:
                     staying.append(part)
             if staying:
-                self._leave(route, staying)
+                self._send_parts(route, staying)
 
-    def _leave(self, route: _Route, parts: list[Part[_Item]]) -> None:
+    def _send_parts(self, route: _Route, parts: list[Part[_Item]]) -> None:
         def any_has_left() -> bool:
             return any(part.has_left is not None and part.has_left() for part in parts)
 
@@ -147,18 +147,18 @@ class SharedRequests(Generic[_Route, _Item]):
             end, served = 0, []
             for part in parts:
                 start, end = end, end + len(part.items)
-                if own := outcomes[start:end]:
-                    served.append((part.done, own))
+                if replies := outcomes[start:end]:
+                    served.append((part.done, replies))
             # Resend the remaining parts in requests that fit into a turn, so that all
             # are queued at the primary before the next commands of the served clients.
-            self._regroup(route, parts[len(served) :], len(served))
-            for done, own in served:
-                done(own)
+            self._resend(route, parts[len(served) :], len(served))
+            for done, replies in served:
+                done(replies)
 
         def failed(failure: Failure) -> None:
-            if len(parts) > 1 and failure.check(*_OF_ONE_CLIENT):
+            if len(parts) > 1 and failure.check(*_ERRORS_OF_ONE_CLIENT):
                 # Nothing has run, and not all clients are to blame.
-                self._regroup(route, parts, 1)
+                self._resend(route, parts, 1)
                 return
             for part in parts:
                 part.done(failure)
