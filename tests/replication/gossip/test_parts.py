@@ -100,7 +100,11 @@ class SessionTests(ClusterCase):
 
     def test_a_withheld_delta_is_not_read(self) -> None:
         """A peer that is far behind asks for one part in every exchange."""
-        self.patch(self.node(0).delta_sender, "_missing_versions", lambda *_: self.fail("was read"))
+        self.patch(
+            self.node(0).delta_sender,
+            "_missing_versions",
+            lambda *_: self.fail("was read"),
+        )
         self.assertIsNone(self.pull(one_part=True))
 
     def test_deltas_in_parts_are_few_at_a_time(self) -> None:

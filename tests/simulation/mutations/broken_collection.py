@@ -61,7 +61,7 @@ MUTATIONS = (
     Mutation(
         "R47",
         "waiting commands drop each other's summaries",
-        "WANTED_US * one.was_wanted",
+        "WANTED_US * other.was_wanted",
         "0",
         "tests.resp.test_pages.HeadTests.test_summaries_without_room",
     ),

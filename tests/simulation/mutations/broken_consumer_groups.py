@@ -18,8 +18,8 @@ MUTATIONS = (
     Mutation(
         "R50",
         "a group goes by the last delivered id",
-        "rest.walk(after(id_at(floor)) if floor else None)",
-        "rest.walk(after(id_at(self.cursor.last)))",
+        "unread.walk(after(id_at(future_id)) if future_id else None)",
+        "unread.walk(after(id_at(self.cursor.last)))",
         History(
             "work_stream_apart node=n0; advance milliseconds=2500; "
             "work_stream_apart node=n1 draw=1; advance milliseconds=2500; "
@@ -42,7 +42,7 @@ MUTATIONS = (
     Mutation(
         "R50",
         "XACK leaves the item",
-        "self._changing.draft.remove([item])",
+        "self._editable.draft.remove([item])",
         "pass",
         History(
             "work_stream node=n0 draw=1; advance milliseconds=2500; "
@@ -59,7 +59,7 @@ MUTATIONS = (
     Mutation(
         "R50",
         "the ids of entries have no offset",
-        "(offset := keyspace.rows.store_view.node.entry_offset())",
+        "(offset := keyspace.rows.context.node.entry_offset())",
         "(offset := None)",
         "tests.resp.test_consumer_groups.SiteTests.test_ids_differ",
     ),
@@ -80,7 +80,7 @@ MUTATIONS = (
     Mutation(
         "R50",
         "a group has only one of its incarnations",
-        "sorted({found for one in copies for found in one.incarnations})",
+        "sorted({creation_id for one in copies for creation_id in one.incarnations})",
         "copies[0].incarnations",
         "tests.resp.test_consumer_groups.RowTests.test_both_sides_create_the_group",
     ),
@@ -94,15 +94,15 @@ MUTATIONS = (
     Mutation(
         "R50",
         "a delivery passes entries whose rows are on their way",
-        "not rest.lacks_rows or has_all()",
+        "not unread.lacks_rows or has_all()",
         "True",
         "tests.resp.test_consumer_groups.OvertakenWriteTests.test_a_delivery",
     ),
     Mutation(
         "R50",
         "a pending entry is dropped if its row has overtaken the head",
-        "(view.lacks_rows or self.is_in_row(entry_id))",
-        "view.lacks_rows",
+        "(context.lacks_rows or self.is_in_row(entry_id))",
+        "context.lacks_rows",
         "tests.resp.test_consumer_groups.OvertakenWriteTests.test_a_claim",
     ),
     Mutation(

@@ -20,15 +20,15 @@ MUTATIONS = (
     Mutation(
         "R32",
         "a join brings back what a sibling has removed",
-        "in own or not history.has_seen(e)",
-        "in own or history",
+        "in tags or not history.has_seen(e)",
+        "in tags or history",
         "tests.resp.test_crdts.ConflictTests.test_each_row",
     ),
     Mutation(
         "R32",
         "a removal wins against a concurrent addition",
-        "in own or not history.has_seen(e)",
-        "in own",
+        "in tags or not history.has_seen(e)",
+        "in tags",
         "tests.resp.test_crdts.ConflictTests.test_each_row",
     ),
     Mutation(
@@ -135,7 +135,7 @@ MUTATIONS = (
     Mutation(
         "R34",
         "the removal of a proxy that lacks the folded writers counts as the later one",
-        "(cell if lead > 0 else rest).cleared = 0",
+        "(cell if lead > 0 else other_cell).cleared = 0",
         "assert cell",
         "tests.core.crdt.test_join.StrangerTests."
         "test_the_folding_site_stores_its_join_with_the_proxy",
@@ -143,8 +143,8 @@ MUTATIONS = (
     Mutation(
         "R34",
         "a share returns if the sibling that has removed it has other shares",
-        "if _has_removed_folded(rest):",
-        "if not rest.shares:",
+        "if _lacks_pruned_increments(other_cell):",
+        "if not other_cell.shares:",
         "tests.protocol.test_crdts.OldDiskTests.test_a_forgotten_removal_still_holds",
     ),
     Mutation(

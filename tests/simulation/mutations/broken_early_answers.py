@@ -43,14 +43,14 @@ MUTATIONS = (
     Mutation(
         "R55",
         "an id is answered early",
-        "view.makes_ids = True",
+        "context.makes_ids = True",
         "pass",
         "tests.resp.test_early_answers.FallbackTests.test_ids",
     ),
     Mutation(
         "R55",
         "a new primary serves clients whose writes it lacks",
-        "not seen or leq(seen, self._showable(site))",
+        "not seen or leq(seen, self._visible_vv(site))",
         "True",
         "tests.resp.test_early_answers.FaultTests.test_failover",
     ),
@@ -64,7 +64,7 @@ MUTATIONS = (
     Mutation(
         "R55",
         "a journaled write is refused as not written",
-        "MayBeStored(SLOW_DISK) if stays else ",
+        "MayBeStored(SLOW_DISK) if may_be_stored else ",
         "",
         "tests.resp.test_early_answers.FaultTests.test_http_write_in_the_journal",
     ),

@@ -156,7 +156,7 @@ MUTATIONS = (
     Mutation(
         "R45",
         "an eviction beats a concurrent addition",
-        "if not _after(state, deferred).items",
+        "if not _join_with_deletes(state, deferred).items",
         "",
         "tests.eviction.test_histories.DeleteTests.test_beside_evictions",
     ),
@@ -170,7 +170,7 @@ MUTATIONS = (
     Mutation(
         "R45",
         "HDEL of an evicted hash writes nothing",
-        ".overtake()",
+        ".write_if_evicted()",
         "",
         "tests.eviction.test_deletes.DeleteTests.test_removed_items",
     ),
@@ -418,7 +418,7 @@ MUTATIONS = (
     Mutation(
         "R45",
         "DEL of an evicted key writes nothing",
-        "or evicted(found)",
+        "or evicted(stored)",
         "",
         "tests.eviction.test_replicas.PartitionTests.test_delete_after_eviction",
     ),

@@ -38,7 +38,7 @@ MUTATIONS = (
     Mutation(
         "R55",
         "a read ignores that its replica lacks early writes",
-        "not seen or leq(seen, self._showable(site))",
+        "not seen or leq(seen, self._visible_vv(site))",
         "True",
         History(
             "advance milliseconds=2000; "

@@ -8,7 +8,7 @@ MUTATIONS = (
     Mutation(
         "R52",
         "the commands behind a long step are dropped if their client has closed",
-        "return self._outlived_pause or",
+        "return self._was_suspended or",
         "return self.client.input_ended or",
         "tests.resp.test_closed_connections.SlowCommandTests.test_rest_of_the_pipeline",
     ),
@@ -78,7 +78,7 @@ MUTATIONS = (
     Mutation(
         "R52",
         "a staged batch is acknowledged without a copy",
-        "return self._copied(answer, batch) if is_staged else answer",
+        "return self._await_copy(answer, batch) if is_staged else answer",
         "return answer",
         "tests.resp.test_long_steps.FaultTests.test_reply_waits_for_a_copy",
     ),

@@ -36,7 +36,7 @@ MUTATIONS = (
     Mutation(
         "R53",
         "a member votes for two primaries at once",
-        "if self._holder != (name, boot_id) and not self._is_free():",
+        "if self._voted_for != (name, boot_id) and not self._is_vote_free():",
         "if False:",
         "tests.resp.test_majority_keys.PrimaryTests.test_vote_is_kept",
     ),
@@ -134,7 +134,7 @@ MUTATIONS = (
     Mutation(
         "R53",
         "a member is never asked again",
-        "            del self._latest[name]",
+        "            del self._polls[name]",
         "            pass",
         "tests.resp.test_majority_keys.PrimaryTests."
         "test_many_rounds_while_a_replica_is_paused",

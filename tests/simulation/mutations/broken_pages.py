@@ -144,14 +144,14 @@ MUTATIONS = (
     Mutation(
         "R47",
         "a join takes the depth of the pages from the heads that still name them",
-        " if agree else DEPTH_MAX,",
+        " if same_trees else DEPTH_MAX,",
         ",",
         "tests.protocol.test_pages.EndedTreeTests.test_after_an_eviction",
     ),
     Mutation(
         "R47",
         "DEL does not gather the totals of increments",
-        "draft.state.history.removed.update(removed or {})",
+        "draft.state.history.removed.update(removed)",
         "",
         "tests.protocol.test_pages.RootTests.test_only_concurrent_increments_count",
     ),
@@ -165,7 +165,7 @@ MUTATIONS = (
     Mutation(
         "R47",
         "a tree is forgotten before all members know that it is empty",
-        "all(covers(editor.stable, d) for d in paging.moved)",
+        "all(covers(editor.stable, dot) for dot in dots)",
         "covers",
         "tests.protocol.test_pages.TwoTreesTests.test_its_ttl_holds",
     ),

@@ -64,15 +64,15 @@ MUTATIONS = (
     Mutation(
         "R8",
         "a write that may have reached a peer runs again",
-        "self._failed.may_have_spread(dot)",
+        "self._failed_pushes.may_have_spread(dot)",
         "False",
         "tests.protocol.test_speculation.FullDiskTests.test_no_answer",
     ),
     Mutation(
         "R8",
         "a write that no disk has is acknowledged",
-        "if made and made.is_stored:",
-        "if made:",
+        "if pushed and pushed.is_stored:",
+        "if pushed:",
         "tests.protocol.test_speculation.FullDiskTests.test_no_disk_has_room",
     ),
     Mutation(
@@ -107,7 +107,7 @@ MUTATIONS = (
     Mutation(
         "R8",
         "a read does not wait for its node's own commit",
-        "while replica.is_committing(own) and",
+        "while replica.is_committing(minted) and",
         "while False and",
         "tests.protocol.test_speculation.ReadTests.test_a_session_does_not_go_back",
     ),

@@ -15,8 +15,8 @@ MUTATIONS = (
     Mutation(
         "R44",
         "a blocked client gets what has expired during the request",
-        "self.store_view.node.wall_us()",
-        "self.store_view.wall_us",
+        "self.context.node.wall_us()",
+        "self.context.wall_us",
         "tests.resp.test_newer_commands.BlockedTests.test_expired_meanwhile",
     ),
     Mutation(
@@ -71,7 +71,7 @@ MUTATIONS = (
     Mutation(
         "R42",
         "the writer horizon hides the pushes of a stale node",
-        "if one.history.horizon and not are_kin:",
+        "if one.history.horizon and not are_current:",
         "if False:",
         "tests.core.crdt.test_lanes.LaneTests.test_pushes_of_a_lone_node",
     ),
@@ -85,7 +85,7 @@ MUTATIONS = (
     Mutation(
         "R43",
         "the primary of each site pops",
-        "if not self._store_view.pops.may_pop:",
+        "if not self._context.pops.may_pop:",
         "if False:",
         "tests.resp.test_queues.SitesTests.test_no_element_twice",
     ),
@@ -106,14 +106,14 @@ MUTATIONS = (
     Mutation(
         "R43",
         "a pop is confirmed although only a balancer has taken its reply",
-        "replies = self._deliveries.probe(replies, self._read_on)",
+        "replies = self._deliveries.probe(replies, self._run_buffered)",
         "pass",
         "tests.resp.test_closed_connections.PopTests.test_behind_a_balancer",
     ),
     Mutation(
         "R43",
         "a pop is undone although its client wants no reply",
-        "self.is_lost and not self.output.unwanted",
+        "self.is_lost and not self.output.replies_to_skip",
         "self.is_lost",
         "tests.resp.test_closed_connections.PopTests.test_without_replies",
     ),
@@ -149,8 +149,8 @@ MUTATIONS = (
     Mutation(
         "R43",
         "an undone move leaves its element in both lists",
-        "sequence.remove(found)\n    return bool(found)",
-        "return bool(found)",
+        "sequence.remove(moved)\n    return bool(moved)",
+        "return bool(moved)",
         "tests.resp.test_queues.ReceiptTests.test_the_node_of_a_worker_dies",
     ),
     Mutation(
@@ -177,8 +177,8 @@ MUTATIONS = (
     Mutation(
         "R44",
         "a new primary does not learn how long clients have waited",
-        "Wait(self._ticket, waited_s,",
-        "Wait(self._ticket, 0.0,",
+        "Wait(self._wait_id, waited_s,",
+        "Wait(self._wait_id, 0.0,",
         "tests.resp.test_queues.BlockingTests.test_a_failover",
     ),
     Mutation(

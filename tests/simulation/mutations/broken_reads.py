@@ -21,7 +21,7 @@ MUTATIONS = (
     Mutation(
         "R24",
         "DBSIZE counts the keys that have just expired",
-        "return recounted(counts, gone, come)",
+        "return recounted(counts, old, new)",
         "return counts",
         "tests.resp.test_listings.ListingTests.test_counting",
     ),
@@ -98,7 +98,7 @@ MUTATIONS = (
     Mutation(
         "R25",
         "a Redis client that reconnects finds what its new node has",
-        "recent=not self.used, site",
+        "recent=recent, site",
         "recent=False, site",
         History(
             "k node=n0 k=3; advance milliseconds=2500",

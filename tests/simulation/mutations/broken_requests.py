@@ -5,10 +5,10 @@ from __future__ import annotations
 from tests.simulation.mutations.mutation import History, Mutation
 
 _HERE = "return join(self._floor, *upto)"
-_NONE = "upto={} if covered else {},"
+_NONE = "upto={} if is_covered else {},"
 _CLAIMS = "return self._delta(base, frontier, versions)"
 _READ_PAYLOAD = "vector = join(self.durable.floor, payload.vector, *upto)"
-_SERVING = "msgspec.structs.replace(found, fresh=False)"
+_SERVING = "msgspec.structs.replace(result, fresh=False)"
 _LAG = """\
         self.level = Standing.LAGGING
         self._served_since_promotion = self._may_serve_first = False
@@ -63,7 +63,7 @@ MUTATIONS = (
     Mutation(
         "R13",
         "a forwarded write does not replace what the forwarder has",
-        "upto={} if covered else replica.has(request.keys),",
+        "upto={} if is_covered else replica.has(request.keys),",
         _NONE,
         History(
             "lose percent=100; put node=n1; advance milliseconds=10; end_noise; "
@@ -126,7 +126,7 @@ MUTATIONS = (
         "R15",
         "provisional answers are not flagged",
         _SERVING,
-        "found",
+        "result",
         History(
             "put node=n0; advance milliseconds=200; partition members=n0; "
             "replace node=n0; advance milliseconds=700; get client=1 node=n0; "
@@ -382,7 +382,7 @@ MUTATIONS = (
     Mutation(
         "R22",
         "a repeated request is executed again",
-        "find_execution(executed, name) if name else None",
+        "find_execution(executed, request_id) if request_id else None",
         "executed.find('')",
         History(
             "get client=1 node=n0; advance milliseconds=50; put client=1 node=n0; "

@@ -64,7 +64,7 @@ MUTATIONS = (
     Mutation(
         "R44",
         "XREAD waits at the primary of the cluster",
-        'site = "" if leaves else node.members.sites.own',
+        'site = "" if is_global else node.members.sites.own',
         'site = ""',
         "tests.resp.test_site_keys.BlockedReadTests.test_own_entries",
     ),
@@ -119,7 +119,7 @@ MUTATIONS = (
     Mutation(
         "R49",
         "the replica keeps no record",
-        "self._kept.keep(self._running)",
+        "self._node_reads.keep(self._running)",
         "pass",
         History(
             "trim_after_heal node=n0; advance milliseconds=2500; "

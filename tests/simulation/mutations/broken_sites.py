@@ -47,8 +47,8 @@ MUTATIONS = (
     Mutation(
         "R39",
         "each replica of a site runs commands by itself",
-        "ordered = not (stays or sites.is_solitary)",
-        "ordered = not (stays or sites.is_solitary or sites.own)",
+        "ordered = not (reads_locally or sites.is_solitary)",
+        "ordered = not (reads_locally or sites.is_solitary or sites.own)",
         History("race apart=False; race draw=1 apart=False", k=4, sites=("aabb", 80)),
     ),
     Mutation(
@@ -85,7 +85,7 @@ MUTATIONS = (
     Mutation(
         "R39",
         "the first command of a connection pulls from all sites",
-        "self._members.peers - self._left_out(request)",
+        "self._members.peers - self._remote_members(request)",
         "self._members.peers",
         "tests.resp.test_sites.LatencyTests.test_redis_local",
     ),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.simulation.mutations.broken_crdts import PROXY_REPORTS_CLOCK
 from tests.simulation.mutations.mutation import History, Mutation
 
-_STAYS = "stays = self.readonly and needs is StepKind.READS"
+_STAYS = "reads_locally = self.readonly and needs is StepKind.READS"
 _PEER = "an at-most-once request would stay unknown.\n"
 
 MUTATIONS = (
@@ -33,14 +33,14 @@ MUTATIONS = (
     Mutation(
         "R59",
         "a summary keeps the changes of steps that have failed together",
-        " view.forget_changes()",
+        " context.forget_changes()",
         " pass",
         "tests.resp.test_open_values.TogetherTests.test_failure",
     ),
     Mutation(
         "R57",
         "a summary keeps the changes of a failed step",
-        "self.store_view.forget_changes()",
+        "self.context.forget_changes()",
         "pass",
         "tests.resp.test_open_values.TogetherTests.test_failed_script",
     ),
@@ -62,21 +62,21 @@ MUTATIONS = (
         "R30",
         "reads stay at their node",
         _STAYS,
-        "stays = needs is StepKind.READS",
+        "reads_locally = needs is StepKind.READS",
         History("race apart=False; race draw=1 apart=False; race draw=2 apart=True"),
     ),
     Mutation(
         "R30",
         "blind writes stay at their node",
         _STAYS,
-        "stays = needs not in (StepKind.READS, StepKind.DECISION)",
+        "reads_locally = needs not in (StepKind.READS, StepKind.DECISION)",
         History("race apart=False; race draw=1 apart=False; race draw=2 apart=True"),
     ),
     Mutation(
         "R30",
         "the writes of a READONLY client stay at its node",
         _STAYS,
-        "stays = self.readonly",
+        "reads_locally = self.readonly",
         "tests.resp.test_order.HealthyTests.test_readonly",
     ),
     Mutation(
@@ -98,10 +98,10 @@ MUTATIONS = (
     Mutation(
         "R57",
         "WATCH misses that a key was created and deleted",
-        " and mark != _ABSENT:",
+        " and watched != _ABSENT:",
         ":",
         "tests.resp.test_order.HealthyTests.test_watch_of_an_absent_key",
-        also=(("not in mark for dot in dots", "for dot in ()"),),
+        also=(("not in watched for dot in dots", "for dot in ()"),),
     ),
     Mutation(
         "R31",
@@ -144,7 +144,7 @@ MUTATIONS = (
     Mutation(
         "R31",
         "any node may renew a value, and a proxy reports its clock",
-        "if not self._store_view.writes.may_renew(version):",
+        "if not self._context.writes.may_renew(version):",
         "if not version:",
         "tests.resp.test_renewals.RenewalTests.test_what_a_proxy_has_kept",
         also=(PROXY_REPORTS_CLOCK,),
@@ -195,8 +195,8 @@ MUTATIONS = (
     Mutation(
         "R36",
         "an expiry is told while a renewal is on its way",
-        "place, wall_us - GRACE_US)",
-        "place, wall_us)",
+        "cursor, wall_us - GRACE_US)",
+        "cursor, wall_us)",
         "tests.resp.test_notifications.EventTests.test_a_change_just_before_the_end",
     ),
     Mutation(
@@ -339,7 +339,7 @@ MUTATIONS = (
     Mutation(
         "R33",
         "an increment is repeated at the next primary",
-        "if self._store_view.writes.is_repeat:",
+        "if self._context.writes.is_repeat:",
         "if False:",
         "tests.resp.test_failover.RepeatTests.test_what_can",
     ),

@@ -8,15 +8,15 @@ MUTATIONS = (
     Mutation(
         "R51",
         "a read is taken to have seen every later page",
-        "leq(page.seen, read)",
-        "leq(read, page.seen)",
+        "leq(changes.seen, read)",
+        "leq(read, changes.seen)",
         "tests.resp.test_tracking.ClusterTests.test_a_change_before_the_reply",
     ),
     Mutation(
         "R51",
         "a change between a read and its reply is forgotten",
-        "islice(reversed(self._pages), count)",
-        "islice(reversed(self._pages), 0)",
+        "islice(reversed(self._recent_changes), count)",
+        "islice(reversed(self._recent_changes), 0)",
         "tests.resp.test_tracking.ClusterTests.test_a_change_before_the_reply",
     ),
     Mutation(
@@ -36,15 +36,15 @@ MUTATIONS = (
     Mutation(
         "R51",
         "a silent feed is trusted",
-        "if done is None or not leq(session",
-        "if done is not None and not leq(session",
+        "if reported is None or not leq(session",
+        "if reported is not None and not leq(session",
         "tests.resp.test_tracking.ClusterTests.test_a_lost_replica",
     ),
     Mutation(
         "R51",
         "a feed that lacks what clients have read is trusted",
-        "leq(session.without_lost(owed), done)",
-        "leq(EMPTY, done)",
+        "leq(session.without_lost(expected), reported)",
+        "leq(EMPTY, reported)",
         "tests.resp.test_tracking.ClusterTests.test_a_feed_that_is_behind",
     ),
 )
