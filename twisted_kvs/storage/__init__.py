@@ -1,5 +1,5 @@
 """
 Local storage of a node's versions: SQLite, with its files on disk or in memory.
 
-``api.py`` defines the terms of this package: stage, valid, fold and fence.
+``api.py`` explains stages and full joins.
 """

@@ -1,12 +1,12 @@
 """
 The writes that Redis clients may see before their commit (R55).
 
-To *promise* the applied state is to put all that it adds to the durable one into the
-journal, and to commit it within the *window*, ``KVS_REDIS_COMMIT_MS``.
+Before an early answer, ``promise`` appends all uncommitted versions to the journal.  It
+also schedules their commit within ``KVS_REDIS_COMMIT_MS``.
 
-Invariants: the promises that are not durable were all made within one window.  No
-commit succeeds without the writes that were promised before it began, also after a
-rollback or ``kill -9``; so they are in time for compaction (R12).
+Invariants: the journaled writes that are not durable were all journaled within one such
+interval.  No commit succeeds without the writes that were journaled before it began,
+also after a rollback or ``kill -9``.  So these writes are in time for compaction (R12).
 
 Rules: R12, stable; R55, early answers.
 """
@@ -39,14 +39,15 @@ from .journal import JournalRecord
 from .sqlite.store import SqliteStorage
 
 VERSIONS_MAX = 2000
-"""Limit for the promised versions of one commit; the queue of pushes holds two such."""
+"""Limit for the journaled versions of one commit; the queue of pushes holds twice as
+many."""
 FREE_BYTES_MIN = 64 * MIB
-"""With less room on the disk nothing is promised, since its commit might fail."""
+"""With less free disk space no write is answered early: its commit might fail."""
 
 
 @dataclass(slots=True)
-class _Owed:
-    """The promises that one commit keeps."""
+class _PendingCommit:
+    """The writes that were answered early, and that one commit will make durable."""
 
     commit: int
     since: float
@@ -55,7 +56,7 @@ class _Owed:
 
 @define(eq=False, repr=False, slots=False)
 class EarlyWrites:
-    """Makes promises, and keeps them."""
+    """Journals the writes that are answered early, and starts their commit in time."""
 
     _log = Logger()
 
@@ -67,34 +68,34 @@ class EarlyWrites:
     """Starts a commit as soon as possible."""
 
     def __attrs_post_init__(self) -> None:
-        """Apply the journal of the last process, also if the window is 0."""
+        """Apply the journal of the last process, also if early answers are off."""
         self._journal = self._storage.journal
         self.window_s = self._window_ms / 1000
         self._delay_s = self.window_s / 2
         self._has_room, self._has_failed = True, False
         self.timer: IDelayedCall | None = None
-        """Starts the commit of the latest promises."""
-        self.owed: deque[_Owed] = deque()
-        """Empty if all promises are durable."""
+        """Starts the commit of the writes that were journaled last."""
+        self.owed: deque[_PendingCommit] = deque()
+        """The commits that early answers depend on; empty if all are durable."""
         self.promised: WireVector = {}
-        """The applied VV at the last promise."""
+        """The applied VV at the last successful call of ``promise``."""
         self._unjournaled = self._replica.log_versions() if self._window_ms else []
         if self._journal is not None:
             self._replica.hear_lamport(self._journal.left.lamport)
-            self._replay(_expanded(self._journal.left, self._replica))
+            self._replay(_with_full_pasts(self._journal.left, self._replica))
         self.check_room()
 
     def promise(self) -> Fallback | None:
-        """Promise the applied state, or return why a client must wait for it."""
+        """Let clients see the applied state now, or return why they must wait."""
         replica, owed, versions = self._replica, self.owed, self._unjournaled
         if not (self.window_s and replica.is_replayable):
             return Fallback.REPLICATION
         if versions:
             commit, now = replica.last_commit, self._clock.seconds()
-            if fallback := self._obstacle(now) or self._record():
+            if fallback := self._fallback_reason(now) or self._append_to_journal():
                 return fallback
             if not owed or owed[-1].commit < commit:
-                owed.append(_Owed(commit, now, []))
+                owed.append(_PendingCommit(commit, now, []))
                 if self.timer is None:
                     self.timer = self._clock.callLater(self._delay_s, self._commit_now)
             owed[-1].versions += versions
@@ -102,7 +103,7 @@ class EarlyWrites:
         self.promised = replica.applied_vv
         return None
 
-    def _obstacle(self, now: float) -> Fallback | None:
+    def _fallback_reason(self, now: float) -> Fallback | None:
         owed, count, size = self.owed, len(self._unjournaled), 0
         if not self._has_room:
             return Fallback.DISK_SPACE
@@ -114,7 +115,7 @@ class EarlyWrites:
             size += len(version.value or b"")
         return Fallback.SIZE if count > VERSIONS_MAX or size > LARGE_BYTES else None
 
-    def _record(self) -> Fallback | None:
+    def _append_to_journal(self) -> Fallback | None:
         if (journal := self._journal) is None:
             return None
         if journal.is_full:
@@ -139,7 +140,7 @@ class EarlyWrites:
         return None
 
     def check_room(self) -> None:
-        """Look at the free space of the disk; call it in each gossip round."""
+        """Check the free space of the disk; call it in each gossip round."""
         if self.window_s and (space := self._storage.disk_space()):
             self._has_room = space[0] >= FREE_BYTES_MIN
 
@@ -149,54 +150,57 @@ class EarlyWrites:
 
     def commit_begins(self, number: int) -> None:
         if self.owed and self.owed[-1].commit <= number:
-            self._cancel()
+            self._cancel_timer()
 
     def committed(self, took_s: float) -> bool:
-        """Forget the promises that a commit has kept; return whether it had any."""
+        """Forget a durable commit's early answers; return whether it had any."""
         if not self.owed or self.owed[0].commit > self._replica.durable_commit:
             return False
         self.owed.popleft()
-        # Leave the next commit twice this one's time, to end within the window.
-        share = min(max(2 * took_s, self.window_s / 4), self.window_s * 3 / 4)
-        self._delay_s = self.window_s - share
+        # Leave the next commit twice this one's time, to end within ``window_s``.
+        margin_s = min(max(2 * took_s, self.window_s / 4), self.window_s * 3 / 4)
+        self._delay_s = self.window_s - margin_s
         if not self.owed:
-            self._cancel()
+            self._cancel_timer()
             if self._journal is not None:
                 self._journal.clear()
         return True
 
     def rolled_back(self) -> None:
-        """Apply the promised writes again, after a failed commit."""
-        self._cancel()
+        """Apply the journaled writes again, after a failed commit."""
+        self._cancel_timer()
         self._replay([version for one in self.owed for version in one.versions])
 
     def _replay(self, versions: list[Version]) -> None:
         self.owed.clear()
         if versions := self._replica.replay(versions):
-            self.owed.append(_Owed(self._replica.last_commit, -math.inf, versions))
+            self.owed.append(
+                _PendingCommit(self._replica.last_commit, -math.inf, versions)
+            )
             self.promised = self._replica.applied_vv
         elif self._journal is not None:
             self._journal.clear()
 
-    def _cancel(self) -> None:
+    def _cancel_timer(self) -> None:
         if self.timer is not None:
             self.timer.cancel()
             self.timer = None
 
     def stop(self) -> None:
-        """Promise nothing more; the store is about to be closed."""
+        """Allow no more early answers; the store is about to be closed."""
         self.window_s, self._journal = 0, None
-        self._cancel()
+        self._cancel_timer()
 
 
-def _expanded(left: JournalRecord, replica: Replica) -> list[Version]:
+def _with_full_pasts(record: JournalRecord, replica: Replica) -> list[Version]:
     """
-    Return the versions of a journal without their markers.
+    Return the versions of a journal, with the retired actors of each past spelled out.
 
-    They end at an unknown one: the database has lost a commit that came before them.
+    Stop at the first version that names an unknown generation of retired actors: the
+    database has lost an earlier commit.
     """
-    versions = convert_pasts(left.versions, replica.durable.retired.unpack)
-    return list(takewhile(lambda one: not has_marker(one.past), versions))
+    versions = convert_pasts(record.versions, replica.durable.retired.unpack)
+    return list(takewhile(lambda version: not has_marker(version.past), versions))
 
 
 def commit_journal(storage: SqliteStorage, name: Name) -> None:
@@ -218,7 +222,7 @@ def commit_journal(storage: SqliteStorage, name: Name) -> None:
             graves_min=Settings().graves_min,
         )
         replica.hear_lamport(journal.left.lamport)
-        replica.replay(_expanded(journal.left, replica))
+        replica.replay(_with_full_pasts(journal.left, replica))
         failures: list[Failure] = []
         if commit := replica.take_commit():
             storage.commit(commit).addErrback(failures.append)

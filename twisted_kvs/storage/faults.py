@@ -2,7 +2,7 @@
 Find out why SQLite has failed: damage, a full disk, a lock, or a disk that fails.
 
 SQLite has a code for a full disk.  But a quota, a limit of the size of files and a disk
-that fails share another one.  The operating system tells them apart, so this module
+that fails share one other code.  The operating system tells them apart, so this module
 writes a test file and looks at its errno.
 """
 
@@ -19,11 +19,11 @@ import apsw
 
 from twisted_kvs.core.errors import DiskFull, KVSError, StoreLocked, StoreRefused
 
-_PRIMARY = 0xFF
+_PRIMARY_CODE_MASK = 0xFF
 _DAMAGED = apsw.CorruptError, apsw.NotADBError
 _UNREADABLE = frozenset({apsw.SQLITE_IOERR_READ, apsw.SQLITE_IOERR_SHORT_READ})
 _LOCKED = frozenset({apsw.SQLITE_BUSY, apsw.SQLITE_LOCKED})
-_OF_QUERIES = frozenset({apsw.SQLITE_ERROR, apsw.SQLITE_TOOBIG, apsw.SQLITE_MISMATCH})
+_QUERY_ERRORS = frozenset({apsw.SQLITE_ERROR, apsw.SQLITE_TOOBIG, apsw.SQLITE_MISMATCH})
 _MAYBE_FULL = frozenset(
     {
         # When SQLite writes a page, or enlarges the index of its log (-shm).  Not when
@@ -36,8 +36,8 @@ _MAYBE_FULL = frozenset(
 FULL = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 """The errno values that mean a full disk, an exceeded quota or a file size limit."""
 _PROBE_BYTES = 64 * 1024
-"""Size of the test write that detects a full disk.  It exceeds the rest of a page,
-which may still fit."""
+"""Size of the test write that detects a full disk.  A smaller write might still fit
+into the last block of a file."""
 
 
 def explain(error: Exception, path: Path) -> KVSError | None:
@@ -48,23 +48,24 @@ def explain(error: Exception, path: Path) -> KVSError | None:
     :returns: an error whose one line says what is wrong; None if the cause is a bug.
     """
     code = code_of(error)
-    primary = code & _PRIMARY
+    primary_code = code & _PRIMARY_CODE_MASK
     if is_damage(error):
         return StoreRefused(f"{path}: damaged: {error}")
-    if primary in _LOCKED:
+    if primary_code in _LOCKED:
         return StoreLocked(f"{path}: locked by another program")
-    if primary == apsw.SQLITE_FULL:
+    if primary_code == apsw.SQLITE_FULL:
         return DiskFull(f"{path}: {error}")
-    if primary not in {apsw.SQLITE_IOERR, apsw.SQLITE_CANTOPEN}:
+    if primary_code not in {apsw.SQLITE_IOERR, apsw.SQLITE_CANTOPEN}:
         return None
     if not path.exists():
         return StoreRefused(f"{path}: was removed while in use")
-    found = _write_beside(path) if code in _MAYBE_FULL else None
-    if found is not None and found.errno in FULL:
-        return DiskFull(f"{path}: {found.strerror}")
-    if primary == apsw.SQLITE_CANTOPEN:
+    write_error = _try_write(path) if code in _MAYBE_FULL else None
+    if write_error is not None and write_error.errno in FULL:
+        return DiskFull(f"{path}: {write_error.strerror}")
+    if primary_code == apsw.SQLITE_CANTOPEN:
         return None
-    return StoreRefused(f"{path}: the disk fails: {found.strerror if found else error}")
+    reason = write_error.strerror if write_error else error
+    return StoreRefused(f"{path}: the disk fails: {reason}")
 
 
 @contextmanager
@@ -73,9 +74,9 @@ def report_full_disk(connection: apsw.Connection) -> Iterator[None]:
     try:
         yield
     except apsw.Error as error:
-        found = explain(error, Path(connection.filename))
-        if isinstance(found, DiskFull):
-            raise found from error
+        explained = explain(error, Path(connection.filename))
+        if isinstance(explained, DiskFull):
+            raise explained from error
         raise
 
 
@@ -91,7 +92,9 @@ def is_damage(error: Exception) -> bool:
 
 def is_of_the_machine(error: Exception) -> bool:
     """Whether an error comes from disk, memory or locks; it may end a transaction."""
-    is_of_query = code_of(error) & _PRIMARY in _OF_QUERIES or code_of(error) <= 0
+    is_of_query = (
+        code_of(error) & _PRIMARY_CODE_MASK in _QUERY_ERRORS or code_of(error) <= 0
+    )
     return is_damage(error) or isinstance(error, MemoryError) or not is_of_query
 
 
@@ -99,8 +102,8 @@ def copies_on_write(path: Path) -> bool:
     """
     Whether the file system needs new blocks to overwrite a file, as btrfs does.
 
-    Its mark is that it has no number of inodes.  Unlike its name, that also shows
-    through the overlay of a container.
+    Such a file system reports no number of inodes.  Unlike its name, this shows through
+    the overlay of a container.
     """
     return not os.statvfs(path).f_files
 
@@ -121,12 +124,12 @@ def database_files(path: Path) -> list[Path]:
     return [file for file in files if file.exists()]
 
 
-def _write_beside(path: Path) -> OSError | None:
+def _try_write(path: Path) -> OSError | None:
     """
     Write a test file next to the database; return the error, or None if it works.
 
-    It writes behind the size of the largest database file, because a file size limit
-    may only forbid to enlarge that.
+    The write begins at the size of the largest database file, because a file size limit
+    may forbid only larger files.
     """
     try:
         size = max(file.stat().st_size for file in database_files(path))

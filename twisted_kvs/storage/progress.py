@@ -2,11 +2,12 @@
 The file that lets a start notice lost writes: it says how far the last process got.
 
 SQLite takes damage in its write-ahead log for the end of that log, and so does the
-reader of the journal.  Both then show an older state, as after a torn last write.
+reader of the journal.  Both files then show an older state, as after a torn last write.
 
 The file is never synced.  It is exact after ``kill -9``.  After a power cut it is as
 old as the kernel's last write-back, usually up to half a minute.  It is not mapped into
-memory: on a full disk that copies on write, that would kill the process.
+memory: on a full copy-on-write file system, a write to the mapping would kill the
+process.
 
 Invariant: the file never names a commit that is not synced.  The journal is never
 synced, so its size counts only while the machine has not restarted.
@@ -32,7 +33,7 @@ _FIELD = struct.Struct("<QQ")
 another seed reads as 0."""
 
 
-class Reached(NamedTuple):
+class LastProgress(NamedTuple):
     """What the last process has written at least; 0 if that is not known."""
 
     serial: int
@@ -55,7 +56,9 @@ class Progress:
         fields = zip(
             _FIELD.iter_unpack(data), (self._seed, self._boot_seed), strict=True
         )
-        self.left = Reached(*[n if n ^ seed == xor else 0 for (n, xor), seed in fields])
+        self.left = LastProgress(
+            *[n if n ^ seed == xor else 0 for (n, xor), seed in fields]
+        )
 
     def check(self, log: Path, serial: int) -> None:
         """
@@ -81,7 +84,8 @@ class Progress:
         # If the disk has no room for the file, the node goes on without it.
         with suppress(OSError):
             self._descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600)
-        # After further commits, an older release has run, and has used the journal.
+        # Further commits mean that an older release has run and used the journal, so
+        # the recorded size no longer holds.
         journal.expect(self.left.journal_bytes if serial <= self.left.serial + 1 else 0)
         return journal
 
@@ -114,4 +118,4 @@ def _boot_id() -> bytes:
     try:
         return Path("/proc/sys/kernel/random/boot_id").read_bytes()
     except OSError:
-        return os.urandom(16)  # Any restart may then be one of the machine.
+        return os.urandom(16)  # Assume that the machine has restarted.

@@ -1,12 +1,12 @@
 """
 The checksum of a store, its number of versions, and the progress of its stages.
 
-``api.py`` explains stages and fences.
+``api.py`` explains stages and the ``Fence`` of a full join.
 
 Invariant: after every commit ``live_hash`` is the XOR of ``version_hash`` over all
 visible versions (R17), and the counts match the stored versions.  A version is visible
-if it is in no stage (stage 0) or in a valid one.  Versions that a fence dooms count
-until they are removed, although reads no longer show them.
+if it is in no stage (stage 0) or in one that a commit has validated.  Versions that a
+fence excludes count until they are removed, although reads no longer show them.
 
 Rule: R17, self-check.
 """
@@ -34,24 +34,24 @@ P = ParamSpec("P")
 
 @dataclass(frozen=True, slots=True)
 class Filling:
-    """The counts of a stage that is being filled, kept apart until it is valid."""
+    """The counts of a stage that is being filled, kept apart until it is visible."""
 
     versions: int = 0
     usage: Usage = NO_USAGE
     hash: int = 0
-    """XOR of the versions' hashes; it joins the checksum when the stage is valid."""
+    """XOR of the versions' hashes; it joins the checksum when the stage is visible."""
     incomplete: bool = False
     """Whether another stage has taken versions of this one, which then has gaps and
-    must never become valid."""
+    must never become visible."""
 
 
 @dataclass(frozen=True, slots=True)
 class ActiveFence:
-    """A fence whose doomed versions the store still removes, in slices."""
+    """The ``Fence`` of a full join, while the store removes what it excludes."""
 
     fence: Fence
     searched: int = -1
-    """How far the scan for doomed versions has come: a cursor, -1 at the start."""
+    """How far the scan for excluded versions has come: a cursor, -1 at the start."""
 
 
 class Tally(Struct):
@@ -68,11 +68,11 @@ class Tally(Struct):
     usage: Usage = NO_USAGE
     """The size of the visible versions."""
     readable: LiveTotals = field(default_factory=LiveTotals)
-    """The store keeps this up to date, by ``recount``."""
+    """The size and number of the keys; the store updates them by ``recount``."""
     count_fault: str = ""
     """See ``SqliteStorage.count_fault``."""
     valid: dict[int, int] = field(default_factory=dict)
-    """For each valid stage, the oldest first: how many versions are left to fold."""
+    """For each visible stage, the oldest first: how many versions are left to fold."""
     active_fences: dict[int, ActiveFence] = field(default_factory=dict)
     """By stage.  Such a stage stays in ``valid``, even if all its versions are
     folded."""
@@ -103,9 +103,10 @@ class Tally(Struct):
         **kwargs: P.kwargs,
     ) -> None:
         """
-        Replace ``readable`` by what ``count`` makes of it; after a bug, stop counting.
+        Replace ``readable`` by the result of ``count``; after a bug, stop counting.
 
-        The commit must go on: the same key would end each replica, at each start.
+        The commit goes on.  If it failed, the same key would end each replica at each
+        start.
         """
         if self.count_fault:
             return
@@ -130,18 +131,20 @@ class Tally(Struct):
 
     def shows(self, stage: int) -> bool:
         """
-        Whether a stage is 0 or valid: reads see its versions, unless they are doomed.
+        Whether reads see the versions of a stage, except those that a fence excludes.
         """
         return not stage or stage in self.valid
 
-    def dooms(self, dot: Dot) -> bool:
+    def excludes(self, dot: Dot) -> bool:
+        """Whether an unfinished full join removes the version with this dot."""
         return any(s.fence.dooms(dot) for s in self.active_fences.values())
 
     def claims(self, dot: Dot) -> bool:
         """
         Whether the sender of an active fence had seen this dot.
 
-        The store asserts that it inserts no such version, which the fence could doom.
+        The store asserts that it inserts no such version, which the fence could
+        exclude.
         """
         return any(covers(s.fence.claim, dot) for s in self.active_fences.values())
 
@@ -174,26 +177,28 @@ class Tally(Struct):
 
     def mark_incomplete(self, stage: int) -> None:
         """
-        Record that a stage has lost versions to another, and so cannot become valid.
+        Record that a stage has lost versions to another, and so must stay invisible.
         """
         if stage in self.filling:
             self.filling[stage] = replace(self.filling[stage], incomplete=True)
 
     def count_folded(self, stage: int, versions: int) -> None:
-        """Count versions of a valid stage that became ordinary ones or were removed."""
+        """
+        Count versions of a visible stage that became ordinary ones or were removed.
+        """
         self.valid[stage] -= versions
         assert self.valid[stage] >= 0
-        self._end(stage)
+        self._end_if_folded(stage)
 
     def count_searched(self, stage: int, upto: int | None) -> None:
         """
-        Record how far the scan for the versions that a fence dooms has come.
+        Record how far the scan for the versions that a fence excludes has come.
 
-        :param upto: a position in the store's order of dots; None: all are removed.
+        :param upto: the last dot that was examined; None: all are removed.
         """
         if upto is None:
             del self.active_fences[stage]
-            self._end(stage)
+            self._end_if_folded(stage)
         else:
             self.active_fences[stage] = replace(
                 self.active_fences[stage], searched=upto
@@ -201,40 +206,40 @@ class Tally(Struct):
 
     def validate(self, stage: int, fence: Fence | None = None) -> None:
         """
-        Make a stage valid, so that its versions count as visible.
+        Make the versions of a stage visible, and count them.
 
         The caller first removes the staged versions that the replica already has.
 
-        :param fence: of a full join; active until its doomed versions are removed.
+        :param fence: of a full join; active until the excluded versions are removed.
         :raises RuntimeError: if another stage took versions of this one.
         """
-        now = self.filling.pop(stage, Filling())
-        if now.incomplete:
+        counts = self.filling.pop(stage, Filling())
+        if counts.incomplete:
             raise RuntimeError(f"stage {stage} lost versions to a later one")
-        self.visible += now.versions
-        self.usage += now.usage
-        self.live_hash ^= now.hash
-        if now.versions or fence is not None:
-            self.valid[stage] = now.versions
+        self.visible += counts.versions
+        self.usage += counts.usage
+        self.live_hash ^= counts.hash
+        if counts.versions or fence is not None:
+            self.valid[stage] = counts.versions
         if fence is not None:
             self.active_fences[stage] = ActiveFence(fence)
 
     def drop(self, stage: int) -> None:
-        """Forget the counts of a stage that is abandoned before it is valid."""
+        """Forget the counts of a stage that is abandoned before it is visible."""
         assert stage not in self.valid, "a valid stage is folded, not dropped"
         self.filling.pop(stage, None)
 
-    def _end(self, stage: int) -> None:
+    def _end_if_folded(self, stage: int) -> None:
         if not self.valid[stage] and stage not in self.active_fences:
             del self.valid[stage]
 
     def _fill(self, stage: int, versions: int, joined_hash: int, usage: Usage) -> None:
-        now = self.filling.get(stage, Filling())
+        counts = self.filling.get(stage, Filling())
         self.filling[stage] = replace(
-            now,
-            versions=now.versions + versions,
-            hash=now.hash ^ joined_hash,
-            usage=now.usage + usage,
+            counts,
+            versions=counts.versions + versions,
+            hash=counts.hash ^ joined_hash,
+            usage=counts.usage + usage,
         )
 
     def forget_all(self) -> None:

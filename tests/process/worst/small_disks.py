@@ -17,7 +17,7 @@ from tests.process.harness import (
     wait_until,
 )
 from tests.process.ledger import Ledger, early_settings
-from twisted_kvs.storage.sqlite.reserve import BALLAST_FILE, DISK_SHARE
+from twisted_kvs.storage.sqlite.reserve import BALLAST_FILE, DISK_DIVISOR
 
 from .case import WorstCase
 
@@ -113,5 +113,5 @@ class WayOutCase(SmallDiskCase):
             found = [disk.rglob(BALLAST_FILE) for disk in self.disks]
             return {sum(file.stat().st_size for file in files) for files in found}
 
-        whole = shutil.disk_usage(self.disk).total // DISK_SHARE
+        whole = shutil.disk_usage(self.disk).total // DISK_DIVISOR
         wait_until("the ballast", lambda: held() == {whole})

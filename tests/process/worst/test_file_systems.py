@@ -12,7 +12,7 @@ from unittest import SkipTest
 
 from tests.process.asking import delete, put
 from tests.process.harness import start_all, wait_serving, wait_until
-from twisted_kvs.storage.sqlite.reserve import BALLAST_FILE, DISK_SHARE
+from twisted_kvs.storage.sqlite.reserve import BALLAST_FILE, DISK_DIVISOR
 
 from .small_disks import VALUE, WayOutCase
 
@@ -100,7 +100,7 @@ class _ImageCase(WayOutCase):
         [ballast] = self.disk.rglob(BALLAST_FILE)
         ballast.unlink()
         with ballast.open("wb") as file:
-            size = shutil.disk_usage(self.disk).total // DISK_SHARE
+            size = shutil.disk_usage(self.disk).total // DISK_DIVISOR
             os.posix_fallocate(file.fileno(), 0, size)
         self.fill()
         self.restart()

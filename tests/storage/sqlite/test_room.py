@@ -33,7 +33,7 @@ from twisted_kvs.core.formats.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
 from twisted_kvs.core.replica.state import Commit, ReplicaState
 from twisted_kvs.core.versions import Version, key_hash
 from twisted_kvs.storage.sqlite import file_space, heap
-from twisted_kvs.storage.sqlite.cleanup_timer import REST_S
+from twisted_kvs.storage.sqlite.cleanup_timer import IDLE_AFTER_S
 from twisted_kvs.storage.sqlite.heap import trim_heap
 from twisted_kvs.storage.sqlite.queries.lookups import EXPIRING
 from twisted_kvs.storage.sqlite.store import SqliteStorage
@@ -234,16 +234,16 @@ class RestTests(_Room):
         self.fill(range(1, 3001))
         self.take_away(range(1, 3001))
         full = self.storage.size_bytes
-        self.clock.advance(REST_S)
+        self.clock.advance(IDLE_AFTER_S)
         self.assertEqual(self.storage.size_bytes, full, "just written")
         self.put(version(B, 1))
-        self.clock.advance(REST_S)
+        self.clock.advance(IDLE_AFTER_S)
         self.assertGreaterEqual(self.storage.size_bytes, full, "written meanwhile")
         snapshot = self.storage.snapshot()
-        self.clock.advance(REST_S)
+        self.clock.advance(IDLE_AFTER_S)
         self.assertGreaterEqual(self.storage.size_bytes, full, "a snapshot is open")
         snapshot.close()
-        self.clock.advance(REST_S)
+        self.clock.advance(IDLE_AFTER_S)
         self.assertLess(self.storage.size_bytes, full / 10)
         self.assertEqual(self.clock.getDelayedCalls(), [], "until it is written again")
         self.put(version(B, 2, "other"))
@@ -254,10 +254,10 @@ class RestTests(_Room):
     def test_rest_follows_hiding(self) -> None:
         """The log of those transactions shrinks, too, without a further commit."""
         self.put(structs.replace(version(A, 1), expires=20))
-        self.clock.pump([REST_S] * 2)
+        self.clock.pump([IDLE_AFTER_S] * 2)
         self.storage.hide_expired(20, age_us=0)
         self.assertGreater(self.storage.wal_bytes, 0)
-        self.clock.advance(REST_S)
+        self.clock.advance(IDLE_AFTER_S)
         self.assertEqual(self.storage.wal_bytes, 0)
 
 

@@ -2,8 +2,8 @@
 Time the clean-up that removes deleted values from the files of a store.
 
 Until then such a value stays in the write buffer, in spare pieces and in the
-write-ahead log.  An idle store *rests*, which also returns its free disk space.  A busy
-store only *erases*.
+write-ahead log.  An idle store erases these copies, and also returns its free disk
+space.  A busy store only erases them.
 """
 
 from __future__ import annotations
@@ -16,11 +16,12 @@ from twisted.logger import Logger
 
 from .writing import CommitWriter
 
-REST_S = 5.0
+IDLE_AFTER_S = 5.0
 """After this long without a commit the store is idle."""
 ERASE_S = 60.0
-"""How often a busy store erases.  Commits are slower while the log grows again."""
-READER_WARNING_S = 3 * REST_S
+"""How often a busy store erases deleted values.  Commits are slower while the log grows
+again."""
+READER_WARNING_S = 3 * IDLE_AFTER_S
 """A reader that has kept the log from being reused for this long is logged."""
 
 
@@ -40,14 +41,14 @@ class CleanupTimer:
 
     def __post_init__(self) -> None:
         self._timer: IDelayedCall | None = None
-        self._wrote = False
-        self._unerased_s = self._held_s = 0.0
+        self._has_committed = False
+        self._since_erase_s = self._log_pinned_s = 0.0
 
     def start(self, *, wrote: bool = False) -> None:
         """:param wrote: whether there was a commit, so that the store is not idle."""
-        self._wrote |= wrote
+        self._has_committed |= wrote
         if self.clock is not None and self._timer is None:
-            self._timer = self.clock.callLater(REST_S, self._tick)
+            self._timer = self.clock.callLater(IDLE_AFTER_S, self._tick)
 
     def stop(self) -> None:
         self.clock = None
@@ -57,21 +58,27 @@ class CleanupTimer:
 
     def _tick(self) -> None:
         self._timer = None
-        self._unerased_s += REST_S
-        self._held_s = self._held_s + REST_S if self.writer.space.held_since else 0.0
-        if self._held_s == READER_WARNING_S:
+        self._since_erase_s += IDLE_AFTER_S
+        self._log_pinned_s = (
+            self._log_pinned_s + IDLE_AFTER_S
+            if self.writer.space.log_pinned_since
+            else 0.0
+        )
+        if self._log_pinned_s == READER_WARNING_S:
             self._log.warn(
                 "the write-ahead log grows, and keeps deleted values, because {reader} "
                 "reads the database; that began at least {seconds:.0f} s ago",
                 reader="a transfer to a peer" if self.snapshots else "another program",
-                seconds=READER_WARNING_S - REST_S,
+                seconds=READER_WARNING_S - IDLE_AFTER_S,
             )
-        if not (self._wrote or self.is_maintaining() or self.snapshots):
-            self._unerased_s = 0.0
+        if not (self._has_committed or self.is_maintaining() or self.snapshots):
+            self._since_erase_s = 0.0
             self.rest()
             return
-        if (self._unerased_s >= ERASE_S or self._held_s) and not self.snapshots:
-            self._unerased_s = 0.0
+        if (
+            self._since_erase_s >= ERASE_S or self._log_pinned_s
+        ) and not self.snapshots:
+            self._since_erase_s = 0.0
             self.writer.erase_soon()
-        self._wrote = False
+        self._has_committed = False
         self.start()

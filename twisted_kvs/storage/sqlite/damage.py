@@ -1,9 +1,9 @@
 """
 Detect a damaged database while the node runs.
 
-The start checks the whole database only if it is small.  Damage that this misses, or
-that happens later, shows when a damaged page is read.  The request fails then, and the
-node must stop.  A damaged value concerns only its key.
+The start checks the whole database only if it is small.  Damage that this check misses,
+or that happens later, shows when a damaged page is read.  The request fails then, and
+the node must stop.  A damaged value concerns only its key.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from twisted_kvs.storage.faults import is_damage
 P = ParamSpec("P")
 T = TypeVar("T")
 
-DAMAGED_MAX = 1000
+DAMAGED_VALUES_MAX = 1000
 
 
 class DatabaseReader(Protocol):
@@ -62,11 +62,11 @@ class DamagedValues:
         self._dots: set[Dot] = set()
 
     def __len__(self) -> int:
-        """Return how many damaged values were found, at most ``DAMAGED_MAX``."""
+        """Return how many damaged values were found, at most ``DAMAGED_VALUES_MAX``."""
         return len(self._dots)
 
     def note(self, dot: Dot) -> None:
-        if dot not in self._dots and len(self._dots) < DAMAGED_MAX:
+        if dot not in self._dots and len(self._dots) < DAMAGED_VALUES_MAX:
             self._dots.add(dot)
             self._log.error(
                 "{database}: the value of write {actor}:{counter} is damaged; this "

@@ -1,7 +1,7 @@
 """
 Keep SQLite's files small: checkpoint the write-ahead log, and vacuum free pages.
 
-Invariant: each step is a short slice, because commits wait for it.
+Invariant: the work is done in short slices, because commits wait for each.
 """
 
 from __future__ import annotations
@@ -29,32 +29,33 @@ PADDING_BYTES = 2**20
 """A log of this size grows by as many zeros at once, for about 60 small commits.  Their
 syncs are faster, because the file system need not record a new size and new blocks."""
 PADDING_COMMITS = 4
-"""One in so many commits looks whether the zeros are used up."""
+"""One in so many commits checks whether the zeros are used up."""
 PIECE_WEIGHT = 8
 """The pieces of large values count this many times towards a checkpoint: each of their
 pages must be copied, and 16 MB of them would take 50 ms."""
-CUT_BUSY_MS = 20
+TRUNCATE_BUSY_MS = 20
 """How long a truncation of the log waits for readers: the node's own are short."""
 _PAGES_MAX = 2**32 - 2
 WAL_BYTES_MAX = 2**30
 CAPPED_WAL_BYTES_MIN = 20 * 2**20
 """The lowest limit for the log of a store with a cap; above the log's usual size."""
 FREE_PAGES = 128
-"""A busy store keeps up to this many free pages for new rows; see ``FREE_SHARE``."""
-FREE_SHARE = 10
+"""A busy store keeps up to this many free pages for new rows; see
+``FREE_PAGES_DIVISOR``."""
+FREE_PAGES_DIVISOR = 10
 """A busy store vacuums free pages only if they are more than one in this many pages of
 the file, and more than ``FREE_PAGES``, because new rows would use them again.  An idle
 store returns all of them to the file system."""
-GIVEN_BACK_S = 0.004
-"""Target duration of one incremental vacuum step; commits wait for it."""
-GIVEN_BACK_PAGES = 16
-"""Pages freed by the first incremental vacuum step; later steps adapt to the time that
-they take."""
-PACKED_BYTES_MAX = 8 * 2**20
+VACUUM_SLICE_S = 0.004
+"""Target duration of one incremental vacuum slice; commits wait for it."""
+VACUUM_FIRST_PAGES = 16
+"""Pages freed by the first incremental vacuum slice; later slices adapt to the time
+that they take."""
+FULL_VACUUM_BYTES_MAX = 8 * 2**20
 """A database up to this size is rewritten with ``VACUUM`` when the store is idle and
 many rows were removed: the remaining pages may be only a third full.  This takes 60 ms,
 on a busy machine 120."""
-PACKED_SHARE = 4
+FULL_VACUUM_DIVISOR = 4
 """A small, idle database is rewritten with ``VACUUM`` if more than one in this many of
 its rows were removed."""
 
@@ -63,28 +64,28 @@ class MaintenanceTask(enum.IntEnum):
     """Maintenance that the store has to do between commits."""
 
     NOTHING = 0
-    SWEEP = 1
+    DELETE_STAGES = 1
     """Delete the leftover rows of dropped or finished stages."""
     CHECKPOINT = 2
     """Copy the write-ahead log into the database file."""
-    GIVE_BACK = 3
+    INCREMENTAL_VACUUM = 3
     """Return free pages to the file system (incremental vacuum)."""
-    PACK = 4
+    FULL_VACUUM = 4
     """Rewrite the database file with ``VACUUM``, if it is small."""
-    CUT = 5
+    TRUNCATE_LOG = 5
     """Copy the write-ahead log into the database file, and truncate the log."""
-    REST = 6
-    """The store is idle: flush the write buffer, and schedule ``GIVE_BACK``, ``PACK``
-    and ``CUT`` as needed."""
-    MOVE = 7
+    IDLE_CLEANUP = 6
+    """The store is idle: flush the write buffer, and schedule ``INCREMENTAL_VACUUM``,
+    ``FULL_VACUUM`` and ``TRUNCATE_LOG`` as needed."""
+    FLUSH_BUFFER = 7
     """Move the rows of small commits from the write buffer to the main table."""
-    PIECES = 8
+    DELETE_PIECES = 8
     """Delete the pieces of large values that no row refers to."""
-    MARKS = 9
-    """Continue to renew the marks of keys that have a dead sibling."""
+    REBUILD_FILTER = 9
+    """Continue to rebuild the ``SiblingFilter``."""
     ERASE = 10
     """Remove deleted values from the files of a busy store: flush the write buffer,
-    and schedule ``PIECES`` and ``CUT``."""
+    and schedule ``DELETE_PIECES`` and ``TRUNCATE_LOG``."""
 
 
 class FileSpace:
@@ -99,22 +100,22 @@ class FileSpace:
         """
         self._connection = connection
         self._page_bytes: int = connection.pragma("page_size")
-        self._pages = 0
+        self._log_pages = 0
         """Pages written to the write-ahead log since the last checkpoint, estimated;
         decides when the next checkpoint is due."""
         self._free_max: int | None = None
         """The vacuum in progress ends at this many free pages; None: there is none."""
-        self._given_back_pages = GIVEN_BACK_PAGES
-        self._removed = removed
+        self._vacuum_pages = VACUUM_FIRST_PAGES
+        self._removed_rows = removed
         """Rows that were removed or became smaller since the file was rewritten;
         decides whether a ``VACUUM`` is worth it."""
-        self._pack_wanted = self._cut = self._has_rested = False
-        self._checkpointed = 0
+        self._wants_full_vacuum = self._wants_truncation = self._is_idle_cleanup = False
+        self._checkpointed_pages = 0
         """The pages written before the last checkpoint, estimated."""
-        self._copied = -1
-        self.held_since: float | None = None
+        self._copied_pages = -1
+        self.log_pinned_since: float | None = None
         """Since when a reader has kept the log from being reused; None if none does."""
-        self.is_sparing = False
+        self.saves_space = False
 
     def count(self, pages: int, *, removed: int = 0) -> None:
         """
@@ -123,41 +124,42 @@ class FileSpace:
         :param pages: an estimate of the pages that it writes.
         :param removed: the rows that it removes or makes smaller.
         """
-        self._pages += pages
-        self._removed += removed
+        self._log_pages += pages
+        self._removed_rows += removed
 
     def count_piece(self, size: int) -> None:
         """
         Count a written or deleted piece of a large value towards the next checkpoint.
         """
-        self._pages += PIECE_WEIGHT * size // self._page_bytes
+        self._log_pages += PIECE_WEIGHT * size // self._page_bytes
 
     @property
     def written(self) -> int:
         """The bytes written to the write-ahead log since the start, estimated."""
-        return (self._checkpointed + self._pages) * self._page_bytes
+        return (self._checkpointed_pages + self._log_pages) * self._page_bytes
 
     def usage(self) -> tuple[int, int]:
         """Return the bytes of the database's pages: those in use, and the free ones."""
-        free, pages = self._free_pages()
+        free, pages = self._free_and_total_pages()
         return (pages - free) * self._page_bytes, free * self._page_bytes
 
-    def set_sparing(self, is_sparing: bool) -> None:
+    def set_saves_space(self, saves_space: bool) -> None:
         """
-        Begin or end to keep transactions small, for a full disk.
+        Switch small transactions on or off; a nearly full disk needs them.
 
         Commits then bypass the write buffer, whose flush might not fit.  SQLite does
-        not overwrite the pages that it frees, which takes as much room in the log.  So
-        deleted values stay in the file until ``rest`` has vacuumed these pages.
+        not overwrite the pages that it frees, which would take as much space in the
+        log.  So deleted values stay in the file until an idle store has vacuumed these
+        pages.
         """
-        if is_sparing != self.is_sparing:
-            self.is_sparing = is_sparing
-            self._connection.pragma("secure_delete", "FAST" if is_sparing else "ON")
+        if saves_space != self.saves_space:
+            self.saves_space = saves_space
+            self._connection.pragma("secure_delete", "FAST" if saves_space else "ON")
 
     @contextmanager
     def growing_by(self, size: int) -> Iterator[None]:
-        """Let transactions find the disk full if the database grows by more bytes."""
-        pages = self._free_pages()[1] + size // self._page_bytes
+        """Fail transactions with a full disk if the database grows by over ``size``."""
+        pages = self._free_and_total_pages()[1] + size // self._page_bytes
         self._connection.execute(f"PRAGMA max_page_count = {pages}").fetchall()
         try:
             yield
@@ -165,15 +167,19 @@ class FileSpace:
             self._connection.execute(f"PRAGMA max_page_count = {_PAGES_MAX}").fetchall()
 
     @property
-    def due(self) -> MaintenanceTask:
-        if self._pages * self._page_bytes >= CHECKPOINT_BYTES:
+    def next_task(self) -> MaintenanceTask:
+        if self._log_pages * self._page_bytes >= CHECKPOINT_BYTES:
             return MaintenanceTask.CHECKPOINT
         # While a reader holds the log, a vacuum would only make it longer.
-        if self._free_max is not None and not self.held_since:
-            return MaintenanceTask.GIVE_BACK
-        if self._pack_wanted and not self.held_since:
-            return MaintenanceTask.PACK
-        return MaintenanceTask.CUT if self._cut else MaintenanceTask.NOTHING
+        if self._free_max is not None and not self.log_pinned_since:
+            return MaintenanceTask.INCREMENTAL_VACUUM
+        if self._wants_full_vacuum and not self.log_pinned_since:
+            return MaintenanceTask.FULL_VACUUM
+        return (
+            MaintenanceTask.TRUNCATE_LOG
+            if self._wants_truncation
+            else MaintenanceTask.NOTHING
+        )
 
     def checkpoint(self) -> int:
         """
@@ -182,84 +188,90 @@ class FileSpace:
         :returns: the size of the log in bytes, copied pages included.
         :raises DiskFull: if the disk is full.
         """
-        self._checkpointed, self._pages = self._checkpointed + self._pages, 0
+        self._checkpointed_pages += self._log_pages
+        self._log_pages = 0
         logged, copied = checkpoint_log(self._connection)
         if logged >= 0:
-            self._note_held(self._copied == copied < logged)
-            self._copied = copied
-        free, pages = self._free_pages()
-        if free > FREE_PAGES and free * FREE_SHARE > pages and self._free_max is None:
+            self._set_pinned(self._copied_pages == copied < logged)
+            self._copied_pages = copied
+        free, pages = self._free_and_total_pages()
+        if (
+            free > FREE_PAGES
+            and free * FREE_PAGES_DIVISOR > pages
+            and self._free_max is None
+        ):
             self._free_max = FREE_PAGES // 2
         return logged * self._page_bytes
 
-    def _note_held(self, is_held: bool) -> None:
-        self.held_since = (self.held_since or time.monotonic()) if is_held else None
+    def _set_pinned(self, is_pinned: bool) -> None:
+        self.log_pinned_since = (
+            (self.log_pinned_since or time.monotonic()) if is_pinned else None
+        )
 
-    def erase(self) -> None:
+    def schedule_truncation(self) -> None:
         """Schedule a checkpoint, which commits do not wait for, and a truncation."""
-        self._pages = max(self._pages, CHECKPOINT_BYTES // self._page_bytes + 1)
-        self._cut = True
+        self._log_pages = max(self._log_pages, CHECKPOINT_BYTES // self._page_bytes + 1)
+        self._wants_truncation = True
 
-    def rest(self, rows: int) -> None:
+    def schedule_idle_cleanup(self, rows: int) -> None:
         """
         Schedule a vacuum and a truncation of the log, because the store is idle.
 
         :param rows: the number of all rows.
         """
         self._free_max = 0
-        self._pack_wanted = self._removed * PACKED_SHARE > rows
-        self._cut = self._has_rested = True
+        self._wants_full_vacuum = self._removed_rows * FULL_VACUUM_DIVISOR > rows
+        self._wants_truncation = self._is_idle_cleanup = True
 
-    def give_back(self) -> None:
+    def vacuum_incrementally(self) -> None:
         """
-        Return some free pages to the file system: one incremental vacuum step.
+        Return some free pages to the file system: one incremental vacuum slice.
 
         The file shrinks with the next checkpoint.
 
         :raises DiskFull: if the disk is full.
         """
-        wanted, (free, _) = self._free_max, self._free_pages()
+        wanted, (free, _) = self._free_max, self._free_and_total_pages()
         if wanted is None or free <= wanted:
-            self._cut |= wanted == 0
+            self._wants_truncation |= wanted == 0
             self._free_max = None
             return
-        pages = min(free - wanted, self._given_back_pages)
+        pages = min(free - wanted, self._vacuum_pages)
         began = time.monotonic()
         with report_full_disk(self._connection):
             self._connection.pragma("incremental_vacuum", pages)
-        took = time.monotonic() - began
-        if took > GIVEN_BACK_S:
-            self._given_back_pages = max(1, self._given_back_pages // 2)
-        elif took < GIVEN_BACK_S / 2:
-            self._given_back_pages += 1 + self._given_back_pages // 4
-        self._pages += 2 * pages
-        if self._free_pages()[0] >= free:
+        took_s = time.monotonic() - began
+        if took_s > VACUUM_SLICE_S:
+            self._vacuum_pages = max(1, self._vacuum_pages // 2)
+        elif took_s < VACUUM_SLICE_S / 2:
+            self._vacuum_pages += 1 + self._vacuum_pages // 4
+        self._log_pages += 2 * pages
+        if self._free_and_total_pages()[0] >= free:
             # The file cannot shrink: see bring_up_to_date.
             self._free_max = None
 
-    def pack(self) -> None:
+    def vacuum_fully(self) -> None:
         """
         Rewrite the database file with ``VACUUM``, if it is small.
 
         :raises DiskFull: if the disk is full.
         """
-        self._pack_wanted = False
-        if self._free_pages()[1] * self._page_bytes <= PACKED_BYTES_MAX:
+        self._wants_full_vacuum = False
+        if self._free_and_total_pages()[1] * self._page_bytes <= FULL_VACUUM_BYTES_MAX:
             with report_full_disk(self._connection):
                 self._connection.execute("VACUUM")
-            self._removed = 0
+            self._removed_rows = 0
 
-    def cut(self) -> None:
+    def finish_cleanup(self) -> None:
         """
-        End a clean-up with ``truncate_wal``; after ``rest``, also return free heap
-        memory.
+        End a clean-up: truncate the log, and in an idle store return free heap memory.
 
         :raises DiskFull: if the disk is full.
         """
-        self._cut = False
+        self._wants_truncation = False
         self.truncate_wal()
-        if self._has_rested:
-            self._has_rested = False
+        if self._is_idle_cleanup:
+            self._is_idle_cleanup = False
             trim_heap()
 
     def truncate_wal(self) -> None:
@@ -270,16 +282,17 @@ class FileSpace:
         """
         connection = self._connection
         with report_full_disk(connection):
-            connection.set_busy_timeout(CUT_BUSY_MS)
+            connection.set_busy_timeout(TRUNCATE_BUSY_MS)
             try:
                 [(busy, _, _)] = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
             finally:
                 connection.set_busy_timeout(BUSY_MS)
-        self._note_held(bool(busy))
+        self._set_pinned(bool(busy))
         if not busy:
-            self._checkpointed, self._pages = self._checkpointed + self._pages, 0
+            self._checkpointed_pages += self._log_pages
+            self._log_pages = 0
 
-    def _free_pages(self) -> tuple[int, int]:
+    def _free_and_total_pages(self) -> tuple[int, int]:
         [(free,)] = self._connection.execute("PRAGMA freelist_count")
         [(pages,)] = self._connection.execute("PRAGMA page_count")
         return free, pages
@@ -300,7 +313,7 @@ def checkpoint_log(connection: apsw.Connection) -> tuple[int, int]:
     return logged, copied
 
 
-def checkpoint_beside(path: Path) -> None:
+def checkpoint_concurrently(path: Path) -> None:
     """Checkpoint the log on a connection of its own, while commits go on."""
     try:
         connection = connect(path)
@@ -317,8 +330,8 @@ def pad_log(log: Path, padded: int) -> int:
     """
     Append zeros to a write-ahead log that commits have extended; return its size.
 
-    For SQLite the log ends at the zeros.  To keep an old log instead would also keep
-    deleted values.  SQLite has no lock on this file, which closing it would release.
+    For SQLite the log ends at the zeros.  Reusing an old log instead would keep deleted
+    values.  It is safe to close this file, because SQLite holds no lock on it.
 
     :param padded: the result of the last call.
     """
@@ -342,5 +355,5 @@ def file_bytes(path: Path) -> int:
 
 def wal_limit(cap: int | None) -> int:
     """Return the limit for the write-ahead log of a store with this cap on its data."""
-    share = max(cap // 8, CAPPED_WAL_BYTES_MIN) if cap else WAL_BYTES_MAX
-    return min(share, WAL_BYTES_MAX)
+    limit = max(cap // 8, CAPPED_WAL_BYTES_MIN) if cap else WAL_BYTES_MAX
+    return min(limit, WAL_BYTES_MAX)

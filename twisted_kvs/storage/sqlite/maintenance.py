@@ -6,12 +6,12 @@ from .file_space import MaintenanceTask
 from .writing import CommitWriter
 
 
-def maintain_slice(writer: CommitWriter, due: MaintenanceTask) -> MaintenanceTask:
-    """Do one step of database maintenance, and return the kind that is due next."""
-    writer.maintain(due)
-    return writer.due
+def maintain_slice(writer: CommitWriter, task: MaintenanceTask) -> MaintenanceTask:
+    """Do one slice of database maintenance, and return the next task."""
+    writer.maintain(task)
+    return writer.next_task
 
 
 def checkpoint_slice(writer: CommitWriter) -> tuple[int, MaintenanceTask]:
-    """Checkpoint the log; return its size, and the maintenance that is due."""
-    return writer.space.checkpoint(), writer.due
+    """Checkpoint the log; return its size, and the next task."""
+    return writer.space.checkpoint(), writer.next_task

@@ -46,19 +46,21 @@ _COLUMNS = f"key, dot, {_SMALL}, ts, past, expires, hash, {KEY_HASH}"
 _VALUE = select_stored("value", "dot = ?1")
 
 
-class Source(DatabaseReader, Protocol):
+class SnapshotOwner(DatabaseReader, Protocol):
     """The methods of a store that its snapshots use."""
 
-    def give_back(self, snapshot: SqliteSnapshot, connection: apsw.Connection) -> None:
+    def release_snapshot(
+        self, snapshot: SqliteSnapshot, connection: apsw.Connection
+    ) -> None:
         """Unregister a closed snapshot and take back its connection."""
 
 
 class SqliteSnapshot:
-    """A view of the SQLite store at one commit, held by an open read transaction."""
+    """The SQLite store at one commit, held by an open read transaction."""
 
     def __init__(
         self,
-        storage: Source,
+        storage: SnapshotOwner,
         actors: ActorNumbers,
         connection: apsw.Connection,
         *,
@@ -118,37 +120,39 @@ class SqliteSnapshot:
         :param bytes_max: the most bytes in the part, counted by ``part_bytes``; a
             larger version gets a part of its own.
         :returns: the versions, and the cursor for the next part, which is None after
-            the last part.  A part may be empty, if a fence dooms many versions.
+            the last part.  A part may be empty, if a ``Fence`` excludes many versions.
         :raises SnapshotLost: if the store closed the snapshot to shrink its log.
         :raises ValueDamaged: if a value does not match its hash.
         """
         assert versions_max > 0
         unpack = self._actors.unpack
-        found: list[Version] = []
+        part: list[Version] = []
         last = START
-        room, looks = bytes_max, versions_max * EXAMINED_PER_LISTED
+        bytes_left, skips_left = bytes_max, versions_max * EXAMINED_PER_LISTED
         # One row more than wanted, to know whether there is another part.
-        for row in self._rows(base, after, versions_max + 1):
-            if self._tally.active_fences and self._dooms(row[1]):
-                looks -= 1
-                if not looks:
-                    return found, Cursor(row[1])
+        rows = self._rows(base, after, versions_max + 1)
+        for key, dot, value, ts, past, expires, hash_, stored_key_hash in rows:
+            if self._tally.active_fences and self._is_excluded(dot):
+                skips_left -= 1
+                if not skips_left:
+                    return part, Cursor(dot)
                 continue
-            if (value := row[2]) is None:
-                if found and room <= LARGE_BYTES:
-                    return found, last
-                [(value,)] = self._opened.execute(_VALUE, (row[1],))
-            version = unpack(row[0], (row[1], value, *row[3:7]), self._connection)
-            if version.value == DAMAGED or key_hash(row[0]) != row[7]:
+            if value is None:
+                if part and bytes_left <= LARGE_BYTES:
+                    return part, last
+                [(value,)] = self._open_connection.execute(_VALUE, (dot,))
+            columns = dot, value, ts, past, expires, hash_
+            version = unpack(key, columns, self._connection)
+            if version.value == DAMAGED or key_hash(key) != stored_key_hash:
                 # Skipping the version is no option: a delta claims to have all writes
                 # up to its version vector (R7).
                 raise ValueDamaged("a write that the peer lacks is damaged on the disk")
-            room -= part_bytes(version)
-            if found and (room < 0 or len(found) == versions_max):
-                return found, last
-            found.append(version)
-            last = Cursor(row[1])
-        return found, None
+            bytes_left -= part_bytes(version)
+            if part and (bytes_left < 0 or len(part) == versions_max):
+                return part, last
+            part.append(version)
+            last = Cursor(dot)
+        return part, None
 
     @reads
     def live(
@@ -167,44 +171,44 @@ class SqliteSnapshot:
         :raises SnapshotLost: if the store closed the snapshot to shrink its log.
         """
         assert dots_max > 0
-        found: LiveDots = {}
-        last, room = after, dots_max
+        part: LiveDots = {}
+        last, dots_left = after, dots_max
         for above, upto in self._spans(listed, after):
-            # All dots in one JSON row: one row for each takes three times as long.
-            [(encoded,)] = self._opened.execute(
-                self._select_dots, (above, upto, room + 1)
+            # Read all dots as one JSON row: one row for each takes three times as long.
+            [(encoded,)] = self._open_connection.execute(
+                self._select_dots, (above, upto, dots_left + 1)
             )
             dots = msgspec.json.decode(encoded, type=list[int])
             actor = self._actors.named(upto)[0]
             counters = [
                 dot & STORED_COUNTER_MAX
-                for dot in dots[:room]
-                if not (self._tally.active_fences and self._dooms(dot))
+                for dot in dots[:dots_left]
+                if not (self._tally.active_fences and self._is_excluded(dot))
             ]
             if counters:
-                found[actor] = counters
-            if dots[:room]:
-                last = Cursor(dots[:room][-1])
-            if len(dots) > room:
-                return found, last
-            room -= len(dots)
-        return found, None
+                part[actor] = counters
+            if dots[:dots_left]:
+                last = Cursor(dots[:dots_left][-1])
+            if len(dots) > dots_left:
+                return part, last
+            dots_left -= len(dots)
+        return part, None
 
     def cannot_read(self, error: apsw.Error) -> None:
         """Report to the store that the database is damaged."""
         self._storage.cannot_read(error)
 
-    def _dooms(self, dot: int) -> bool:
-        return self._tally.dooms(self._actors.named(dot))
+    def _is_excluded(self, dot: int) -> bool:
+        return self._tally.excludes(self._actors.named(dot))
 
     @property
-    def _opened(self) -> apsw.Connection:
+    def _open_connection(self) -> apsw.Connection:
         if self._connection is None:
             raise SnapshotLost("the snapshot was closed; pull again")
         return self._connection
 
     def _spans(self, base: VersionVector, after: Cursor) -> list[tuple[int, int]]:
-        _ = self._opened
+        _ = self._open_connection
         spans = self._actors.spans(self._record.state.vv, base)
         return [(max(first, after), last) for first, last in spans if last > after]
 
@@ -215,7 +219,7 @@ class SqliteSnapshot:
             # No limit: a full join hides an unknown number of rows, which are skipped.
             limit = -1
         for above, upto in self._spans(base, after):
-            rows = self._opened.execute(self._select, (above, upto, limit))
+            rows = self._open_connection.execute(self._select, (above, upto, limit))
             with closing(rows):
                 for row in rows:
                     limit -= 1
@@ -227,4 +231,4 @@ class SqliteSnapshot:
         """Release the snapshot; safe to call twice."""
         connection, self._connection = self._connection, None
         if connection is not None:
-            self._storage.give_back(self, connection)
+            self._storage.release_snapshot(self, connection)

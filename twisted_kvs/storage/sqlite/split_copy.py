@@ -2,10 +2,10 @@
 Copy a store with only some of its keys, to split it into groups.
 
 The copy has the whole state record: all version vectors, the view, retired actors and
-cuts.  Of its own keys it has the versions and the graves.  It keeps the valid stages
-and their fences.  To its replica the writes of other keys look like writes that were
-overwritten.  Each copy has the catalog of functions, and all bulk seals, which then
-list only its own keys.
+cuts.  Of its own keys it has the versions and the graves.  It keeps the visible stages,
+each with its ``Fence``.  To the copy's replica, the writes of other keys look like
+writes that were overwritten.  Each copy has the catalog of functions, and all bulk
+seals, which then list only its own keys.
 
 Invariants: checksum and counts of the copy match its rows (R17).  Damage is never
 hidden: a row keeps its hash, and a database whose keys or checksum are wrong is not
@@ -57,6 +57,7 @@ CACHE_KIB = 64 * 1024
 because keys reach their index in random order."""
 
 _COLUMNS = f"dot, CAST(key AS BLOB), {KEY_HASH}, stage, hash"
+_STAGE = 3
 _SLICE = select_stored(_COLUMNS, "dot > ?1") + " ORDER BY dot LIMIT ?2"
 _VALUE = select_stored("value", "dot = ?1")
 _AMONG = "IN (SELECT value FROM json_each(?1))"
@@ -67,7 +68,7 @@ _ROWS = " UNION ALL ".join(
 _LISTS = f"SELECT * FROM whole.listed WHERE stage {_AMONG}"  # noqa: S608  # constant
 
 
-class _Count:
+class _Checksum:
     """Accumulates the checksum and counts of a subset of a store's versions."""
 
     def __init__(self) -> None:
@@ -91,7 +92,7 @@ class _Count:
                 for stage in whole.valid
                 if self._versions[stage] or stage in fenced
             },
-            # The cleanup after a full join starts again: its position is valid only in
+            # The cleanup after a full join starts again: its cursor is valid only in
             # the original store.
             active_fences={stage: ActiveFence(x.fence) for stage, x in fenced.items()},
         )
@@ -150,7 +151,7 @@ class _Copy:
         self, connection: apsw.Connection, whole: Path, cache_kib: int
     ) -> None:
         self._execute = execute = connection.execute
-        self._connection, self._count = connection, _Count()
+        self._connection, self._count = connection, _Checksum()
         self._dots: list[int] = []
         # Else SQLite maps an index of the log, which may be SIGBUS on a full disk.
         execute("PRAGMA main.locking_mode = EXCLUSIVE").fetchall()
@@ -209,15 +210,15 @@ def _fill(
     """
     Copy each visible row to the target for its key; yield the count of each batch.
     """
-    # A record has only the version vector (claim) of a full join's fence.  Its list of
+    # A record has only the version vector of a full join's ``Fence``.  Its list of
     # live dots is in the table "listed", and is not needed here.
     tally = record.tally({stage: Fence(claim) for stage, _, claim in record.fences})
     for dot, key in source.execute("SELECT dot, key FROM gone"):
         copies[place_of(key)].add_grave(dot, key)
-    count, last = _Count(), 0
+    count, last = _Checksum(), 0
     while rows := list(source.execute(_SLICE, (last, SLICE_ROWS))):
         last = rows[-1][0]
-        visible = [row for row in rows if tally.shows(row[3])]
+        visible = [row for row in rows if tally.shows(row[_STAGE])]
         for dot, encoded, checksum, stage, hash_ in visible:
             key = encoded.decode(errors="replace")
             if key_hash(key) != checksum:
@@ -225,8 +226,8 @@ def _fill(
             count.add(stage, hash_)
             if key[0] == BULK_SEALS and (value := source.execute(_VALUE, (dot,)).get):
                 values = split_value(value, place_of, len(copies))
-                for copy, own in zip(copies, values, strict=True):
-                    copy.add_bulk_seal(dot, stage, own)
+                for copy, copy_value in zip(copies, values, strict=True):
+                    copy.add_bulk_seal(dot, stage, copy_value)
             elif key == CATALOG:
                 for copy in copies:
                     copy.add_row(dot, stage, hash_)
@@ -235,8 +236,8 @@ def _fill(
         for copy in copies:
             copy.copy_rows()
         yield len(visible)
-    found = count.tally(tally)
-    if (found.result, found.visible) != (tally.result, tally.visible):
+    recounted = count.tally(tally)
+    if (recounted.result, recounted.visible) != (tally.result, tally.visible):
         raise apsw.CorruptError("the versions do not match the checksum of the store")
     for copy in copies:
         copy.store_record(record.state, tally)

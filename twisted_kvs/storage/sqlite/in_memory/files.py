@@ -3,7 +3,7 @@ A virtual file system (VFS) for one SQLite database, with its files in memory.
 
 Connections share the index of the write-ahead log, and their locks.  apsw lets only a
 built-in VFS provide that index.  ``unix-excl`` keeps it on the heap, and finds it by
-the inode of an open file: the *anchor*, which is empty and has no name.
+the inode of an open file: ``MemoryFiles._anchor``, an empty file without a name.
 
 Invariant: only one thread uses the files.
 """
@@ -25,7 +25,7 @@ truncation returns memory to the system."""
 _UNIX, _ANCHOR = "unix-excl", "kvs-anchor:"
 
 
-class Content:
+class FileContent:
     """The bytes of one file."""
 
     def __init__(self) -> None:
@@ -37,18 +37,18 @@ class Content:
         if (amount := min(amount, self.size - offset)) <= 0:
             return b""
         number, at = divmod(offset, CHUNK_BYTES)
-        found = self._chunks[number][at : at + amount]
-        if len(found) < amount:
-            found += self.read(amount - len(found), offset + len(found))
-        return found
+        data = self._chunks[number][at : at + amount]
+        if len(data) < amount:
+            data += self.read(amount - len(data), offset + len(data))
+        return data
 
     def write(self, data: bytes, offset: int) -> None:
         (number, at), amount = divmod(offset, CHUNK_BYTES), len(data)
         if offset + amount > self.size:
             self.resize(offset + amount)
-        if amount > (room := CHUNK_BYTES - at):
-            self.write(data[room:], offset + room)
-            data = data[:room]
+        if amount > (fitting := CHUNK_BYTES - at):
+            self.write(data[fitting:], offset + fitting)
+            data = data[:fitting]
         self._chunks[number][at : at + amount] = data
 
     def resize(self, size: int) -> None:
@@ -63,10 +63,10 @@ class Content:
 class _File(apsw.VFSFile):
     """An open file; it inherits only the locks and the index of the log."""
 
-    def attach(self, content: Content, closed: list[_File]) -> _File:
+    def attach(self, content: FileContent, closed: list[_File]) -> _File:
         """:param closed: gets this file when SQLite closes it."""
         self._content, self._closed = content, closed
-        # Without methods in between: SQLite calls these for each page.
+        # Bind the content's methods directly: SQLite calls them for each page.
         vars(self).update(
             xRead=content.read, xWrite=content.write, xTruncate=content.resize
         )
@@ -90,15 +90,16 @@ class MemoryFiles(apsw.VFS):
     def __init__(self) -> None:
         self.name = f"kvs-memory-{id(self)}"
         super().__init__(self.name, _UNIX)
-        self.contents: defaultdict[str, Content] = defaultdict(Content)
+        self.contents: defaultdict[str, FileContent] = defaultdict(FileContent)
         self._anchor = _make_anchor()
         weakref.finalize(self, os.close, self._anchor)
         self._closed: list[_File] = []
-        """For reuse: SQLite closes no descriptor of a file while it is locked."""
+        """Closed files, kept for reuse: SQLite closes no descriptor of a file while it
+        is locked."""
 
     def xOpen(self, name: str | apsw.URIFilename | None, flags: list[int]) -> _File:
         path = name.filename() if isinstance(name, apsw.URIFilename) else name
-        content, flags[1] = self.contents[path] if path else Content(), flags[0]
+        content, flags[1] = self.contents[path] if path else FileContent(), flags[0]
         if not flags[0] & apsw.SQLITE_OPEN_MAIN_DB:
             return _File("memdb", None, [*flags]).attach(content, [])
         file = self._closed.pop() if self._closed else self._open_anchor()
@@ -133,7 +134,7 @@ def _make_anchor() -> int:
 
 
 def _open(path: bytes, flags: int, mode: int) -> int:
-    """Open an anchor by its descriptor, and the files of other threads as usual."""
+    """Open ``MemoryFiles._anchor`` by its descriptor, and any other file as usual."""
     number = path.removeprefix(_ANCHOR.encode())
     try:
         return os.open(path, flags, mode) if number == path else os.dup(int(number))

@@ -54,7 +54,7 @@ class MemoryStorage(SqliteStorage):
 
     @cached_property
     def _files(self) -> MemoryFiles:
-        # Not before ``open``: SQLite's locks do not survive the fork of a daemon.
+        # Created only by ``open``: SQLite's locks do not survive the fork of a daemon.
         files = MemoryFiles()
         create_tables(apsw.Connection(self._path, vfs=files.name), "")
         return files
@@ -65,7 +65,8 @@ class MemoryStorage(SqliteStorage):
         path, vfs = self._directory.database, self._files.name
         connection = connect(path, cache_kib=cache_kib, busy_ms=busy_ms, vfs=vfs)
         connection.pragma("synchronous", "OFF")
-        # Else a delete would first take as much memory again, for zeros in the log.
+        # Do not zero freed pages: in the log, the zeros would take as much memory as
+        # the deleted values.
         connection.pragma("secure_delete", "FAST")
         return connection
 
@@ -98,7 +99,7 @@ class MemoryStorage(SqliteStorage):
     def _committed(self, serial: int) -> None:
         """Do nothing: there is no directory."""
 
-    def _checkpoint_beside(self) -> None:
+    def _checkpoint_concurrently(self) -> None:
         """Do nothing: there is no other thread."""
 
     async def _pause(self) -> None:

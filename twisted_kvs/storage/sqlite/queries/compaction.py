@@ -31,35 +31,37 @@ _INDEXED = "version INDEXED BY version_unsettled"
 _IS_AFTER = f"stage = ?1 AND {IS_UNCOMPACTED} AND dot > ?2"
 _IS_WANTED = f"{_IS_AFTER} AND dot <= ?3"
 _IS_SEAL = f"(length(value) = 0 AND ts = {SEAL_TS})"
-_IS_SHORT = (
+_IS_SMALL_PLAIN = (
     f"({IS_PLAIN_REFERENCE} OR {LENGTH} BETWEEN 1 AND {RANGE_VALUE_BYTES_MAX}"
     f" AND substr(value, 1, 1) != x'{CRDT.hex()}' AND ts != {SEAL_TS})"
 )
 """The SQL condition for rows whose past can be dropped without a look at their key:
 short rows that hold no CRDT and no bulk seal; see ``Pasts``."""
-_LOSES_BY_RANGE = f"{_IS_WANTED} AND {_IS_SHORT}"
-_IN_RANGE = f"{_IS_WANTED} AND ({_IS_SHORT} OR {_IS_SEAL})"
-_MAY_NAME = f"(length(value) = 0 OR substr(value, 1, 1) = x'{FREED.hex()}')"
-_NAMING = select_stored("1", f"{IS_DEAD} = 1 AND key = own.key AND {_MAY_NAME}")
+_PAST_GOES_BY_RANGE = f"{_IS_WANTED} AND {_IS_SMALL_PLAIN}"
+_IN_RANGE = f"{_IS_WANTED} AND ({_IS_SMALL_PLAIN} OR {_IS_SEAL})"
+_MAY_NAME_EVICTED = f"(length(value) = 0 OR substr(value, 1, 1) = x'{FREED.hex()}')"
+_EVICTION_ROWS = select_stored(
+    "1", f"{IS_DEAD} = 1 AND key = own.key AND {_MAY_NAME_EVICTED}"
+)
 _NO_EVICTION = (
     "CASE WHEN EXISTS (SELECT 1 FROM meta WHERE name = 'evictions')"  # noqa: S608  # constant
-    f" THEN NOT EXISTS ({_NAMING}) ELSE 1 END"
+    f" THEN NOT EXISTS ({_EVICTION_ROWS}) ELSE 1 END"
 )
 """The SQL condition that the key of the row ``own`` has no row that might name evicted
-versions: a tombstone (R45) or a freed value (R46).  A store that never had one that
-does saves the search."""
+versions: a tombstone (R45) or a freed value (R46).  A store that never had an eviction
+skips the search."""
 
 
 def _select(columns: str, where: str) -> str:
     return select_stored(columns, where).replace("FROM version", f"FROM {_INDEXED}")
 
 
-_FIRST = " ORDER BY dot LIMIT ?4"
-_NEXT = _select("dot", _IS_AFTER) + " ORDER BY dot LIMIT 1"
-_UNCOMPACTED = _select(f"dot, key, {LENGTH}", _IS_WANTED) + _FIRST
-_END = f"SELECT max(dot) FROM ({_select('dot', _IS_WANTED)}{_FIRST})"  # noqa: S608  # constant
+_FIRST_BY_DOT = " ORDER BY dot LIMIT ?4"
+_NEXT_DOT = _select("dot", _IS_AFTER) + " ORDER BY dot LIMIT 1"
+_UNCOMPACTED = _select(f"dot, key, {LENGTH}", _IS_WANTED) + _FIRST_BY_DOT
+_END_DOT = f"SELECT max(dot) FROM ({_select('dot', _IS_WANTED)}{_FIRST_BY_DOT})"  # noqa: S608  # constant
 # With max(), SQLite takes the other columns from that row.
-_LAST = (
+_LAST_IN_RANGE = (
     "SELECT max(dot), key, past, count(*)"  # noqa: S608  # constant
     f", json_group_array(json_array(dot & {STORED_COUNTER_MAX}, key))"
     " FILTER (WHERE is_seal)"
@@ -67,7 +69,9 @@ _LAST = (
     f" WHERE is_seal OR {_NO_EVICTION}"
 )
 _decode_seals = msgspec.json.Decoder(list[tuple[int, str]]).decode
-_FORGET_RANGE = f"UPDATE %s SET past = NULL WHERE {_LOSES_BY_RANGE} AND {_NO_EVICTION}"  # noqa: S608  # constant
+_FORGET_RANGE = (
+    f"UPDATE %s SET past = NULL WHERE {_PAST_GOES_BY_RANGE} AND {_NO_EVICTION}"  # noqa: S608  # constant
+)
 _ARE_SEALS = f"{_IS_WANTED} AND {_IS_SEAL}"
 _MEASURE_SEALS = (
     "SELECT count(*), ifnull(sum(size), 0)"  # noqa: S608  # constant
@@ -90,9 +94,14 @@ class UncompactedRows:
     def _spans(
         self, upto: VersionVector, after: int, stages: Sequence[int] = (0,)
     ) -> Iterator[tuple[int, int]]:
-        """Yield a range for each actor that has such rows; most retired ones do not."""
+        """
+        Yield a range for each actor with uncompacted rows; most retired actors have
+        none.
+        """
         while dots := [
-            dot for stage in stages for (dot,) in self._execute(_NEXT, (stage, after))
+            dot
+            for stage in stages
+            for (dot,) in self._execute(_NEXT_DOT, (stage, after))
         ]:
             actor, counter = self._actors.named(dot := min(dots))
             first, last = dot - counter, min(upto.get(actor, 0), STORED_COUNTER_MAX)
@@ -121,10 +130,12 @@ class UncompactedRows:
     ) -> tuple[Pasts | None, Cursor] | None:
         """Implement ``SqliteStorage.pasts``."""
         for above, last in self._spans(upto, after):
-            [(end,)] = self._execute(_END, (0, above, last, versions_max))
+            [(end,)] = self._execute(_END_DOT, (0, above, last, versions_max))
             if end is None:
                 continue
-            [(dot, key, past, count, encoded)] = self._execute(_LAST, (0, above, end))
+            [(dot, key, past, count, encoded)] = self._execute(
+                _LAST_IN_RANGE, (0, above, end)
+            )
             if not count:
                 return None, end
             version = self._actors.unpack(key, (dot, b"", 0, past, 0, None))
@@ -161,12 +172,12 @@ class UncompactedRows:
 
     def bury(self, burials: GraveyardChanges, at_once: int) -> int:
         """Change the graves of dropped seals; return the number of changed rows."""
-        gone = (
+        deleted = (
             burials.emptied and self._execute("DELETE FROM gone").connection.changes()
         )
         graves = [(self._actors.dot(dot), key) for dot, key in burials.graves]
         insert_rows(self._connection, BURY, graves, at_once)
-        return gone + len(graves)
+        return deleted + len(graves)
 
     def _span(self, pasts: Pasts) -> list[int | None]:
         return [self._actors.dot((pasts.actor, n)) for n in (pasts.above, pasts.last)]

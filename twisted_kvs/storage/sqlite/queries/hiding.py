@@ -1,13 +1,14 @@
 """
-Hides expired values from lists of keys, so that these need not pass over them (R24).
+Hides expired values from lists of keys, so that a listing need not skip them (R24).
 
-While a member is away, millions of expired values may wait for it (R46).  A *hidden*
-row is among the tombstones in the index of keys (``liveness.py``).  Its version is
-unchanged: reads by key, dot or expiry find it, and peers get it.
+While a member is away, millions of expired values may wait for it (R46).  To hide a row
+is to move it among the tombstones in the index of keys (``liveness.py``).  Its version
+is unchanged: reads by key, dot or expiry find it, and peers get it.
 
-Invariant: no row after the *front*, a position in the TTL index, is hidden.  The front
-is stored in the transaction that changes the rows.  Rows and receipts (R42) are never
-hidden, and neither is anything in a store of an older format.
+Invariant: only rows up to ``hidden_until``, an entry of the TTL index, are hidden.
+That bound is stored in the transaction that changes the rows.  The rows of lists and
+streams, and receipts (R42) are never hidden, and neither is anything in a store of an
+older format.
 
 Rules: R24, lists; R32, join; R42, sequences and rows; R46, absent members.
 """
@@ -23,10 +24,16 @@ from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.keys.rows import is_internal
 from twisted_kvs.core.values import EMPTIED, merges
 from twisted_kvs.storage.api import END, Cursor, Expiry
-from twisted_kvs.storage.sqlite.tables.columns import AllColumns
+from twisted_kvs.storage.sqlite.tables.columns import (
+    DOT,
+    EXPIRES,
+    KEY,
+    VALUE,
+    AllColumns,
+)
 from twisted_kvs.storage.sqlite.tables.liveness import IS_DEAD, IS_HIDDEN, IS_LIVE
 from twisted_kvs.storage.sqlite.tables.pieces import IS_CRDT
-from twisted_kvs.storage.sqlite.tables.schema import read_meta
+from twisted_kvs.storage.sqlite.tables.schema import read_meta, store_meta
 from twisted_kvs.storage.sqlite.tables.write_buffer import select_stored
 
 from .lookups import EXPIRED, EXPIRING, json_list
@@ -34,10 +41,12 @@ from .lookups import EXPIRED, EXPIRING, json_list
 SLICE_ROWS, SLICE_BYTES = 200, 2 * 2**20
 """Limits for the values of one transaction; commits wait for it."""
 _IS_PASSED = "(expires != 0 AND (expires, dot) <= (?2, ?3))"
-_LASTING = select_stored("1", f"{IS_LIVE} AND key = own.key AND NOT {_IS_PASSED}")
-# The siblings of a key are hidden together.  Else the key would need a mark
-# (``sibling_filter.py``), which a listing that is just beginning could miss.
-_TO_HIDE = f"{IS_LIVE} AND NOT EXISTS ({_LASTING})"
+_UNEXPIRED_SIBLINGS = select_stored(
+    "1", f"{IS_LIVE} AND key = own.key AND NOT {_IS_PASSED}"
+)
+# The siblings of a key are hidden together.  Else the key would have to enter the
+# ``SiblingFilter``, which a listing that is just beginning could miss.
+_TO_HIDE = f"{IS_LIVE} AND NOT EXISTS ({_UNEXPIRED_SIBLINGS})"
 _TO_SHOW = f"{IS_DEAD} = 1 AND {IS_HIDDEN} AND NOT {_IS_PASSED}"
 _FLIP = (
     "UPDATE %s AS own SET key_hash = ~key_hash"
@@ -59,8 +68,8 @@ _decode_rows = msgspec.json.Decoder(list[tuple[int, int, str, int]]).decode
 _decode_crdts = msgspec.json.Decoder(list[tuple[str, str | None]]).decode
 
 
-def read_front(connection: apsw.Connection) -> Expiry:
-    """Return the stored front."""
+def read_hidden_until(connection: apsw.Connection) -> Expiry:
+    """Return the entry of the TTL index up to which rows are hidden."""
     if stored := read_meta(connection, "hidden"):
         try:
             return msgspec.msgpack.decode(stored, type=Expiry)
@@ -69,27 +78,32 @@ def read_front(connection: apsw.Connection) -> Expiry:
     return Expiry(EMPTIED, END)
 
 
-def has_unhidden(connection: apsw.Connection, front: Expiry, upto_us: int) -> bool:
-    """Whether the front can move past a value that has expired by a time."""
-    return front.expires <= upto_us and bool(
-        list(connection.execute(f"{EXPIRED} LIMIT 1", (*front, upto_us)))
+def has_rows_to_hide(
+    connection: apsw.Connection, hidden_until: Expiry, upto_us: int
+) -> bool:
+    """Whether a value after ``hidden_until`` has expired by ``upto_us``."""
+    return hidden_until.expires <= upto_us and bool(
+        list(connection.execute(f"{EXPIRED} LIMIT 1", (*hidden_until, upto_us)))
     )
 
 
-def move_front(
-    connection: apsw.Connection, front: Expiry, goal: Expiry
+def move_hidden_until(
+    connection: apsw.Connection, hidden_until: Expiry, goal: Expiry
 ) -> tuple[Expiry, list[str]]:
     """
-    Move the front one slice towards a goal, also back, in the current transaction.
+    Move ``hidden_until`` one slice towards a goal, also back, in this transaction.
 
-    :returns: the new front, and the keys that it has passed.
+    :returns: its new value, and the keys that it has passed.
     """
-    if is_back := goal < front:
-        query, bounds = EXPIRING, (front.expires, min(front.dot + 1, END), SLICE_ROWS)
+    if is_back := goal < hidden_until:
+        query, bounds = (
+            EXPIRING,
+            (hidden_until.expires, min(hidden_until.dot + 1, END), SLICE_ROWS),
+        )
     else:
-        query, bounds = f"{EXPIRED} LIMIT {SLICE_ROWS}", (*front, goal.expires)
-    [(found,)] = connection.execute(_AS_JSON % query, bounds)
-    rows = sorted(_decode_rows(found), reverse=is_back)
+        query, bounds = f"{EXPIRED} LIMIT {SLICE_ROWS}", (*hidden_until, goal.expires)
+    [(encoded,)] = connection.execute(_AS_JSON % query, bounds)
+    rows = sorted(_decode_rows(encoded), reverse=is_back)
     keys, size, reached = [], 0, goal
     for count, (expires, dot, key, length) in enumerate(rows, 1):
         if is_back and expires <= goal.expires:
@@ -100,28 +114,27 @@ def move_front(
             reached = Expiry(expires, Cursor(dot - 1 if is_back else dot))
             break
     if not is_back:
-        [(found,)] = connection.execute(_CRDTS, (json_list(keys),))
-        kept = {
+        [(encoded,)] = connection.execute(_CRDTS, (json_list(keys),))
+        still_shown = {
             key
-            for key, value in _decode_crdts(found)
+            for key, value in _decode_crdts(encoded)
             if value is None or _may_outlive(bytes.fromhex(value))
         }
-        keys = [key for key in keys if key not in kept]
+        keys = [key for key in keys if key not in still_shown]
     for table in "version", "fresh":
         flip = _FLIP % (table, _TO_SHOW if is_back else _TO_HIDE)
         connection.execute(flip, (json_list(keys), *reached))
-    stored = msgspec.msgpack.encode(reached)
-    connection.execute("INSERT OR REPLACE INTO meta VALUES ('hidden', ?)", (stored,))
+    store_meta(connection, "hidden", msgspec.msgpack.encode(reached))
     return reached, keys
 
 
-def hide_late(rows: list[AllColumns], front: Expiry) -> list[AllColumns]:
-    """Return new rows, of which those are hidden that the front has passed already."""
+def hide_expired_rows(rows: list[AllColumns], hidden_until: Expiry) -> list[AllColumns]:
+    """Return new rows, after hiding those that expire by ``hidden_until``."""
     return [
-        (*row[:8], ~row[8])
-        if row[7] > EMPTIED
-        and (row[7], row[0]) <= front
-        and not (is_internal(row[1]) or _may_outlive(row[2]))
+        (*row[:8], ~row[8])  # Complement the hash of the key.
+        if row[EXPIRES] > EMPTIED
+        and (row[EXPIRES], row[DOT]) <= hidden_until
+        and not (is_internal(row[KEY]) or _may_outlive(row[VALUE]))
         else row
         for row in rows
     ]

@@ -1,5 +1,6 @@
 """
-SQL that surveys a store: its outlines (R45), its size and its stages.
+SQL that surveys a store: its versions without their values (R45), its size and its
+stages.
 
 Rule: R45, eviction.
 """
@@ -23,29 +24,31 @@ from twisted_kvs.storage.tally import Tally
 from .key_counts import ReadableRows
 from .lookups import LIVE_FROM_KEY, OF_KEY
 
-_OUTLINE = f"key, {LENGTH}, ts, expires, dot"
-BY_DOT = select_stored(_OUTLINE, "dot > ?1 AND dot <= ?2") + " ORDER BY dot"
+_SUMMARY_COLUMNS = f"key, {LENGTH}, ts, expires, dot"
+BY_DOT = select_stored(_SUMMARY_COLUMNS, "dot > ?1 AND dot <= ?2") + " ORDER BY dot"
 # With (expires, dot) > (?, ?), SQLite would pass over all that expire together.
 BY_EXPIRY = (
-    select_stored(_OUTLINE, "expires != 0 AND expires = ?1 AND dot > ?2")
+    select_stored(_SUMMARY_COLUMNS, "expires != 0 AND expires = ?1 AND dot > ?2")
     + " UNION ALL "
-    + select_stored(_OUTLINE, "expires != 0 AND expires > ?1")
+    + select_stored(_SUMMARY_COLUMNS, "expires != 0 AND expires > ?1")
     + " ORDER BY expires, dot"
 )
-BY_KEY = select_stored(_OUTLINE, f"{LIVE_FROM_KEY} AND +stage = 0") + " ORDER BY key"
+BY_KEY = (
+    select_stored(_SUMMARY_COLUMNS, f"{LIVE_FROM_KEY} AND +stage = 0") + " ORDER BY key"
+)
 _SIZES = select_stored(f"CAST(key AS BLOB), {LENGTH}, expires, stage", "1")
 
 
 def scan(
     connection: apsw.Connection, query: str, bounds: tuple[int, int]
 ) -> list[VersionSummary]:
-    """Return the first outlines of ``BY_DOT`` or ``BY_EXPIRY``."""
+    """Return the first versions that ``BY_DOT`` or ``BY_EXPIRY`` finds."""
     with closing(connection.execute(query, bounds)) as rows:
         return first_outlines(VersionSummary(*row) for row in rows)
 
 
 def with_usage(connection: apsw.Connection, record: Record) -> Record:
-    """Return a record with the size of its versions; read all rows if it lacks that."""
+    """Return a record with the size of its versions; measure it if it is missing."""
     visible = {0, *dict(record.valid)}
     usage = record.usage or measure(
         (key.decode(errors="replace"), length, expires)
@@ -64,7 +67,7 @@ def stored_stages(connection: apsw.Connection) -> list[int]:
     """Return the stages that have rows."""
     # Each query jumps to the next stage in the index.  SELECT DISTINCT would read
     # all rows, and a stage may have a million.
-    found: list[int] = []
+    stages: list[int] = []
     stage = 0
     while True:
         [(stage,)] = connection.execute(
@@ -73,5 +76,5 @@ def stored_stages(connection: apsw.Connection) -> list[int]:
             (stage,),
         )
         if stage is None:
-            return found
-        found.append(stage)
+            return stages
+        stages.append(stage)

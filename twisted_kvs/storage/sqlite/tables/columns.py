@@ -12,7 +12,9 @@ never reused, not even after the last version of its actor is gone.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TypeAlias
+from functools import reduce
+from operator import xor
+from typing import Final, TypeAlias
 
 import apsw
 import msgspec
@@ -34,6 +36,12 @@ HASH_MASK = 2**64 - 1
 
 AllColumns: TypeAlias = tuple[int, str, bytes, int, bytes | None, int, int, int, int]
 """The columns of the table ``version``, in its order."""
+DOT: Final = 0
+KEY: Final = 1
+VALUE: Final = 2
+HASH: Final = 6
+EXPIRES: Final = 7
+"""Indexes into ``AllColumns``, for code that reads only some of the columns."""
 Columns: TypeAlias = tuple[int, bytes | int, int, bytes | None, int, int | None]
 """The columns that make a version, without its key: dot, value, ts, past, expires and
 hash.  An integer in place of the value refers to its pieces."""
@@ -63,14 +71,14 @@ class ActorNumbers:
         self.vectors = StoredVectors(self._connection)
         self._numbers: dict[Actor, int] = {}
         self._names: dict[int, Actor] = {}
-        self._last = self._stored = self._settled = 0
+        self._last_assigned = self._last_stored = self._last_confirmed = 0
         """Three actor numbers: the greatest that is assigned, the greatest in the
         table, and the greatest in the table when ``find_stored`` last looked."""
         self._last_past: tuple[VersionVector, bytes | None] = {}, None
         """The last past that was encoded, cached: the versions of a batch share one."""
-        self._last_read: tuple[bytes | None, tuple[VersionVector, Evicted]]
-        self._last_read = None, ({}, ())
-        """The same for the last past that was decoded."""
+        self._last_decoded: tuple[bytes | None, tuple[VersionVector, Evicted]]
+        self._last_decoded = None, ({}, ())
+        """The last past that was decoded, cached for the same reason."""
         self._prefetched: Prefetched = {}
         self.refresh()
 
@@ -80,14 +88,14 @@ class ActorNumbers:
 
     def refresh(self) -> None:
         rows = self._connection.execute(
-            "SELECT id, name FROM actor WHERE id > ? ORDER BY id", (self._stored,)
+            "SELECT id, name FROM actor WHERE id > ? ORDER BY id", (self._last_stored,)
         )
         for number, name in rows:
             self._numbers[name] = number
             self._names[number] = name
-            # Not self._last: numbers above this one still have to be stored.
-            self._stored = number
-            self._last = max(number, self._last)
+            # Assigned numbers above this one still have to be stored.
+            self._last_stored = number
+            self._last_assigned = max(number, self._last_assigned)
 
     def name(self, number: int) -> Actor:
         """Return the actor of a number that a stored row contains."""
@@ -111,10 +119,10 @@ class ActorNumbers:
         """
         number = self._numbers.get(actor)
         if number is None:
-            number = self._last + 1
+            number = self._last_assigned + 1
             if number > ACTORS_MAX:
                 raise ValueError(f"a store can hold at most {ACTORS_MAX} actors")
-            self._last = number
+            self._last_assigned = number
             self._numbers[actor] = number
             self._names[number] = actor
         return number
@@ -122,11 +130,11 @@ class ActorNumbers:
     @property
     def has_new(self) -> bool:
         """Whether actors have been numbered that are not in the database yet."""
-        return self._stored < self._last
+        return self._last_stored < self._last_assigned
 
     def store_new(self) -> None:
         """Insert newly numbered actors in this transaction, also after a rollback."""
-        new = range(self._stored + 1, self._last + 1)
+        new = range(self._last_stored + 1, self._last_assigned + 1)
         if new:
             self._connection.executemany(
                 "INSERT INTO actor VALUES (?, ?)", [(n, self._names[n]) for n in new]
@@ -134,11 +142,11 @@ class ActorNumbers:
 
     def find_stored(self) -> None:
         """Re-read which actors are in the database; call after a commit or rollback."""
-        if self._settled == self._last:
+        if self._last_confirmed == self._last_assigned:
             return
         query = "SELECT ifnull(max(id), 0) FROM actor"
-        [(self._stored,)] = self._connection.execute(query)
-        self._settled = self._stored
+        [(self._last_stored,)] = self._connection.execute(query)
+        self._last_confirmed = self._last_stored
 
     def dot(self, dot: Dot) -> int | None:
         """Return the primary key for a dot; None if no row can have it."""
@@ -180,7 +188,8 @@ class ActorNumbers:
 
     def _pack_past(self, version: Version) -> bytes | None:
         """
-        Encode a past as pairs of actor and counter; a marker is numbered like an actor.
+        Encode a past as pairs of actor and counter; a generation of retired actors is
+        numbered like one actor.
 
         An eviction's tombstone appends actor, counter and timestamp of each evicted
         version, and their negated count.
@@ -217,9 +226,9 @@ class ActorNumbers:
             )
             if value == DAMAGED:
                 self._on_damage(self.named(dot))
-        if packed != self._last_read[0]:
-            self._last_read = packed, self.unpack_past(packed)
-        past, evicted = self._last_read[1]
+        if packed != self._last_decoded[0]:
+            self._last_decoded = packed, self.unpack_past(packed)
+        past, evicted = self._last_decoded[1]
         version = Version(
             self.name(dot >> COUNTER_BITS),
             dot & STORED_COUNTER_MAX,
@@ -274,18 +283,18 @@ class ActorNumbers:
         :returns: pairs of primary keys, ascending and without overlap.  A range begins
             after its first key and includes its last.
         """
-        found = []
+        spans = []
         for actor, counter in lacking(wanted, known).items():
             base = known.get(actor, 0)
             if (number := self.find(actor)) is not None:
                 first = number << COUNTER_BITS
-                found.append(
+                spans.append(
                     (
                         first | min(base, STORED_COUNTER_MAX),
                         first | min(counter, STORED_COUNTER_MAX),
                     )
                 )
-        return sorted(found)
+        return sorted(spans)
 
 
 def as_signed(number: int) -> int:
@@ -295,7 +304,4 @@ def as_signed(number: int) -> int:
 
 def join_hashes(hashes: Iterable[int]) -> int:
     """Return the XOR of signed hashes from rows as an unsigned 64-bit integer."""
-    joined = 0
-    for one in hashes:
-        joined ^= one
-    return joined & HASH_MASK
+    return reduce(xor, hashes, 0) & HASH_MASK

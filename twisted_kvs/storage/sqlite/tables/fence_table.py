@@ -1,9 +1,9 @@
 """
-Stores the fence of a full join: the list of the sender's live versions (R10).
+Stores the ``Fence`` of a full join: the list of the sender's live versions (R10).
 
-The list is kept until all versions that the fence dooms are removed.
+The list is kept until all versions that the fence excludes are removed.
 
-Invariant: while a valid stage has a fence, its list is stored completely, so that a
+Invariant: while a visible stage has a fence, its list is stored completely, so that a
 restarted process rebuilds the same fence.
 
 Rule: R10, floor and full join.
@@ -38,7 +38,7 @@ def store_listed(
 
     A dot usually takes one byte.
     """
-    # The first counter of each actor, then the steps from one to the next.
+    # The first counter of each actor, then the differences between neighbours.
     packed = _encode(
         [
             [actors.assign(actor), *(b - a for a, b in pairwise([0, *counters]))]
@@ -63,8 +63,8 @@ def read_fence(
     for (packed,) in connection.execute(
         "SELECT dots FROM listed WHERE stage = ? ORDER BY part", (stage,)
     ):
-        for number, *steps in _decode(packed):
-            live[number].extend(accumulate(steps))
+        for number, *differences in _decode(packed):
+            live[number].extend(accumulate(differences))
     fence = Fence(claim)
     for number, counters in live.items():
         if any(a >= b for a, b in pairwise(counters)):
@@ -80,8 +80,7 @@ def listed_stages(connection: apsw.Connection) -> list[int]:
 
     A starting store deletes the lists of dropped stages, and reuses no number.
     """
-    rows = list(connection.execute("SELECT DISTINCT stage FROM listed"))
-    return [stage for (stage,) in rows]
+    return [n for (n,) in connection.execute("SELECT DISTINCT stage FROM listed")]
 
 
 def drop_listed(connection: apsw.Connection, stage: int) -> bool:

@@ -4,13 +4,14 @@ Out-of-line storage: a large value is stored in pieces, apart from its row.
 SQLite writes a row as a whole, even to change one column, and all commits wait for
 that.  Pieces can be written one at a time between commits, before their version exists.
 The commit of the version then writes only a row, whose column ``value`` holds an
-integer: the *reference*, ``number of the value << 27 | is a CRDT << 26 | length``.
+integer that refers to the pieces: ``number of the value << 27 | is a CRDT << 26 |
+length``.
 
 Invariant: each reference that has pieces is either in one row of ``version``, or in the
-table ``loose``.  After a restart all loose values are garbage.
+table ``loose``.  After a restart all values in ``loose`` are garbage.
 
-The tables are created with the first large value.  One that a release before 0.4.0 has
-stored stays in its row.
+The tables are created with the first large value.  A large value that a release before
+0.4.0 has stored stays in its row.
 """
 
 from __future__ import annotations
@@ -41,8 +42,9 @@ _NUMBER_SHIFT = 27
 _CRDT_BIT = 2**26
 _LENGTH_MASK = _CRDT_BIT - 1
 _LABEL = -1
-"""The position of the piece that repeats dot, expiry and hash of the value's row.  A
-read compares these and the CRC of each piece, in a third of the time of the hash."""
+"""The ``position`` of an extra piece that repeats dot, expiry and hash of the value's
+row.  A read compares these and the CRC of each piece, in a third of the time of the
+hash."""
 
 LENGTH = (
     f"CASE typeof(value) WHEN 'integer' THEN value & {_LENGTH_MASK}"
@@ -108,11 +110,11 @@ def read_pieces(
 
 def read_values_of(connection: apsw.Connection, key: str) -> Prefetched:
     """Return the values of a key that are stored in pieces."""
-    found = {}
+    values = {}
     for reference, *columns in list(connection.execute(_OF_KEY, (key,))):
         label = row_label(*columns)
-        found[reference, label] = read_pieces(connection, reference, label)
-    return found
+        values[reference, label] = read_pieces(connection, reference, label)
+    return values
 
 
 def copy_pieces(connection: apsw.Connection) -> None:
@@ -142,8 +144,8 @@ class PieceWriter:
     ) -> None:
         """:param count: gets the bytes of each piece that is written or deleted."""
         self._connection, self._execute = connection, connection.execute
-        self._count = count
-        self._number = 0
+        self._count_bytes = count
+        self._last_number = 0
         """The greatest number of a value; 0 while the store has never had one."""
         self._preloaded: dict[int, tuple[bytes, int]] = {}
         """The values that are written before their commit, by ``id``, each with its
@@ -157,7 +159,7 @@ class PieceWriter:
         """Whether there is more garbage than the store keeps."""
         if _has_tables(connection):
             [(last,)] = self._execute("SELECT ifnull(max(reference), 0) FROM piece")
-            self._number = (last >> _NUMBER_SHIFT) + 1
+            self._last_number = (last >> _NUMBER_SHIFT) + 1
             self.find_garbage()
 
     # Writing.
@@ -182,13 +184,13 @@ class PieceWriter:
 
     def end_preload(self, value: bytes) -> None:
         """Turn a preloaded value into garbage, unless a commit has used it."""
-        self._take(value)
+        self._pop_preloaded(value)
         self.find_garbage()
 
     def attach(self, value: bytes, label: bytes) -> int:
         """Write a large value's pieces; return the reference for its new row."""
         assert len(value) > LARGE_BYTES
-        if not (reference := self._take(value)):
+        if not (reference := self._pop_preloaded(value)):
             reference = self._begin(value)
             for position in range(0, len(value), PIECE_BYTES):
                 self._write_piece(reference, position, value)
@@ -196,7 +198,7 @@ class PieceWriter:
         self._execute("DELETE FROM loose WHERE reference = ?", (reference,))
         return reference
 
-    def _take(self, value: bytes) -> int:
+    def _pop_preloaded(self, value: bytes) -> int:
         """Forget a preloaded value; return its reference if it is complete, else 0."""
         _, reference = self._preloaded.pop(id(value), (b"", 0))
         if reference not in self._complete:
@@ -208,20 +210,21 @@ class PieceWriter:
         assert len(value) <= _LENGTH_MASK
         for statement in _SCHEMA:
             self._execute(statement)
-        self._number += 1
+        self._last_number += 1
         self._spare_bytes = SPARE_BYTES
         reference = (
-            self._number << _NUMBER_SHIFT | _CRDT_BIT * merges(value) | len(value)
+            self._last_number << _NUMBER_SHIFT | _CRDT_BIT * merges(value) | len(value)
         )
         self._execute("INSERT INTO loose VALUES (?)", (reference,))
         return reference
 
     def _write_piece(self, reference: int, position: int, value: bytes) -> None:
-        # So the garbage cannot grow faster than it is deleted.
+        # Delete a piece for each new one, so that the garbage cannot grow without
+        # limit.
         self._delete_piece()
         piece = memoryview(value)[position : position + PIECE_BYTES]
         self._insert(reference, position, piece)
-        self._count(len(piece))
+        self._count_bytes(len(piece))
 
     def _insert(self, reference: int, position: int, piece: bytes | memoryview) -> None:
         row = reference, position, _crc(reference, position, piece), piece
@@ -231,11 +234,13 @@ class PieceWriter:
 
     def find_garbage(self) -> None:
         """Look for values without a row; call it after rows may have been deleted."""
-        if self._number and _has_tables(self._connection):
+        if self._last_number and _has_tables(self._connection):
             preloaded = {reference for _, reference in self._preloaded.values()}
             loose = self._execute("SELECT reference FROM loose LIMIT 100")
-            self._garbage = [one for (one,) in loose if one not in preloaded]
-            size = sum([one & _LENGTH_MASK for one in self._garbage])
+            self._garbage = [
+                reference for (reference,) in loose if reference not in preloaded
+            ]
+            size = sum([reference & _LENGTH_MASK for reference in self._garbage])
             self.has_excess = size > self._spare_bytes
 
     def release(self) -> None:
@@ -247,7 +252,7 @@ class PieceWriter:
         """
         self._deletable = self._garbage
 
-    def keep_no_spare(self) -> None:
+    def delete_all_garbage_soon(self) -> None:
         """Have all garbage deleted, until the next large value is written."""
         self._spare_bytes = 0
 
@@ -255,7 +260,7 @@ class PieceWriter:
         """Delete one piece of garbage."""
         self._delete_piece()
         # SQLite overwrites deleted pages.
-        self._count(PIECE_BYTES)
+        self._count_bytes(PIECE_BYTES)
 
     def _delete_piece(self) -> None:
         for reference in self._deletable:
@@ -279,7 +284,7 @@ class PieceWriter:
             self._execute(_SCHEMA[-1])
 
 
-def read_beside(connect: Callable[[], apsw.Connection], key: str) -> Prefetched:
+def read_concurrently(connect: Callable[[], apsw.Connection], key: str) -> Prefetched:
     """Read the large values of a key on a connection of its own."""
     try:
         with closing(connect()) as connection:

@@ -1,9 +1,10 @@
 """
-Marks the keys whose value may have a tombstone or a hidden value as a sibling.
+A filter for the keys whose value may have a tombstone or a hidden value as a sibling.
 
-A listing that jumps over the tombstones must still find these (R24).  A search for each
-key would read a page of the index for each key, once there are many tombstones.  So it
-searches only for the *marked* keys: a fixed table in memory, by the hash of the key.
+A listing that jumps over the tombstones must still find such siblings (R24).  A search
+for each key would read a page of the index for each key, once there are many
+tombstones.  So it searches only for the keys that are marked in the filter: a fixed
+table in memory, indexed by the hash of the key.
 
 Invariant: each key with both a live and a dead row is marked, before a commit stores
 the second of them.  A wrong mark costs only the search.
@@ -22,15 +23,15 @@ from .liveness import IS_DEAD, IS_LIVE, KEY_HASH
 from .schema import is_indexed_by_liveness
 from .write_buffer import select_stored
 
-PLACES = 2**16
-MARKED_MAX = PLACES // 8
+BUCKETS = 2**16
+MARKED_MAX = BUCKETS // 8
 """After so many new marks, the table is made anew from the store."""
 DEAD_ROWS_MAX = 250_000
 """With more dead rows than this, the table is not made anew: it takes too long."""
 SLICE_ROWS = 2000
 """How many dead rows one slice of that work examines; commits wait for it."""
 SKIPPED_CALLS = 100
-IS_MARKED = f"substr(?2, key_hash % {PLACES} + 1, 1) = x'01'"
+IS_MARKED = f"substr(?2, key_hash % {BUCKETS} + 1, 1) = x'01'"
 """The SQL condition for a marked row; its parameter is ``SiblingFilter.table``."""
 _HAS_LIVE = select_stored("1", f"{IS_LIVE} AND key = own.key")
 _DEAD_ROW = f"SELECT 1 FROM version WHERE {IS_DEAD} = 1 LIMIT 1 OFFSET ?"  # noqa: S608  # constant
@@ -42,7 +43,7 @@ _SLICE_END = (
 )
 _IN_SLICE = f"{IS_DEAD} = 1 AND key BETWEEN CAST(?1 AS TEXT) AND CAST(?2 AS TEXT)"
 _MIXED = (
-    f"SELECT json_group_array({KEY_HASH} % {PLACES})"  # noqa: S608  # constant
+    f"SELECT json_group_array({KEY_HASH} % {BUCKETS})"  # noqa: S608  # constant
     f" FROM ({select_stored('key, key_hash', _IN_SLICE)}) AS own"
     f" WHERE EXISTS ({_HAS_LIVE})"
 )
@@ -54,22 +55,22 @@ class SiblingFilter:
     def __init__(self, connection: apsw.Connection) -> None:
         """Until the first ``renew``, all keys are marked."""
         self._connection = connection
-        self.table = bytearray(b"\1" * PLACES)
-        self._marked, self._skipped = MARKED_MAX, 0
-        self._next: bytearray | None = None
+        self.table = bytearray(b"\1" * BUCKETS)
+        self._new_marks, self._calls_to_skip = MARKED_MAX, 0
+        self._next_table: bytearray | None = None
         """The table that is being made; it is complete up to the key ``_reached``."""
         self._reached = b""
 
     @property
     def is_renewing(self) -> bool:
-        return self._next is not None
+        return self._next_table is not None
 
     def mark(self, key_hashes: Sequence[int]) -> None:
         """Mark keys that may have siblings."""
-        self._marked += len(key_hashes)
-        for table in filter(None, (self.table, self._next)):
-            for one in key_hashes:
-                table[one % PLACES] = 1
+        self._new_marks += len(key_hashes)
+        for table in filter(None, (self.table, self._next_table)):
+            for key_hash in key_hashes:
+                table[key_hash % BUCKETS] = 1
 
     def renew(self) -> None:
         """
@@ -79,31 +80,36 @@ class SiblingFilter:
         """
         if self.is_renewing:
             return
-        # In the old index the search is cheap: it has the rows of a key side by side.
-        if self._marked < MARKED_MAX or not is_indexed_by_liveness(self._connection):
+        # Keep all keys marked with the old index, where the search is cheap: it has the
+        # rows of a key side by side.
+        if self._new_marks < MARKED_MAX or not is_indexed_by_liveness(self._connection):
             return
-        if self._skipped:
-            self._skipped -= 1
+        if self._calls_to_skip:
+            self._calls_to_skip -= 1
         elif list(self._connection.execute(_DEAD_ROW, (DEAD_ROWS_MAX,))):
-            # To count them takes some milliseconds, too many for each call.
-            self._skipped = SKIPPED_CALLS
+            # To count the dead rows takes some milliseconds, too many for each call.
+            self._calls_to_skip = SKIPPED_CALLS
         else:
-            self._next, self._reached, self._marked = bytearray(PLACES), b"", 0
+            self._next_table, self._reached, self._new_marks = (
+                bytearray(BUCKETS),
+                b"",
+                0,
+            )
             self.renew_slice()
 
     def postpone(self) -> None:
         """Keep the present table until the next ``renew``."""
-        self._next, self._marked = None, MARKED_MAX
+        self._next_table, self._new_marks = None, MARKED_MAX
 
     def renew_slice(self) -> None:
-        """Continue a renewal, while no transaction has changed a row."""
-        if (table := self._next) is None:
+        """Continue ``renew``; call it only while no transaction has changed a row."""
+        if (table := self._next_table) is None:
             return
         execute, first = self._connection.execute, self._reached
         [(last,)] = list(execute(_SLICE_END, (first, SLICE_ROWS - 1))) or [(_BEYOND,)]
-        [(places,)] = execute(_MIXED, (first, last))
-        for place in msgspec.json.decode(places, type=list[int]):
-            table[place] = 1
+        [(buckets,)] = execute(_MIXED, (first, last))
+        for bucket in msgspec.json.decode(buckets, type=list[int]):
+            table[bucket] = 1
         self._reached = last
         if last == _BEYOND:
-            self.table, self._next = table, None
+            self.table, self._next_table = table, None

@@ -1,9 +1,10 @@
 """
 Keeps retired actors out of what each commit writes: the pasts, and the state record.
 
-Pasts and VV get a marker.  The two vectors of majority keys cover no generation, since
-they leave out other writes.  A row of ``meta`` has *earlier* values of them, and the
-record lists what has risen since.
+In pasts and VV, one marker entry stands for a generation of retired actors.  The two
+vectors of majority keys cover no generation, since they leave out other writes.  So a
+row of ``meta`` has a checkpoint of these two, and the record lists only the entries
+that have risen since.
 
 Invariant: a marker is written only after the commit that has stored its generation.  So
 no rollback leaves a marker that cannot be read.
@@ -26,7 +27,7 @@ from twisted_kvs.core.replica.state import ReplicaState
 RISEN_MAX = 16
 """The most entries that a record lists of a vector of majority keys: 800 bytes."""
 _META = "SELECT value FROM meta WHERE name = ?"
-_NONE = [EMPTY, EMPTY]
+_EMPTY_PAIR = [EMPTY, EMPTY]
 
 encode = msgspec.msgpack.Encoder(enc_hook=as_dict).encode
 _decode_pair = msgspec.msgpack.Decoder(tuple[WireVector, WireVector]).decode
@@ -37,41 +38,41 @@ class StoredVectors:
 
     def __init__(self, connection: apsw.Connection) -> None:
         self._connection = connection
-        self._known = self._usable = NOBODY
-        self._earlier = self._last = self._risen = _NONE
-        self.is_outdated = True
+        self._unpack_retired = self._pack_retired = NOBODY
+        self._checkpoint = self._last = self._risen = _EMPTY_PAIR
+        self.must_reload = True
         """Set by a transaction that may change a row that is cached."""
 
     def prepare(self) -> None:
         """Learn what is committed; call it before each transaction that packs."""
-        if self.is_outdated:
-            self._usable = self._read(self._usable)
-            self._earlier = self._last = _read_earlier(self._connection)
-            self._risen = _NONE
-            self.is_outdated = False
+        if self.must_reload:
+            self._pack_retired = self._read(self._pack_retired)
+            self._checkpoint = self._last = _read_checkpoint(self._connection)
+            self._risen = _EMPTY_PAIR
+            self.must_reload = False
 
     def pack(self, vector: VersionVector) -> VersionVector:
         """Return a vector as it is stored."""
-        return self._usable.shortest(vector)
+        return self._pack_retired.shortest(vector)
 
     def unpack(self, stored: VersionVector) -> VersionVector:
         """:raises apsw.CorruptError: if the database lacks the marker's generation."""
         if not has_marker(stored):
             return stored
-        if has_marker(vector := self._known.unpack(stored)):
-            self._known = self._read(self._known)
-            if has_marker(vector := self._known.unpack(stored)):
+        if has_marker(vector := self._unpack_retired.unpack(stored)):
+            self._unpack_retired = self._read(self._unpack_retired)
+            if has_marker(vector := self._unpack_retired.unpack(stored)):
                 raise apsw.CorruptError("a generation of retired actors is missing")
         return vector
 
     def pack_state(self, state: ReplicaState) -> ReplicaState:
         """Return a state as the record has it; this may begin the transaction."""
-        if (vectors := _of_majority(state)) != self._last:
-            risen: list[VersionVector] = [*map(lacking, vectors, self._earlier)]
-            has_fallen = not all(map(leq, self._earlier, vectors))
+        if (vectors := _majority_vectors(state)) != self._last:
+            risen: list[VersionVector] = [*map(lacking, vectors, self._checkpoint)]
+            has_fallen = not all(map(leq, self._checkpoint, vectors))
             if has_fallen or max(map(len, risen)) > RISEN_MAX:
-                self._store_earlier(vectors)
-                risen = _NONE
+                self._store_checkpoint(vectors)
+                risen = _EMPTY_PAIR
             self._risen = risen
         self._last = vectors  # The same objects are compared at once.
         if vectors != self._risen:
@@ -82,11 +83,11 @@ class StoredVectors:
         self, state: ReplicaState, snapshot: apsw.Connection
     ) -> ReplicaState:
         """:param snapshot: the connection that has read the record."""
-        whole = map(join, _read_earlier(snapshot), _of_majority(state))
+        whole = map(join, _read_checkpoint(snapshot), _majority_vectors(state))
         return replace(_with_majority(state, *whole), vv=self.unpack(state.vv))
 
-    def _store_earlier(self, vectors: list[VersionVector]) -> None:
-        self.is_outdated = True
+    def _store_checkpoint(self, vectors: list[VersionVector]) -> None:
+        self.must_reload = True
         if not self._connection.in_transaction:
             self._connection.execute("BEGIN IMMEDIATE")
         self._connection.execute(
@@ -101,12 +102,12 @@ class StoredVectors:
             raise apsw.CorruptError(str(error)) from error
 
 
-def _read_earlier(connection: apsw.Connection) -> list[VersionVector]:
+def _read_checkpoint(connection: apsw.Connection) -> list[VersionVector]:
     stored = connection.execute(_META, ("majority",)).get
-    return [*_decode_pair(stored)] if stored else _NONE
+    return [*_decode_pair(stored)] if stored else _EMPTY_PAIR
 
 
-def _of_majority(state: ReplicaState) -> list[VersionVector]:
+def _majority_vectors(state: ReplicaState) -> list[VersionVector]:
     noted = state.majority_writes
     return [noted[1] if noted else EMPTY, state.watermark.vv]
 

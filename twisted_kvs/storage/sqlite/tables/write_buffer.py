@@ -7,8 +7,8 @@ Instead it adds its rows to the table ``fresh``, and the dots (primary keys) of 
 that it removes to ``replaced``; both are a few pages.  Later one transaction moves many
 rows to ``version``, where they share pages.
 
-Commits wait for such a *move*, so it must be short.  The few removals of one move
-would each change a page of their own.  So a *backlog* of them stays, and each move
+Commits wait for such a move, so it must be short.  The few removals of one move
+would each change a page of their own.  So a backlog of them stays, and each move
 takes the next ones in the order of the table.
 
 Invariant: the stored versions are the rows of ``version`` and ``fresh`` whose dots are
