@@ -142,7 +142,7 @@ class ShortTests(FailoverCase):
 
     def test_many_small_keys(self) -> None:
         """They count with what they take on the disk, also over several rounds."""
-        self.patch(evictor, "SURVEY_QUERIES", 1)
+        self.patch(evictor, "ESTIMATE_QUERIES", 1)
         self.begin(data_bytes_max=2**30, eviction_policy="allkeys-lru")
         self.lines[0].ask("MSET", *[word for n in range(300) for word in (n, 1)])
         self.assertEqual(self.lack(30_000, "a"), [0])

@@ -69,8 +69,8 @@ class Runtime:
     """Returns whether a key belongs to this node's group; None: every key does."""
     auth_marks: Callable[[], Sequence[bytes]] = lambda: NO_AUTH_FILE
     """Returns fingerprints of this node's auth file, to detect peers with a different
-    one.  The first is sent as ``Header.auth``; the others are what a node with the same
-    file sends if it signs with another of the cluster's secrets."""
+    file.  The first is sent as ``Header.auth``.  The other fingerprints are what a node
+    with the same file sends if it signs with another of the cluster's secrets."""
     now: Callable[[], float] = field(init=False)
     """Returns monotonic seconds."""
     turn: TurnBudget = field(init=False)

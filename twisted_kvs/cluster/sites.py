@@ -2,8 +2,8 @@
 Where the other nodes are: their sites (R39), and the round trips to them (R40).
 
 A *site* is a set of nodes with the same ``KVS_SITE``.  The empty name stands for the
-whole cluster.  A peer is *remote* if it is at another site, and *far* if its answers
-take longer than a write waits for a second copy.
+whole cluster.  ``is_remote`` tells whether a peer is at another site, and ``is_far``
+whether its answers take longer than a write waits for a second copy.
 
 Rules: R3, write; R39, sites; R40, round trips.
 """
@@ -107,13 +107,13 @@ class Sites:
         return self._round_trips[peer].may_exceed(self._runtime.settings.push_ack_s)
 
     def is_distant(self, peer: Name) -> bool:
-        """Whether a peer is far or at another site, so that others are asked first."""
+        """Whether a peer is far away or at another site, and so is asked last."""
         return self.is_far(peer) or self.is_remote(peer)
 
     def delay_s(self, peer: Name) -> float:
         """
-        Return what each round trip to a peer adds to a time limit: nothing unless the
-        peer is far, because the limits in ``Settings`` have room for that.
+        Return what each round trip to a peer adds to a time limit: nothing unless
+        ``is_far``, because the limits in ``Settings`` allow for short round trips.
         """
         if not self.is_far(peer):
             return 0.0
@@ -121,8 +121,8 @@ class Sites:
 
     def longest_delay_s(self, peers: Iterable[Name]) -> float:
         """
-        Return the longest ``delay_s`` of some peers; another site counts as far until
-        its round trip is measured.
+        Return the longest ``delay_s`` of some peers; a peer at another site gets the
+        maximum until its round trip is measured.
         """
         delays = [
             ROUND_TRIP_MAX_S

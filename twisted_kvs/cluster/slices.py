@@ -19,7 +19,7 @@ from .turn_budget import TurnBudget
 
 _T = TypeVar("_T")
 SLICE_S, REST_S = 0.005, 0.0
-"""The length of a slice, and the least time until the next one."""
+"""The length of a slice, and the shortest pause before the next slice."""
 WAIT_S = 0.002
 """The pause of work that waits for something."""
 LOOK_US = 200
@@ -31,7 +31,7 @@ class Slices:
 
     def __init__(self, clock: IReactorTime, turn: TurnBudget) -> None:
         self._clock, self._turn = clock, turn
-        self._began, self._us = clock.seconds(), 0.0
+        self._began_at, self._unchecked_us = clock.seconds(), 0.0
         self.worked_s = 0.0
         """The length of all slices so far."""
 
@@ -50,10 +50,10 @@ class Slices:
 
     def pause(self, us: float) -> None:
         """In ``run``: end the slice if work of so many microseconds would exceed it."""
-        self._us += us
-        if self._us >= LOOK_US:
-            self._us = 0.0
-            if self._clock.seconds() + us / 1e6 >= self._began + SLICE_S:
+        self._unchecked_us += us
+        if self._unchecked_us >= LOOK_US:
+            self._unchecked_us = 0.0
+            if self._clock.seconds() + us / 1e6 >= self._began_at + SLICE_S:
                 self.rest(REST_S)
 
     def rest(self, seconds: float = WAIT_S) -> None:
@@ -66,7 +66,7 @@ class Slices:
 
     async def keep(self) -> None:
         """Outside ``run``: end the slice if it is used up."""
-        if self._clock.seconds() >= self._began + SLICE_S:
+        if self._clock.seconds() >= self._began_at + SLICE_S:
             await self.wait(REST_S)
 
     async def wait(self, seconds: float = WAIT_S) -> None:
@@ -76,7 +76,7 @@ class Slices:
             await self._next_turn(WAIT_S)
 
     async def _next_turn(self, seconds: float) -> None:
-        self.worked_s += min(self._clock.seconds() - self._began, 10 * SLICE_S)
+        self.worked_s += min(self._clock.seconds() - self._began_at, 10 * SLICE_S)
         await deferLater(self._clock, seconds)
         await self._turn.keep()
-        self._began = self._clock.seconds()
+        self._began_at = self._clock.seconds()

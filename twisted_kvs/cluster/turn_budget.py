@@ -3,7 +3,8 @@ One time budget for all the work of commands in a turn of the reactor (R60).
 
 Invariant: once the budget of a turn is spent, no piece of work begins until the reactor
 has polled its sockets.  So a busy node still answers gossip, probes and health checks,
-and its peers do not believe it dead.  Work that has to wait begins in its order.
+and its peers do not believe it dead.  Work that has to wait begins in the order of its
+arrival.
 
 Rule: R60, the time budget of a turn.
 """
@@ -18,10 +19,10 @@ from twisted.internet.interfaces import IReactorTime
 
 TURN_BUDGET_S = 0.03
 """Long enough for a pipeline of 500 commands, which should share one commit."""
-REST_SHARE, REST_MAX_S = 0.1, 0.01
-"""After a reactor turn that took over twice its budget, commands pause for this share
-of the turn's duration, up to the maximum.  An answer to a peer needs several turns,
-none of which should wait for a Lua script."""
+PAUSE_FRACTION, PAUSE_MAX_S = 0.1, 0.01
+"""After a reactor turn that took over twice its budget, commands pause for this
+fraction of the turn's duration, up to the maximum.  An answer to a peer needs several
+turns, none of which should wait for a Lua script."""
 LAG_WINDOW_S = 2.0
 """Seconds for which a reactor turn that exceeded its budget counts as lag."""
 
@@ -33,10 +34,10 @@ class TurnBudget:
         self._clock, self._now = clock, clock.seconds
         self._after_poll = getattr(clock, "call_after_poll", None)
         """Saves a timer in each turn; see ``service/reactor_patches.py``."""
-        self._began: float | None = None
+        self._began_at: float | None = None
         """When the first work of this turn began; None if the budget is unused."""
         self._queue: deque[Callable[[], object]] = deque()
-        self._held: list[Callable[[], object]] | None = None
+        self._enqueued_on_hold: list[Callable[[], object]] | None = None
         """The work that was enqueued since ``hold``; None if work may begin."""
         self._lag_s = self._lag_until = 0.0
 
@@ -50,11 +51,11 @@ class TurnBudget:
 
     def has_time(self) -> bool:
         """Return whether a piece of work may begin now; if not, call ``enqueue``."""
-        if self._held is not None:
+        if self._enqueued_on_hold is not None:
             return False
-        if self._began is not None:
-            return self._now() - self._began <= TURN_BUDGET_S
-        self._began = self._now()
+        if self._began_at is not None:
+            return self._now() - self._began_at <= TURN_BUDGET_S
+        self._began_at = self._now()
         if self._after_poll is None:
             self._clock.callLater(0, self._end_turn)
         else:
@@ -65,19 +66,21 @@ class TurnBudget:
         """
         Call a function in a later turn; only after ``has_time`` has returned False.
         """
-        (self._queue if self._held is None else self._held).append(work)
+        (
+            self._queue if self._enqueued_on_hold is None else self._enqueued_on_hold
+        ).append(work)
 
     def hold(self) -> None:
         """
         Let no work begin until ``release``; work enqueued meanwhile then runs first.
         """
-        self._held = []
+        self._enqueued_on_hold = []
 
     def release(self) -> None:
         """Let work begin again after ``hold``."""
-        self._queue.extendleft(reversed(self._held or ()))
-        self._held = None
-        if self._began is None:
+        self._queue.extendleft(reversed(self._enqueued_on_hold or ()))
+        self._enqueued_on_hold = None
+        if self._began_at is None:
             self._resume()
 
     def next_turn(self) -> Deferred[None]:
@@ -102,7 +105,7 @@ class TurnBudget:
         whether it is still within its time budget.
 
         It gets a whole budget, however late in the turn it begins.  Otherwise a
-        pipeline would need several commits just because others came before it.
+        pipeline would need several commits just because other work came before it.
         """
         now, until = self._now, self._now() + TURN_BUDGET_S
         return lambda: now() <= until
@@ -110,29 +113,30 @@ class TurnBudget:
     def clear(self) -> None:
         """Drop the work that waits for a later reactor turn."""
         self._queue.clear()
-        self._held = None
+        self._enqueued_on_hold = None
 
     def _polled(self) -> None:
-        assert self._began is not None
-        if self._queue or self._now() - self._began > TURN_BUDGET_S:
+        assert self._began_at is not None
+        if self._queue or self._now() - self._began_at > TURN_BUDGET_S:
             self._clock.callLater(0, self._end_turn)
         else:
-            self._began = None
+            self._began_at = None
 
     def _end_turn(self) -> None:
-        assert self._began is not None
-        took_s = self._now() - self._began
+        assert self._began_at is not None
+        took_s = self._now() - self._began_at
         if took_s <= TURN_BUDGET_S and not self._queue:
-            self._began = None
+            self._began_at = None
             return
         if took_s > max(TURN_BUDGET_S, self.lag_s / 2):
             self._lag_s = max(took_s, self.lag_s)
             self._lag_until = self._now() + LAG_WINDOW_S
-        # The reactor polls its sockets before it runs a call that a call has made.
-        rest_s = REST_SHARE * took_s if took_s > 2 * TURN_BUDGET_S else 0
-        self._clock.callLater(min(rest_s, REST_MAX_S), self._resume)
+        # Resume by a second timer: the reactor polls its sockets before it runs a timer
+        # that another timer has set.
+        pause_s = PAUSE_FRACTION * took_s if took_s > 2 * TURN_BUDGET_S else 0
+        self._clock.callLater(min(pause_s, PAUSE_MAX_S), self._resume)
 
     def _resume(self) -> None:
-        self._began = None
+        self._began_at = None
         while self._queue and self.has_time():
             self._queue.popleft()()

@@ -3,8 +3,8 @@ Keeps the data that clients can read below a node's cap: evicts, or refuses writ
 (R45).
 
 The node that executes a write evicts for it in the same turn.  It needs no other node
-for that, so a partition changes nothing.  What else exceeds the cap, such as the writes
-of the other side after a partition, is evicted in the background.
+for that, so a partition changes nothing.  Any other data above the cap, such as the
+writes of the other side after a partition, is evicted in the background.
 
 Rules: R42, sequences and rows; R45, eviction; R46, absent members; R47, pages.
 """
@@ -57,10 +57,10 @@ SLICE_KEYS, SLICE_BYTES, SLICE_QUERIES = 100, 4 * MIB, 8
 """Limits for one slice of evictions, so that it takes only a few milliseconds."""
 TURN_SLICES, TURN_S = 20, 0.05
 """Limits for the slices that follow a batch of writes in its turn."""
-HEADROOM_SHARE = 100
+HEADROOM_DIVISOR = 100
 """A slice frees more than it must, by up to the cap divided by this number, so that
 many writes share its cost."""
-OVERSHOOT_SHARE = 4
+OVERSHOOT_DIVISOR = 4
 """The data may exceed the cap by the cap divided by this number while eviction lags
 behind writes.  Writes that wait for the disk come on top."""
 PENDING_MAX = 2000
@@ -69,15 +69,16 @@ HIDDEN_AGE_US, BLOCKED_AGE_US = 60_000_000, 1_000_000
 """How long after its expiry a value is hidden from listings: so late that compaction
 usually saves this work, or soon if compaction is blocked."""
 LOG_INTERVAL_S = 60.0
-BULK_KEYS = 10
+BULK_DELETE_KEYS = 10
 """A request that deletes this many keys may outrun a replica."""
-LOWERED_S = 15.0
+LOWER_CAP_INTERVAL_S = 15.0
 """How long evictions get to free a full disk before more keys go: compaction and the
 vacuum take some seconds."""
-SURVEY_QUERIES = 50
+ESTIMATE_QUERIES = 50
 """The queries in each round of gossip that add up what eviction could free."""
 SMALL_BYTES = 64 * 1024
-"""A write of this size is tried on any disk: it may remove elements of a collection."""
+"""A write up to this size is tried even on a full disk: it may remove elements of a
+collection."""
 _DISK_FULL = "this node's disk is full, and no other replica has room; delete keys"
 _REFUSED = "command not allowed when used memory > 'maxmemory': "
 """The words by which clients of Redis recognize the error."""
@@ -116,34 +117,36 @@ class Evictor:
             absences=self.compactor.absences,
             messenger=self.messenger,
             evict=lambda keys: self.evict(keys),  # noqa: PLW0108  # the simulator wraps it
-            is_able=lambda: self._able,
+            can_evict=lambda: self._can_evict,
         )
-        self._evicted = 0
-        self._debt = 0
+        self._evicted_count = 0
+        self._unfreed_bytes = 0
         """The bytes of this node's writes for which it has not made room yet.  If they
         grow too many, further writes are refused as overload."""
-        self._exhausted = not self._settings.evicts
+        self._is_exhausted = not self._settings.evicts
         """Whether the policy finds nothing to evict, so that the cap refuses writes."""
-        self._useful_lap = 0
-        """``Victims.laps`` when a key was last evicted, or none had to be.  Two laps
-        later, the store is taken to have no candidate."""
+        self._last_useful_scan = 0
+        """``Victims.completed_scans`` when a key was last evicted, or none had to be.
+        After two more scans, the store is assumed to have no candidate."""
         self._evicting_commit = math.inf
         """The commit after which the store no longer lists the evicted keys, so that
-        the scan may restart; infinite if there is none to wait for."""
-        self._was_over = self._stopped = self._is_counting = False
+        the scan may restart; infinite if there is no such commit."""
+        self._was_over = self._is_stopped = self._has_uncounted_expiries = False
         self._timer: IDelayedCall | None = None
-        self._has_forgotten = self._settings.evicts and bool(self.replica.applied.floor)
+        self._may_have_forgotten = self._settings.evicts and bool(
+            self.replica.applied.floor
+        )
         """Whether evictions may be gone that an absent member has not seen.  A new
         process assumes so until each member has reported the floor."""
         self._logged_caps: dict[Name, Cap] = {}
         self._logged_at = self._lowered_at = -math.inf
-        self._survey: Iterator[int] | None = None
+        self._freeable_bytes: Iterator[int] | None = None
         """The running total of what eviction could free on a full disk."""
 
     @property
     def evicted(self) -> int:
         """How many keys this node has evicted or found freed early since its start."""
-        return self._evicted + self.compactor.absences.freed_early
+        return self._evicted_count + self.compactor.absences.freed_early
 
     @property
     def data_bytes(self) -> int:
@@ -157,7 +160,7 @@ class Evictor:
     def refuses(self) -> bool:
         """Whether writes that add data are refused."""
         return self.committer.is_short or bool(
-            self._cap and self._exhausted and self._excess(self._cap)
+            self._cap and self._is_exhausted and self._excess_bytes(self._cap)
         )
 
     def refusal(self) -> CapReached | StorageFull | None:
@@ -167,13 +170,13 @@ class Evictor:
         if self.committer.is_short:
             return StorageFull(_DISK_FULL)
         # The rows of a list that has just gone may be all that exceeds the cap.
-        if self._able:
+        if self._can_evict:
             self._schedule()
             if self.compactor.rows.hurry() or not self.refuses:
                 return None
-        kept = ["majority keys"] * bool(self._settings.majority_keys)
-        kept += ["the keys of links"] * self.linked_keys.any
-        spared = f" ({' and '.join(kept)} are never evicted)" if kept else ""
+        protected = ["majority keys"] * bool(self._settings.majority_keys)
+        protected += ["the keys of links"] * self.linked_keys.any
+        spared = f" ({' and '.join(protected)} are never evicted)" if protected else ""
         return CapReached(
             f"{_REFUSED}the data exceeds the cap of {self._cap} bytes, and the policy "
             f"{self._settings.eviction_policy} has no key to evict{spared}; delete "
@@ -183,9 +186,9 @@ class Evictor:
     def may_have_evicted(self, siblings: Antichain) -> bool:
         """Whether a key without a value may have one at a node that has renewed it."""
         # A freed value names a version, too (R46).
-        marks = [one.evicted or is_evicting(one) for one in siblings]
-        marks += [has_deferred_delete(one.value) for one in siblings]
-        return any(marks) if siblings else self._has_forgotten
+        evictions = [version.evicted or is_evicting(version) for version in siblings]
+        evictions += [has_deferred_delete(version.value) for version in siblings]
+        return any(evictions) if siblings else self._may_have_forgotten
 
     def charge(
         self, size: int, writes: Sequence[tuple[str, bytes | None, int]]
@@ -203,39 +206,41 @@ class Evictor:
             waiting = self.committer.waiting_bytes
             if size + waiting > self.storage.write_bytes_max:
                 raise StorageFull(_DISK_FULL)
-        is_bulk_delete = len(writes) >= BULK_KEYS and writes[0][1] is None
+        is_bulk_delete = len(writes) >= BULK_DELETE_KEYS and writes[0][1] is None
         if is_bulk_delete and self.backpressure.outruns_full_disk():
             raise Overloaded("a replica with a full disk is still deleting; try again")
-        seeks = self._cap and self._exhausted and self._settings.evicts
-        if seeks and any(
+        lacks_candidates = self._cap and self._is_exhausted and self._settings.evicts
+        if lacks_candidates and any(
             expires > EMPTIED and self.victims.allows(key, expires)
             for key, _, expires in writes
         ):
             # A key gets a TTL, so a volatile policy has a candidate again.
-            self._exhausted, self._debt = False, 0
-            self._useful_lap = self.victims.laps
-        if self._exhausted or not size:
+            self._is_exhausted, self._unfreed_bytes = False, 0
+            self._last_useful_scan = self.victims.completed_scans
+        if self._is_exhausted or not size:
             return
-        allowed = self._cap // OVERSHOOT_SHARE + self._settings.commit_bytes_max
-        if self._debt > allowed and self._excess(self._cap) > allowed:
+        allowed = self._cap // OVERSHOOT_DIVISOR + self._settings.commit_bytes_max
+        if self._unfreed_bytes > allowed and self._excess_bytes(self._cap) > allowed:
             raise Overloaded("writes come faster than this node can evict; try again")
-        self._debt += size
+        self._unfreed_bytes += size
 
     def before_early_answer(
         self, writes: Iterable[tuple[str, bytes | None, int]]
     ) -> None:
-        """Note the rows that writes may free; their client may use the room at once."""
+        """
+        Record which rows these writes may free; their client may use that at once.
+        """
         for key, _, _ in writes if self._cap else ():
             if any(map(_has_rows, self.replica.antichains.applied(key))):
                 self.compactor.rows.changed(key)
 
     def keep_pace(self) -> None:
         """Evict and compact for the writes that this node has just executed."""
-        if self._debt and self._chooses:
-            until, excess = self.runtime.now() + TURN_S, self._excess(self._cap)
+        if self._unfreed_bytes and self._may_choose:
+            until, excess = self.runtime.now() + TURN_S, self._excess_bytes(self._cap)
             for _ in range(TURN_SLICES):
-                excess = self._slice(excess)
-                if not self._debt or self.runtime.now() > until:
+                excess = self._evict_slice(excess)
+                if not self._unfreed_bytes or self.runtime.now() > until:
                     break
             if excess:
                 self._schedule()
@@ -256,22 +261,25 @@ class Evictor:
         self._fit_cap_to_disk()
         floor, stable = self.replica.applied.floor, self.compactor.stable
         # In a healthy cluster, too, a peer's floor may arrive before the reports.
-        is_in_doubt = self._has_forgotten or not stable or self.compactor.blocked_by()
-        self._has_forgotten = bool(
+        is_in_doubt = (
+            self._may_have_forgotten or not stable or self.compactor.blocked_by()
+        )
+        self._may_have_forgotten = bool(
             self._settings.evicts and is_in_doubt and not leq(floor, stable)
         )
         self.victims.refresh()
-        is_over = self._excess(self._cap) > 0
-        # Not at once: the writer's evictions, or a peer's reads, may be on their way.
-        if (is_over and self._was_over) or self._debt:
+        is_over = self._excess_bytes(self._cap) > 0
+        # Wait for a second round: the writer's evictions, or a peer's reads, may be on
+        # their way.
+        if (is_over and self._was_over) or self._unfreed_bytes:
             self._schedule()
         self._was_over = is_over
-        self._exhausted &= is_over or not self._settings.evicts
+        self._is_exhausted &= is_over or not self._settings.evicts
 
     def _fit_cap_to_disk(self) -> None:
         """Lower the cap of a cache while the disks of all its replicas are full."""
         replica_set, members, now = self.replica_set, self.members, self.runtime.now()
-        # What one replica evicts is gone at all, so one full disk is no reason.
+        # One full disk is not enough: what one replica evicts is gone at all replicas.
         if not (
             self.committer.is_short
             and self._settings.evicts
@@ -284,8 +292,8 @@ class Evictor:
                 if name != members.me
             )
         ):
-            self._cap, self._survey = self._settings.data_bytes_max or 0, None
-        elif now - self._lowered_at >= LOWERED_S and self._can_end_shortage():
+            self._cap, self._freeable_bytes = self._settings.data_bytes_max or 0, None
+        elif now - self._lowered_at >= LOWER_CAP_INTERVAL_S and self._can_free_enough():
             fitting = self.data_bytes - self.storage.missing_bytes
             self._cap, self._lowered_at = max(1, min(self._cap, fitting)), now
             self._log.warn(
@@ -294,13 +302,15 @@ class Evictor:
                 bytes=self._cap,
             )
 
-    def _can_end_shortage(self) -> bool:
+    def _can_free_enough(self) -> bool:
         """Whether eviction is known to free enough; finding out may take some calls."""
-        self._survey = survey = self._survey or accumulate(self.victims.disk_bytes())
+        self._freeable_bytes = totals = self._freeable_bytes or accumulate(
+            self.victims.disk_bytes()
+        )
         missing = self.storage.missing_bytes
-        for _ in range(SURVEY_QUERIES):
-            if (found := next(survey, None)) is None:
-                self._survey, self._lowered_at = None, self.runtime.now()
+        for _ in range(ESTIMATE_QUERIES):
+            if (freeable := next(totals, None)) is None:
+                self._freeable_bytes, self._lowered_at = None, self.runtime.now()
                 self._log.warn(
                     "all replicas have a full disk, and the keys that the policy may "
                     "evict take less than the missing {bytes} bytes: this node keeps "
@@ -308,13 +318,13 @@ class Evictor:
                     bytes=missing,
                 )
                 break
-            if found >= missing:
-                self._survey = None
+            if freeable >= missing:
+                self._freeable_bytes = None
                 return True
         return False
 
     def stop(self) -> None:
-        self._stopped = True
+        self._is_stopped = True
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -325,7 +335,7 @@ class Evictor:
 
         :param keys: each with a timestamp; a key stays if its value is newer.
         """
-        if not (keys and self._able):
+        if not (keys and self._can_evict):
             return []
         replica, committer = self.replica, self.committer
         self.linked_keys.refresh(replica.antichains)
@@ -336,28 +346,28 @@ class Evictor:
             if version.ts <= ts and self.victims.allows(key, version.expires)
         ]
         stable = self.compactor.stable if replica.holds_all else EMPTY
-        made = evict(replica, shown, stable)
-        committer.expect(made)
-        self._evicted += len(made)
-        return made
+        evictions = evict(replica, shown, stable)
+        committer.expect(evictions)
+        self._evicted_count += len(evictions)
+        return evictions
 
     @property
-    def _able(self) -> bool:
+    def _can_evict(self) -> bool:
         """Whether this node can write, and knows the size of its data."""
         committer = self.committer
         # Until a large delta is folded, the versions that it replaces count, too.
         folds = committer.result.unfolded or self.replica.antichains.validating
-        return not (folds or committer.full or self.members.removed or self._stopped)
+        return not (folds or committer.full or self.members.removed or self._is_stopped)
 
     @property
-    def _chooses(self) -> bool:
+    def _may_choose(self) -> bool:
         """Whether this node may choose victims: its copies and reads are up to date."""
         waits = self.standing.reaches_missing_data or self.read_sharing.awaits_reads()
         if self.committer.is_short:
             waits = waits or self.backpressure.outruns_full_disk()
-        return self._able and not waits
+        return self._can_evict and not waits
 
-    def _excess(self, limit: int) -> int:
+    def _excess_bytes(self, limit: int) -> int:
         """Return by how many bytes the applied state exceeds a limit, or 0."""
         stored = self.data_bytes
         if stored + self.committer.waiting_bytes <= limit:
@@ -371,39 +381,46 @@ class Evictor:
         """
         Let the store take the values that have expired out of its count.
 
-        :returns: about their bytes, which it still counts; infinite if the last commit
-            could not take them all.
+        :returns: about how many bytes of such values the store still counts; infinite
+            if the last commit could not take them all.
         """
         storage, now = self.storage, Expiry(self.runtime.wall_us(), END)
         if storage.count_fault:
-            self._is_counting = False
+            self._has_uncounted_expiries = False
             return 0
         until = storage.readable.until
-        due = [one for one in storage.by_expiry(until) if one.expires <= now.expires]
-        self._is_counting = is_full(due) or until > now
+        expired = [
+            version
+            for version in storage.by_expiry(until)
+            if version.expires <= now.expires
+        ]
+        self._has_uncounted_expiries = is_full(expired) or until > now
         # The wall clock may have been set back.
-        if (due or until > now) and not self.committer.full:
+        if (expired or until > now) and not self.committer.full:
             self.replica.count_expired(now.expires)
             self._schedule()
-        is_behind = is_full(due) and until.dot != END
-        return math.inf if is_behind else sum([len(v.key) + v.length for v in due])
+        is_behind = is_full(expired) and until.dot != END
+        return math.inf if is_behind else sum([len(v.key) + v.length for v in expired])
 
-    def _slice(self, excess: int) -> int:
+    def _evict_slice(self, excess: int) -> int:
         """Free some of ``excess`` bytes; return how many are left and can be freed."""
         if not excess:
-            self._debt, self._useful_lap = 0, self.victims.laps
+            self._unfreed_bytes, self._last_useful_scan = (
+                0,
+                self.victims.completed_scans,
+            )
             return 0
         # No key has to go for the rows of a list that was evicted or deleted.
         rows = self.compactor.rows
         before = rows.orphaned_bytes, rows.sealed
         has_more = rows.hurry()
         is_same = before == (rows.orphaned_bytes, rows.sealed)
-        left = excess if is_same else self._excess(self._cap)
+        left = excess if is_same else self._excess_bytes(self._cap)
         if left and not has_more:
-            size = left + self._cap // HEADROOM_SHARE
+            size = left + self._cap // HEADROOM_DIVISOR
             freed = self._evict_next(size) if self._settings.evicts else 0
-            left = 0 if self._exhausted else max(0, left - freed)
-        self._debt = max(0, min(self._debt, excess) - (excess - left))
+            left = 0 if self._is_exhausted else max(0, left - freed)
+        self._unfreed_bytes = max(0, min(self._unfreed_bytes, excess) - (excess - left))
         self._commit()
         return left
 
@@ -413,36 +430,35 @@ class Evictor:
         if self._evicting_commit <= replica.durable_commit:
             self._evicting_commit = math.inf
             victims.refresh()
-        chosen = {one.key: one for one in self._choose(min(size, SLICE_BYTES))}
-        if made := self.evict({key: one.ts for key, one in chosen.items()}):
-            self._exhausted, self._useful_lap = False, victims.laps
+        chosen = {victim.key: victim for victim in self._choose(min(size, SLICE_BYTES))}
+        if evictions := self.evict({key: victim.ts for key, victim in chosen.items()}):
+            self._is_exhausted, self._last_useful_scan = False, victims.completed_scans
             self._evicting_commit = replica.last_commit
-        # Two ends of the scan have a whole lap between them.
-        elif victims.laps >= self._useful_lap + 2:
-            before = self._excess(0)
+        # The scan has reached its end twice, so it has seen all keys.
+        elif victims.completed_scans >= self._last_useful_scan + 2:
+            before = self._excess_bytes(0)
             for key in replica.antichains.pending_keys():
                 if self.evict({key: math.inf}):
-                    return before - self._excess(0)
-            self._exhausted = True
-        return sum([len(one.key) + chosen[one.key].length for one in made])
+                    return before - self._excess_bytes(0)
+            self._is_exhausted = True
+        return sum(
+            [len(victim.key) + chosen[victim.key].length for victim in evictions]
+        )
 
     def _choose(self, size: int) -> list[VersionSummary]:
         """Return the next victims, up to the first long list, which may suffice."""
-        chosen, queries, antichains = (
-            list[VersionSummary](),
-            0,
-            self.replica.antichains,
-        )
+        chosen: list[VersionSummary] = []
+        queries, antichains = 0, self.replica.antichains
         while size > 0 and len(chosen) < SLICE_KEYS and queries < SLICE_QUERIES:
             if (victim := next(self.victims.order)) is None:
                 queries += 1
             else:
                 chosen.append(victim)
                 size -= len(victim.key) + victim.length
-        antichains.prepare({one.key: None for one in chosen})
-        for count, one in enumerate(chosen, 1):
-            if any(map(_has_rows, antichains.applied(one.key))):
-                self.compactor.rows.changed(one.key)
+        antichains.prepare({victim.key: None for victim in chosen})
+        for count, victim in enumerate(chosen, 1):
+            if any(map(_has_rows, antichains.applied(victim.key))):
+                self.compactor.rows.changed(victim.key)
                 self.victims.give_back(chosen[count:])
                 del chosen[count:]
         # Of two siblings, the newer one decides.
@@ -454,28 +470,31 @@ class Evictor:
         committer.durable(last, with_others=True).addErrback(lambda _: None)
 
     def _schedule(self) -> None:
-        if self._timer is None and not self._stopped:
+        if self._timer is None and not self._is_stopped:
             pause_s = self._settings.compact_pause_s
-            self._timer = self.runtime.clock.callLater(pause_s, self._work)
+            self._timer = self.runtime.clock.callLater(
+                pause_s, self._evict_in_background
+            )
 
-    def _work(self) -> None:
+    def _evict_in_background(self) -> None:
         self._timer = None
         self._commit()
-        # Not each time: under a load of expiring values some are always due.
-        if self._is_counting:
+        # Count again only if some were left: under a load of expiring values, there are
+        # always new ones.
+        if self._has_uncounted_expiries:
             self._count_expired()
-        if self._cap and self._chooses:
+        if self._cap and self._may_choose:
             waits = len(self.replica.antichains) > PENDING_MAX
-            if waits or self._slice(self._excess(self._cap)):
+            if waits or self._evict_slice(self._excess_bytes(self._cap)):
                 self._schedule()
 
     def other_caps(self) -> dict[Name, Cap]:
         """Return the members whose cap or policy differs from this node's."""
-        own, of = Cap.of(self._settings), self.replica_set.of
+        own_cap, state_of = Cap.of(self._settings), self.replica_set.of
         return {
-            peer: of(peer).cap or Cap()
+            peer: state_of(peer).cap or Cap()
             for peer in sorted(self.members.peers)
-            if of(peer).release is not None and of(peer).cap != own
+            if state_of(peer).release is not None and state_of(peer).cap != own_cap
         }
 
     def metrics(self) -> Iterator[Metric]:

@@ -31,7 +31,7 @@ class _Unsent:
 
     actor: Actor | None
     reads: ReadTimes = field(default_factory=lambda: ReadTimes(READS_SENT_MAX))
-    flying: bool = False
+    is_sending: bool = False
 
 
 @dataclass(eq=False, repr=False)
@@ -56,7 +56,7 @@ class ReadSharing:
             self._away_at
         )
 
-    def _note_absences(self) -> None:
+    def _record_absences(self) -> None:
         members, now, of = self.members, self.runtime.now(), self.replica_set.of
         since = now - RETURN_S - 2 * members.longest_delay_s()
         self._away_at = {name: at for name, at in self._away_at.items() if at > since}
@@ -68,8 +68,8 @@ class ReadSharing:
         reads, members = self.replica.recent_reads, self.members
         if reads is None:
             return
-        self._note_absences()
-        own, before, self._unsent = reads.take_own(), self._unsent, {}
+        self._record_absences()
+        new_reads, before, self._unsent = reads.take_own(), self._unsent, {}
         for peer in sorted(members.peers.intersection(members.replicas())):
             actor, unsent = self.replica_set.of(peer).actor, before.get(peer)
             if unsent is None or unsent.actor != actor:
@@ -77,13 +77,13 @@ class ReadSharing:
                 unsent = _Unsent(actor)
                 unsent.reads.add(reads.known.latest(READS_SENT_MAX))
             self._unsent[peer] = unsent
-            unsent.reads.add(own)
-            if unsent.reads.times and not unsent.flying:
+            unsent.reads.add(new_reads)
+            if unsent.reads.times and not unsent.is_sending:
                 ensureDeferred(self._send(peer, unsent))
 
     async def _send(self, peer: Name, unsent: _Unsent) -> None:
         settings, sent, answer = self.runtime.settings, unsent.reads, None
-        unsent.reads, unsent.flying = ReadTimes(READS_SENT_MAX), True
+        unsent.reads, unsent.is_sending = ReadTimes(READS_SENT_MAX), True
         with suppress(PeerError):
             answer = await self.messenger.ask(
                 peer,
@@ -91,7 +91,7 @@ class ReadSharing:
                 connect_s=settings.gossip_connect_s,
                 total_s=settings.gossip_total_s,
             )
-        unsent.flying = False
+        unsent.is_sending = False
         if not isinstance(answer, HelloAnswer):
             sent.add(unsent.reads.times)
             unsent.reads = sent

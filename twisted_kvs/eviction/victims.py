@@ -33,11 +33,12 @@ from twisted_kvs.storage.sqlite.writing import ROW_BYTES
 
 POOL_MAX = 20_000
 """Limit for the candidates that LRU keeps in memory."""
-RANDOM_SHARE = 4
+RANDOM_DIVISOR = 4
 """A random policy evicts one in this many of the keys that it passes."""
-IDLE_HAND = 8
-"""While all candidates of LRU fit into memory, its scan for forgotten ones examines one
-version for this many evictions; otherwise one for each."""
+EVICTIONS_PER_SCANNED = 8
+"""While all candidates of LRU fit into memory, its scan for candidates that it has
+dropped examines one version for this many evictions.  Otherwise it examines one for
+each eviction."""
 
 
 class Victims:
@@ -54,31 +55,33 @@ class Victims:
         self._replica, self._storage = replica, storage
         self._policy, self._rng = runtime.settings.eviction_policy, runtime.rng
         self._wall_us = runtime.wall_us
-        self._volatile = self._policy.startswith("volatile")
+        self._is_volatile = self._policy.startswith("volatile")
         majority = self._replica.majority_writes
         self._majority_keys = majority.keys if majority else ()
-        self.laps = 0
+        self.completed_scans = 0
         """How often the scan of all candidates has reached its end."""
         self._restart()
 
     def _restart(self) -> None:
         self._holds_all, reads = self._replica.holds_all, self._replica.recent_reads
-        self._hand = self._go_round()
+        self._scan = self._scan_forever()
         self._skipped = 0
         """How many more keys the scan by expiry has skipped than proposed."""
         self._pool = pool = _Pool(reads) if reads else None
-        self.order = self._by_hand() if pool is None else self._by_use(pool)
+        self.order = (
+            self._in_scan_order() if pool is None else self._least_recent_first(pool)
+        )
         """Yields the proposals without end, and None after each query of the store, so
         that the caller can bound its work."""
 
     def refresh(self) -> None:
         """
-        Restart the scan if it may have passed better candidates: for
-        ``volatile-ttl``, otherwise if the node has begun or ceased to hold all keys.
+        Restart the scan if it may have passed better candidates.  That is so with
+        ``volatile-ttl``, and when the node has begun or ceased to hold all keys.
         """
         # A scan that began anew each time might never get past many majority keys.
-        is_due = self._policy == "volatile-ttl" and self._skipped < OUTLINES_MAX
-        if is_due or self._holds_all != self._replica.holds_all:
+        follows_expiry = self._policy == "volatile-ttl" and self._skipped < OUTLINES_MAX
+        if follows_expiry or self._holds_all != self._replica.holds_all:
             self._restart()
 
     def give_back(self, unused: list[VersionSummary]) -> None:
@@ -88,14 +91,15 @@ class Victims:
 
     def allows(self, key: str, expires: int) -> bool:
         """Whether the policy may evict a key whose value has this expiry."""
-        if is_internal(key) or (self._volatile and not expires):
+        if is_internal(key) or (self._is_volatile and not expires):
             return False
-        # An eviction asks for no votes, and this node may be cut off unawares (R53).
+        # An eviction asks for no votes, and this node may be partitioned without
+        # knowing it (R53).
         return key not in self._majority_keys and key not in self._linked_keys
 
     def disk_bytes(self) -> Iterator[int]:
         """Yield about how much disk all candidates take, a query at a time."""
-        yield from map(_disk_bytes, self._lap())
+        yield from map(_disk_bytes, self._scan_once())
         first, applied = ROWS, self._replica.antichains.applied
         while first < RECEIPTS and (
             found := first_outlines(self._storage.by_key(first))
@@ -104,23 +108,23 @@ class Victims:
             first = found[-1].key + "\0"
             heads = {head_of(one.key) for one in rows}
             shown = filter(None, map(visible, map(applied, sorted(heads))))
-            going = {one.key for one in shown if self.allows(one.key, one.expires)}
-            yield _disk_bytes([one for one in rows if head_of(one.key) in going])
+            evictable = {one.key for one in shown if self.allows(one.key, one.expires)}
+            yield _disk_bytes([one for one in rows if head_of(one.key) in evictable])
 
-    def _lap(self) -> Iterator[list[VersionSummary]]:
-        return self._expiring() if self._volatile else self._all_keys()
+    def _scan_once(self) -> Iterator[list[VersionSummary]]:
+        return self._expiring() if self._is_volatile else self._all_keys()
 
     def _candidates(self, found: list[VersionSummary]) -> list[VersionSummary]:
         wall_us = self._wall_us()
         return [
-            one
-            for one in found
-            if one.length and not 0 < one.expires <= wall_us
-            if self.allows(one.key, one.expires)
+            version
+            for version in found
+            if version.length and not 0 < version.expires <= wall_us
+            if self.allows(version.key, version.expires)
         ]
 
     def _all_keys(self) -> Iterator[list[VersionSummary]]:
-        # Ascending new keys must not keep a lap from ending.
+        # Ascending new keys must not keep a scan from ending.
         first, left = "", self._storage.count()
         while left > 0:
             yield self._candidates(found := first_outlines(self._storage.by_key(first)))
@@ -136,50 +140,59 @@ class Victims:
             self._skipped += len(found) - 2 * len(candidates)
             yield candidates
 
-    def _go_round(self) -> Iterator[list[VersionSummary]]:
+    def _scan_forever(self) -> Iterator[list[VersionSummary]]:
         """Yield all candidates in the store, in an endless cyclic scan."""
         while True:
-            yield from self._lap()
-            self.laps += 1
+            yield from self._scan_once()
+            self.completed_scans += 1
             yield []
 
-    def _by_hand(self) -> Iterator[VersionSummary | None]:
-        for found in self._hand:
+    def _in_scan_order(self) -> Iterator[VersionSummary | None]:
+        for found in self._scan:
             if self._policy.endswith("random"):
-                found = self._rng.sample(found, math.ceil(len(found) / RANDOM_SHARE))
+                found = self._rng.sample(found, math.ceil(len(found) / RANDOM_DIVISOR))
             yield from found
             yield None
 
-    def _by_use(self, pool: _Pool) -> Iterator[VersionSummary | None]:
+    def _least_recent_first(self, pool: _Pool) -> Iterator[VersionSummary | None]:
         """
         Yield the least recently used versions first.
 
-        The versions of each actor enter a pool, oldest first, until the rest are newer
-        than the best candidate.  This is exact LRU unless the pool overflows.
+        The versions of each actor enter a pool, oldest first, until the remaining ones
+        are newer than the best candidate.  This is exact LRU unless the pool overflows.
         """
-        fronts: dict[Actor, tuple[int, int]] = {}  # The last timestamp and counter.
-        taken = 0
+        cursors: dict[Actor, tuple[int, int]] = {}  # The last timestamp and counter.
+        yielded_count = 0
         while True:
             vv = self._replica.durable.vv
-            places = [((*fronts.get(a, (0, 0)), a), n) for a, n in vv.items()]
-            front = min([one for one, last in places if one[1] < last], default=None)
-            while due := pool.take(front[0] if front else math.inf):
-                used_us, version = due
+            entries = [((*cursors.get(a, (0, 0)), a), n) for a, n in vv.items()]
+            oldest = min(
+                [entry for entry, last in entries if entry[1] < last], default=None
+            )
+            while least_recent := pool.take(oldest[0] if oldest else math.inf):
+                used_us, version = least_recent
                 yield version
-                taken += 1
-                if taken % (OUTLINES_MAX * (1 if pool.overflowed else IDLE_HAND)) == 0:
-                    pool.add(next(self._hand), until_us=used_us)
+                yielded_count += 1
+                if (
+                    yielded_count
+                    % (
+                        OUTLINES_MAX
+                        * (1 if pool.has_overflowed else EVICTIONS_PER_SCANNED)
+                    )
+                    == 0
+                ):
+                    pool.add(next(self._scan), until_us=used_us)
                 if self._replica.durable.vv is not vv:
                     break
             else:
-                if front:
-                    ts, above, actor = front
+                if oldest:
+                    ts, above, actor = oldest
                     found = self._storage.by_counter(actor, above, vv[actor])
                     pool.add(new := self._candidates(found))
                     above = found[-1].counter if found else vv[actor]
-                    fronts[actor] = new[-1].ts if new else ts, above
-                if not (pool or (front and found)):
-                    pool.add(next(self._hand))
+                    cursors[actor] = new[-1].ts if new else ts, above
+                if not (pool or (oldest and found)):
+                    pool.add(next(self._scan))
                 yield None
 
 
@@ -193,19 +206,19 @@ class _Pool:
     def __init__(self, reads: RecentReads) -> None:
         self._reads = reads
         self._heap: list[tuple[int, int, VersionSummary]] = []
-        self.overflowed = False
+        self.has_overflowed = False
 
     def __len__(self) -> int:
         return len(self._heap)
 
     def add(self, found: list[VersionSummary], *, until_us: float = math.inf) -> None:
         """Add those versions that were last used by ``until_us``."""
-        for one in found:
-            used_us = max(one.ts, self._reads.last_us(one.key))
+        for version in found:
+            used_us = max(version.ts, self._reads.last_us(version.key))
             if used_us <= until_us:
-                heapq.heappush(self._heap, (used_us, one.cursor, one))
+                heapq.heappush(self._heap, (used_us, version.cursor, version))
         if len(self._heap) > POOL_MAX:
-            self._heap, self.overflowed = sorted(self._heap)[: POOL_MAX // 2], True
+            self._heap, self.has_overflowed = sorted(self._heap)[: POOL_MAX // 2], True
 
     def take(self, until_us: float) -> tuple[int, VersionSummary] | None:
         """
@@ -213,8 +226,8 @@ class _Pool:
         return it with that time.
         """
         while self._heap and self._heap[0][0] <= until_us:
-            used_us, _, one = heapq.heappop(self._heap)
-            if self._reads.last_us(one.key) <= used_us:
-                return used_us, one
-            self.add([one])
+            used_us, _, version = heapq.heappop(self._heap)
+            if self._reads.last_us(version.key) <= used_us:
+                return used_us, version
+            self.add([version])
         return None
