@@ -156,7 +156,7 @@ class TurnTests(SynchronousTestCase):
         probe = TurnProbe(self.clock, cpu_s=lambda: 0.0)
         probe.startService()
         due = max(call.getTime() for call in self.clock.getDelayedCalls())
-        self.assertEqual(due - self.clock.seconds(), TurnProbe.IDLE_STEP_S)
+        self.assertEqual(due - self.clock.seconds(), TurnProbe.IDLE_INTERVAL_S)
         probe.stopService()
 
     def tearDown(self) -> None:

@@ -18,7 +18,7 @@ from tests.peers.peer_case import (
 from twisted_kvs.core.errors import BadPeerMessage, PeerTimedOut, PeerUnreachable
 from twisted_kvs.core.messages.peer import PeerAnswer, PeerRequest, Push
 from twisted_kvs.core.messages.requests import Operation
-from twisted_kvs.peers.transport import CONNECTIONS_KEPT_MAX, QUESTIONS_MAX
+from twisted_kvs.peers.transport import CALLS_MAX, CONNECTIONS_KEPT_MAX
 
 
 class FarPeerTests(PeerCase):
@@ -90,12 +90,12 @@ class FarPeerTests(PeerCase):
 
     def test_connections_that_are_being_made_are_limited(self) -> None:
         """However many questions come and go while a peer is silent."""
-        for _ in range(3 * QUESTIONS_MAX):
+        for _ in range(3 * CALLS_MAX):
             asked = self.ask(connect_s=0.15)
             asked.cancel()
             self.failureResultOf(asked, CancelledError)
         making = [c for c in self.net.connecting if not c.given_up]
-        self.assertEqual(len(making), QUESTIONS_MAX)
+        self.assertEqual(len(making), CALLS_MAX)
         # Further requests share the result.
         asked = self.ask(connect_s=0.15)
         self.net.dropped.clear()

@@ -15,7 +15,7 @@ from tests.groups.machines import PORT, Collector, Machine, MachinesCase
 from tests.groups.requests import samples_of
 from twisted_kvs.core.causality import Name
 from twisted_kvs.peers.sockets.certificates import Certificates, TlsFiles
-from twisted_kvs.service.group_counts import ASK_S, LIMIT_S, PublicPorts
+from twisted_kvs.service.group_counts import ASK_INTERVAL_S, ASK_TIMEOUT_S, PublicPorts
 
 ONE, OTHER = "10.0.0.1:7000", "10.0.0.2:7000"
 VIEW = f"{ONE},{OTHER}"
@@ -119,10 +119,10 @@ class DisagreementTests(MachinesCase):
         other.stop()
         self.network.listen(other.host, PORT, Factory.forProtocol(Collector))
         # Once by each process.
-        self.assertEqual(count_questions(ASK_S), 2)
+        self.assertEqual(count_questions(ASK_INTERVAL_S), 2)
         self.assertEqual(others_of(one), {})
         one.ask("PUT", "/kv-store/update_view?type=remove", {"ip_port": OTHER})
-        self.assertEqual(count_questions(ASK_S), 0)
+        self.assertEqual(count_questions(ASK_INTERVAL_S), 0)
         self.assertFalse(
             any(
                 near.connected
@@ -138,7 +138,7 @@ class QuestionTests(MachinesCase):
     def count_at(self, name: str, certificates: Certificates | None = None) -> object:
         """Return the number of groups that a port gives."""
         asked = ensureDeferred(PublicPorts(self.network, certificates).ask(Name(name)))
-        self.network.advance(LIMIT_S)
+        self.network.advance(ASK_TIMEOUT_S)
         return self.successResultOf(asked)
 
     def test_other_programs(self) -> None:

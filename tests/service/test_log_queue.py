@@ -9,7 +9,7 @@ from twisted.logger import Logger, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.service.log import queue as log_queue
-from twisted_kvs.service.log.queue import ERRORS_SPARED, Line, LogQueue, LogTarget
+from twisted_kvs.service.log.queue import ERRORS_KEPT_MAX, Line, LogQueue, LogTarget
 
 PATIENCE_S = 30.0
 
@@ -77,7 +77,7 @@ class QueueTests(SynchronousTestCase):
     def test_errors_outlast_a_flood(self) -> None:
         """The latest errors are kept, but not any number of them."""
         self.block()
-        errors = [f"e{n:03}" for n in range(ERRORS_SPARED + 5)]
+        errors = [f"e{n:03}" for n in range(ERRORS_KEPT_MAX + 5)]
         for error in errors:
             self.log.critical(error)
         lines = self.say(100)

@@ -20,7 +20,7 @@ from twisted_kvs.core.messages.codec import Codec
 from twisted_kvs.core.messages.peer import PeerAnswer, PeerRequest, Refused
 from twisted_kvs.limits.admission import PEER_REQUESTS_MAX
 from twisted_kvs.peers.envelope import PEER_HEADER, Signer, peer_path
-from twisted_kvs.peers.gate import COMPLAINT_INTERVAL_S
+from twisted_kvs.peers.gate import WARNING_INTERVAL_S
 
 PEER_PATH = peer_path(PROTOCOL_VERSION)
 CODEC = Codec()
@@ -249,6 +249,6 @@ class PeerWarningTests(PeerApiCase):
         self.assertEqual(self.warnings[0]["peer"], "10.9.9.9")
         self.send(b"\0garbage")
         self.assertEqual([event["peer"] for event in self.warnings], ["10.9.9.9", ME])
-        self.net.advance(COMPLAINT_INTERVAL_S + 0.1)
+        self.net.advance(WARNING_INTERVAL_S + 0.1)
         self.send(CODEC.encode(ASK), key=b"x" * 32)
         self.assertEqual(len(self.warnings), 3)

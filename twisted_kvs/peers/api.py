@@ -39,14 +39,14 @@ class PeerTransport(Protocol):
         """
         Send one request to a peer and wait for its answer.
 
-        It is retried only if it is idempotent (neither a forwarded write nor a view
-        change, ``AnnounceView``), and the peer had already closed a keep-alive
-        connection, or an HTTP proxy has refused a frame.
+        A request is retried only if the peer had already closed a keep-alive
+        connection, or an HTTP proxy has refused a frame.  Forwarded writes and view
+        changes (``AnnounceView``) are never retried, because they are not idempotent.
 
         :param connect_s: limit for getting a connection, name lookup included.
-        :param total_s: limit for the whole exchange, bodies included.  It also ends if
-            nothing is transferred for ``gossip_progress_s``; a forwarded client request
-            does not.
+        :param total_s: limit for the whole exchange, bodies included.  The exchange
+            also ends if nothing is transferred for ``gossip_progress_s``, unless it is
+            a forwarded client request.
         :param version: the protocol version; the peer refuses one that it does not
             speak.
         :returns: fires with the peer's answer, which may be ``Refused``.  Fails with

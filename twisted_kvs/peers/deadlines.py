@@ -19,44 +19,44 @@ class Alarm:
     """
     One shared timer for the timeouts of all requests to peers.
 
-    It stays set when the request that it was set for has ended, and then serves the
-    next ones.
+    It stays set when the request that it was set for has ended, and then serves later
+    requests.
     """
 
     def __init__(self, clock: IReactorTime) -> None:
         self.clock = clock
-        self._watched: dict[Deadlines, None] = {}
+        self._deadlines: dict[Deadlines, None] = {}
         self._rings_at = 0.0
-        self._call: IDelayedCall | None = None
+        self._timer: IDelayedCall | None = None
 
     def watch(self, deadlines: Deadlines) -> None:
         """Check a request's deadlines whenever one is due, until ``leave``."""
-        self._watched[deadlines] = None
+        self._deadlines[deadlines] = None
         next_at = deadlines.next_at
-        if self._call is None or next_at < self._rings_at:
+        if self._timer is None or next_at < self._rings_at:
             self._set(next_at)
 
     def leave(self, deadlines: Deadlines) -> None:
         """Stop checking a request's deadlines."""
-        self._watched.pop(deadlines, None)
+        self._deadlines.pop(deadlines, None)
 
     def stop(self) -> None:
-        if self._call is not None:
-            self._call.cancel()
-            self._call = None
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
 
     def _set(self, at: float) -> None:
         self.stop()
         self._rings_at = at
         wait_s = max(at - self.clock.seconds(), 0)
-        self._call = self.clock.callLater(wait_s, self._ring)
+        self._timer = self.clock.callLater(wait_s, self._ring)
 
     def _ring(self) -> None:
-        self._call = None
-        for deadlines in list(self._watched):
+        self._timer = None
+        for deadlines in list(self._deadlines):
             deadlines.check()
-        if self._watched:
-            self._set(min(deadlines.next_at for deadlines in self._watched))
+        if self._deadlines:
+            self._set(min(deadlines.next_at for deadlines in self._deadlines))
 
 
 class Deadlines:

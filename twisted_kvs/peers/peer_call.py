@@ -1,7 +1,7 @@
 """
 One request to a peer: connect, send, receive and verify, all within time limits.
 
-Invariant: a conversation ends exactly once.  Then its timer is stopped, and its
+Invariant: a ``PeerCall`` ends exactly once.  Then its timer is stopped, and its
 connection is either back in the pool and usable, or closed.  A connection that is still
 being made for it goes to the pool.
 
@@ -66,7 +66,7 @@ class Wiring:
     signer: Signer
     codec: Codec
     addresses: AddressBook
-    making_s: float
+    connecting_s: float
     """Limit for making a connection, even if the request that needed it has ended."""
     progress_s: float
     """A request fails if nothing was sent or received for this long."""
@@ -120,8 +120,8 @@ class PeerCall:
         )
         self._connection: PeerConnection | None = None
         self._is_first_frame = self._is_over = False
-        self._sent: Envelope | None = None
-        self._answer: Envelope | None = None
+        self._request_envelope: Envelope | None = None
+        self._answer_envelope: Envelope | None = None
         self._pending: Deferred[Any] | None = None
         """The wait for a connection, or the HTTP exchange."""
 
@@ -163,13 +163,13 @@ class PeerCall:
     def _may_try_frames(self) -> bool:
         # An HTTP proxy may have passed on the offer.  It refuses the first frame.
         now = self._wiring.reactor.seconds()
-        return self._question.repeatable and now >= self.pool.frames_after
+        return self._question.repeatable and now >= self.pool.no_frames_until
 
     async def _post(self, connection: PeerConnection) -> bytes:
         """Send the request with HTTP, and return the verified body of the answer."""
         question, wiring = self._question, self._wiring
         upload = Upload(question.body, connection)
-        self._sent, seal = wiring.signer.sign_request(
+        self._request_envelope, signature = wiring.signer.sign_request(
             question.peer,
             question.body,
             nonce=wiring.new_nonce(),
@@ -178,19 +178,23 @@ class PeerCall:
         peer, path = question.peer, peer_path(question.version)
         try:
             if question.with_treq:
-                body = await post(connection, upload, peer=peer, path=path, seal=seal)
+                body = await post(
+                    connection, upload, peer=peer, path=path, signature=signature
+                )
             else:
-                head = _HEAD % (path.encode(), peer.encode(), seal)
+                head = _HEAD % (path.encode(), peer.encode(), signature)
                 body = await connection.request(head, upload)
         finally:
             if upload.sent:
                 wiring.traffic.sent += len(question.body)
-        assert self._answer is not None
-        self._answer.check_body(hashlib.sha256(body).digest(), len(body))
+        assert self._answer_envelope is not None
+        self._answer_envelope.check_body(hashlib.sha256(body).digest(), len(body))
         connection.closing |= not upload.sent
-        connection.boot_id = boot_id = self._answer.boot_id
+        connection.boot_id = boot_id = self._answer_envelope.boot_id
         if connection.offers_frames:
-            connection.frames = wiring.signer.frames(self._sent, boot_id, asks=True)
+            connection.frames = wiring.signer.frames(
+                self._request_envelope, boot_id, asks=True
+            )
         return body
 
     def expect(self, length: int) -> None:
@@ -199,22 +203,24 @@ class PeerCall:
     def progress(self) -> None:
         self._deadlines.progress()
 
-    def check_head(self, code: int, seals: list[bytes], length: int) -> None:
+    def check_head(self, code: int, signatures: list[bytes], length: int) -> None:
         if code != 200:
             raise BadPeerMessage(
                 f"unsigned answer with status {code}; does the peer have another "
                 "secret or version, or require TLS?"
             )
-        assert self._sent is not None
-        self._answer = self._wiring.signer.verify_answer(seals, self._sent)
-        if length != self._answer.length:
+        assert self._request_envelope is not None
+        self._answer_envelope = self._wiring.signer.verify_answer(
+            signatures, self._request_envelope
+        )
+        if length != self._answer_envelope.length:
             raise BadPeerMessage("the Content-Length is not the signed length")
         self.expect(length)
 
     # The connection.
 
     def _connect(self) -> Deferred[PeerConnection]:
-        limit_s = max(self._question.connect_s, self._wiring.making_s)
+        limit_s = max(self._question.connect_s, self._wiring.connecting_s)
 
         def too_late(result: object, limit_s: float) -> Failure:
             return Failure(PeerUnreachable(f"no connection within {limit_s:g} s"))
@@ -257,7 +263,7 @@ class PeerCall:
                 context = wiring.certificates.client()
                 await connect_secured(endpoint, connection, context)
             except TlsFailed as error:
-                self._complain_of_tls(error)
+                self._warn_of_tls(error)
                 if wiring.certificates.files.required:
                     raise
             else:
@@ -266,7 +272,7 @@ class PeerCall:
         await endpoint.connect(OneProtocol(connection))
         return connection
 
-    def _complain_of_tls(self, error: TlsFailed) -> None:
+    def _warn_of_tls(self, error: TlsFailed) -> None:
         self._wiring.complaints.warn(
             self._question.peer,
             PeerUnreachable(str(error)),
@@ -303,7 +309,7 @@ class PeerCall:
         error, connection = failure.value, self._connection
         # The peer may have closed an idle connection just before the request was sent
         # over it.  That does not explain the loss of a new one.
-        was_closed = isinstance(error, Lost) and connection and connection.kept
+        was_closed = isinstance(error, Lost) and connection and connection.is_reused
         if (was_closed or self._is_first_frame) and self._question.repeatable:
             self._hang_up(is_suspect=True)
             self.start()
@@ -331,7 +337,8 @@ class PeerCall:
         if is_suspect and self._connection is not None:
             has_framed = self._connection.boot_id == self.pool.framed_boot_id
             if self._is_first_frame and has_framed:
-                # Frames have reached that process, so once it may just be slow.
+                # Frames have reached that process before, so it may just be slow.  Do
+                # not give up frames this time.
                 self._is_first_frame, self.pool.framed_boot_id = False, None
             # The peer may have moved, and another node may have its old address.
             self._wiring.addresses.failed(split_name(self._question.peer)[0])
@@ -351,4 +358,4 @@ class PeerCall:
             self.pool.close_idle()
             if self._is_first_frame:
                 self._is_first_frame = False
-                self.pool.frames_after = self._wiring.reactor.seconds() + NO_FRAMES_S
+                self.pool.no_frames_until = self._wiring.reactor.seconds() + NO_FRAMES_S

@@ -47,12 +47,17 @@ _FAILURES = RequestGenerationFailed, RequestTransmissionFailed, ResponseFailed
 
 
 async def post(
-    connection: PeerConnection, upload: Upload, *, peer: Name, path: str, seal: bytes
+    connection: PeerConnection,
+    upload: Upload,
+    *,
+    peer: Name,
+    path: str,
+    signature: bytes,
 ) -> bytes:
     """
     Send a request; the result and the errors are those of ``PeerConnection.request``.
 
-    :param seal: the value of the signature header.
+    :param signature: the value of the signature header.
     """
     # Without a pool the agent would close the connection.  The pool's clock stands
     # still, because ``PeerPool`` decides how long a connection is kept.
@@ -64,7 +69,7 @@ async def post(
     try:
         response = await HTTPClient(agent).post(
             _AsciiUrl.from_text(f"{scheme}://{peer}{path}"),
-            headers=Headers({PEER_HEADER.encode(): [seal]}),
+            headers=Headers({PEER_HEADER.encode(): [signature]}),
             data=upload,
             allow_redirects=False,
             unbuffered=True,

@@ -64,13 +64,13 @@ def _default_name(
     # Clients may be unable to resolve a host name that the nodes resolve.
     if address is None or not ip_version(me):
         return None
-    (listens, port), (host, _) = address, split_name(me)
-    if listens.is_unspecified:
-        found = listens.version >= ip_version(me) and is_own(host)
+    (interface, port), (host, _) = address, split_name(me)
+    if interface.is_unspecified:
+        is_reachable = interface.version >= ip_version(me) and is_own(host)
     else:
-        found = listens == ipaddress.ip_address(host)
+        is_reachable = interface == ipaddress.ip_address(host)
     name = f"{me.rpartition(':')[0]}:{port}"
-    return Name(name) if found and is_name(name) else None
+    return Name(name) if is_reachable and is_name(name) else None
 
 
 def show_endpoint(endpoint: str) -> str:

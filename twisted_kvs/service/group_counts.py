@@ -40,13 +40,13 @@ from twisted_kvs.peers.sockets.tls import OneProtocol, TlsFailed, connect_secure
 from twisted_kvs.slots import SlotRange
 
 LOOK_S = 2.0
-ASK_S = 20.0
+ASK_INTERVAL_S = 20.0
 """How often a member that stays unreachable is asked for its number of groups."""
-LOG_AGAIN_S = 60.0
-LIMIT_S = 3.0
+LOG_INTERVAL_S = 60.0
+ASK_TIMEOUT_S = 3.0
 """Timeout for asking a machine for its number of groups.  The machine waits for each of
 its processes before it answers."""
-ADDING_LIMIT_S = 0.5
+ADDING_TIMEOUT_S = 0.5
 """Timeout for asking a node that could not be added for its number of groups: what is
 left of the second of ``update_view`` after its probe."""
 ANSWER_BYTES_MAX = 4096
@@ -82,22 +82,24 @@ class GroupCounts:
             for name in known.keys() - silent:
                 del known[name]
         for name in sorted(silent):
-            # Do not ask at the first look: most seeds have answered by the next one.
+            # Do not ask in the first call: most seeds have answered by the next call.
             if now >= self._ask_at.setdefault(name, now + LOOK_S / 2):
-                self._ask_at[name] = now + ASK_S
-                self._count(name, LIMIT_S).addCallback(self._found, name)
+                self._ask_at[name] = now + ASK_INTERVAL_S
+                self._ask_count(name, ASK_TIMEOUT_S).addCallback(
+                    self._record_count, name
+                )
 
-    def _count(self, name: Name, limit_s: float) -> Deferred[int | None]:
+    def _ask_count(self, name: Name, limit_s: float) -> Deferred[int | None]:
         asked = ensureDeferred(self._ask(name))
         return asked.addTimeout(limit_s, self._clock, lambda *_: None)
 
-    def _found(self, count: int | None, name: Name) -> None:
+    def _record_count(self, count: int | None, name: Name) -> None:
         if count is None or count == self.slot_range.groups or name not in self._ask_at:
             self.others.pop(name, None)
             return
         self.others[name], now = count, self._clock.seconds()
         if now >= self._log_at.get(name, now):
-            self._log_at[name] = now + LOG_AGAIN_S
+            self._log_at[name] = now + LOG_INTERVAL_S
             self._log.warn(
                 "{problem}; they exchange no data until both have the greater number",
                 problem=self.explain(name, count),
@@ -125,7 +127,7 @@ class GroupCounts:
             )
 
         refused.trap(BadRequest)
-        return self._count(name, ADDING_LIMIT_S).addCallback(refuse)
+        return self._ask_count(name, ADDING_TIMEOUT_S).addCallback(refuse)
 
     def metrics(self) -> Iterator[Metric]:
         yield gauge("kvs_groups", "Groups of this machine.", self.slot_range.groups)
@@ -194,24 +196,24 @@ class PublicPorts:
                     return _count_in(await question.ask(name))
         return None
 
-    async def _connect(self, address: str, port: int) -> _LiveQuestion:
+    async def _connect(self, address: str, port: int) -> _LivenessRequest:
         kind = TCP6ClientEndpoint if ":" in address else TCP4ClientEndpoint
-        endpoint = kind(self._reactor, address, port, timeout=LIMIT_S)
+        endpoint = kind(self._reactor, address, port, timeout=ASK_TIMEOUT_S)
         if (certificates := self._certificates) is not None:
             try:
-                question = _LiveQuestion()
+                question = _LivenessRequest()
                 await connect_secured(endpoint, question, certificates.client())
             except TlsFailed:
                 if certificates.files.required:
                     raise
             else:
                 return question
-        question = _LiveQuestion()
+        question = _LivenessRequest()
         await endpoint.connect(OneProtocol(question))
         return question
 
 
-class _LiveQuestion(Protocol):
+class _LivenessRequest(Protocol):
     """Sends ``GET /health/live``, and reads the beginning of the answer."""
 
     transport: Any

@@ -55,7 +55,7 @@ from .configuration.variables import DRAIN_DEFAULT_S
 STOP_S = 3.4
 """Time limit for a node's shutdown after the drain, without its three waits; the
 interpreter needs the rest of 5 s to exit."""
-TELL_AFTER_S = 2.0
+LOG_WAIT_AFTER_S = 2.0
 """A stopping node logs what it waits for after this time."""
 ANSWER_S = 1.0
 """The time within which a request in progress is answered; a shutdown keeps the
@@ -168,8 +168,8 @@ class GossipService(Service):
     A round is ``Node.beat``, in which ``gossip/exchange.py`` picks the peer.
 
     The first round starts after a random part of the interval, so that nodes that were
-    started together do not gossip in step.  If a round raises, the exception is logged
-    and the next round starts as usual.
+    started together do not gossip at the same moments.  If a round raises, the
+    exception is logged and the next round starts as usual.
     """
 
     _log = Logger()
@@ -192,7 +192,7 @@ class GossipService(Service):
         super().startService()
         self._loop = LoopingCall(self._beat)
         self._loop.clock = self._clock
-        self._later(self._rng.random() * self._interval_s, self._begin)
+        self._call_later(self._rng.random() * self._interval_s, self._begin)
 
     def stopService(self) -> None:
         super().stopService()
@@ -217,9 +217,9 @@ class GossipService(Service):
         # its beat, so the time between two rounds varies by at most that.
         late_s = self._rng.random() * self._jitter * self._interval_s
         if self._pending is None:
-            self._later(late_s, self._round)
+            self._call_later(late_s, self._round)
 
-    def _later(self, delay_s: float, then: Callable[[], None]) -> None:
+    def _call_later(self, delay_s: float, then: Callable[[], None]) -> None:
         def due() -> None:
             self._pending = None
             then()
@@ -290,7 +290,7 @@ class KVSService(MultiService):
 
         :raises StartFailed: with one line, if one of them cannot be opened.
         """
-        self._started(self._open)
+        self._start_or_exit(self._open)
 
     def startService(self) -> None:
         """
@@ -302,7 +302,7 @@ class KVSService(MultiService):
         """
         if self._parts is None:
             self.privilegedStartService()
-        self._started(super().startService)
+        self._start_or_exit(super().startService)
 
     def stopService(self) -> Deferred[None]:
         """Stop the parts in order; fires when each has stopped or run out of time."""
@@ -323,16 +323,16 @@ class KVSService(MultiService):
         self._is_open = False
         return self._storage.close()
 
-    def _started(self, start: Callable[[], None]) -> None:
+    def _start_or_exit(self, start: Callable[[], None]) -> None:
         try:
             start()
         except (KVSError, OSError) as error:
             reason = one_line(error)
             if isinstance(error, StoreRefused):
                 reason = not_usable(self._directory_given, error)
-            self._give_up(reason)
+            self._exit(reason)
 
-    def _give_up(self, reason: str) -> NoReturn:
+    def _exit(self, reason: str) -> NoReturn:
         # The interpreter prints the message to standard error, which may already lead
         # to the log: one line makes one log entry.
         self._close_store().addErrback(lambda _: None)
@@ -377,7 +377,7 @@ class KVSService(MultiService):
             )
         if self._drain_s > 0:
             await self._wait(deferLater(self._clock, self._drain_s))
-        # Each part has a share of ``STOP_S``, and the time that the earlier ones leave.
+        # Each part has some of ``STOP_S``, and the time that earlier parts leave.
         stops: tuple[tuple[str, Callable[[], object], float, str], ...] = (
             ("handover", parts.node.hand_over, 0.5, "the next primary has its writes"),
             ("port", parts.port.stopService, 0.2, ""),
@@ -389,27 +389,33 @@ class KVSService(MultiService):
             ("transport", parts.close_transport, 0.2, ""),
             ("store", self._close_store, 0.3, ""),
         )
-        due = self._clock.seconds()
-        for name, stop, share_s, aim in stops:
+        deadline = self._clock.seconds()
+        for name, stop, allowed_s, awaited in stops:
             stopping = maybeDeferred(stop)
-            if aim and not self._is_hurried:
-                await self._stay(stopping, aim)
-            due = max(due + share_s, self._clock.seconds())
-            await self._finish(name, stopping, due - self._clock.seconds(), aim)
+            if awaited and not self._is_hurried:
+                await self._wait_without_limit(stopping, awaited)
+            deadline = max(deadline + allowed_s, self._clock.seconds())
+            await self._wait_with_limit(
+                name, stopping, deadline - self._clock.seconds(), awaited
+            )
 
-    async def _stay(self, stopping: Deferred[object], aim: str) -> None:
+    async def _wait_without_limit(
+        self, stopping: Deferred[object], awaited: str
+    ) -> None:
         """Wait for a part without a time limit, until a second signal."""
-        # Beforehand, because a process that is killed logs nothing.
+        # Warn while waiting, because a process that is killed logs nothing.
         text = "this node stays until {aim}; to kill it now would be a node failure"
-        telling = self._clock.callLater(TELL_AFTER_S, self._log.warn, text, aim=aim)
+        log_timer = self._clock.callLater(
+            LOG_WAIT_AFTER_S, self._log.warn, text, aim=awaited
+        )
         stopped: Deferred[None] = Deferred()
         DeferredList([stopping]).addCallback(lambda _: stopped.callback(None))
         await self._wait(stopped)
-        if telling.active():
-            telling.cancel()
+        if log_timer.active():
+            log_timer.cancel()
 
-    async def _finish(
-        self, name: str, stopping: Deferred[object], limit_s: float, aim: str
+    async def _wait_with_limit(
+        self, name: str, stopping: Deferred[object], limit_s: float, awaited: str
     ) -> None:
         try:
             await stopping.addTimeout(max(limit_s, 0), self._clock, _timed_out)
@@ -417,10 +423,10 @@ class KVSService(MultiService):
         except DeferredTimeoutError:
             self._log.warn(
                 "this stop is a node failure: the node ends before {aim}"
-                if aim
+                if awaited
                 else "{part} did not stop in time, stopping the rest of the node",
                 part=name,
-                aim=aim,
+                aim=awaited,
             )
         except Exception:
             self._log.failure(

@@ -29,7 +29,7 @@ REDIS_LISTEN = "KVS_REDIS_LISTEN (--redis-listen)"
 NETWORK = Path("/sys/class/net")
 
 
-class _Kind(NamedTuple):
+class _PortKind(NamedTuple):
     """The HTTP or the Redis port, as error messages about its setting describe it."""
 
     setting: str
@@ -37,8 +37,8 @@ class _Kind(NamedTuple):
     example: int
 
 
-_HTTP = _Kind("KVS_LISTEN (--listen)", "http", 8080)
-_REDIS = _Kind(REDIS_LISTEN, "redis", REDIS_PORT)
+_HTTP = _PortKind("KVS_LISTEN (--listen)", "http", 8080)
+_REDIS = _PortKind(REDIS_LISTEN, "redis", REDIS_PORT)
 
 
 class PortService(MultiService):
@@ -76,7 +76,7 @@ def find_endpoint(configuration: Configuration, reactor: IReactorCore) -> str:
     """
     listen, (_, port) = configuration.listen, split_name(configuration.me)
     if listen is not None and listen != IN_CONTAINER:
-        return _checked(configuration, listen, reactor, _HTTP)
+        return _checked_endpoint(configuration, listen, reactor, _HTTP)
     interface = _usual_interface(configuration)
     if not interface and not configuration.is_named:
         # Only in a container, where no other process has the port.
@@ -109,7 +109,7 @@ def find_redis_endpoint(
     listen = configuration.redis_listen
     if listen is None:
         return None
-    return _checked(configuration, listen, reactor, _REDIS)
+    return _checked_endpoint(configuration, listen, reactor, _REDIS)
 
 
 def _usual_interface(configuration: Configuration) -> str:
@@ -120,8 +120,8 @@ def _usual_interface(configuration: Configuration) -> str:
     return default_interface(configuration.me, has_ipv6=_has_ipv6())
 
 
-def _checked(
-    configuration: Configuration, listen: str, reactor: IReactorCore, kind: _Kind
+def _checked_endpoint(
+    configuration: Configuration, listen: str, reactor: IReactorCore, kind: _PortKind
 ) -> str:
     """
     Validate a listen setting (address, URL or endpoint); return a Twisted endpoint.
@@ -154,7 +154,7 @@ def _checked(
     return listen
 
 
-def _refusal(kind: _Kind, listen: str, cause: str) -> BadConfiguration:
+def _refusal(kind: _PortKind, listen: str, cause: str) -> BadConfiguration:
     port = kind.example
     return BadConfiguration(
         f"{kind.setting}: got {without_password(listen)!r} ({cause}), expected a port "

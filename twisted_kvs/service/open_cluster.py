@@ -1,11 +1,12 @@
 """
-Decide whether a node starts *open*: without its auth file, so clients need no token.
+Decide whether a node starts without its auth file, so that clients need no token.
 
 This is for the upgrade of clusters that are older than access tokens.
 
-Invariant: a cluster that has had an auth file does not open by itself.  A node starts
-open only if it was open before, or if another member is; and only if no member that
-answers asks for a token.  So an empty data directory proves nothing.
+Invariant: a cluster that has had an auth file never turns authentication off by itself.
+A node starts without authentication only if it ran so before, or another member does;
+and only if no member that answers asks for a token.  So an empty data directory proves
+nothing.
 """
 
 from __future__ import annotations

@@ -16,45 +16,46 @@ class TurnProbe(Service):
     """
     Measures event loop lag: the longest reactor turn, by how late a timer fires.
 
-    The timer is due every ``STEP_S``.  If it fires late, the reactor was busy for that
-    long, or the process did not get a processor.  A turn is measured as up to one step
-    shorter than it was, so the longest turns are measured best.  The steps are longer
-    while the process is idle, so that the probe does not take most of its CPU time.
+    The timer is due every ``INTERVAL_S``.  If it fires late, the reactor was busy for
+    that long, or the process did not get a processor.  A turn is measured as up to one
+    interval shorter than it was, so the longest turns are measured best.  The intervals
+    are longer while the process is idle, so that the probe does not take most of its
+    CPU time.
     """
 
-    STEP_S = 0.05
-    IDLE_STEP_S = 0.5
-    BUSY_SHARE = 0.1
-    """Above this share of a CPU the process counts as busy, and the lag is probed more
-    often."""
-    SLICE_S = 10.0
-    SLICES = 6
+    INTERVAL_S = 0.05
+    IDLE_INTERVAL_S = 0.5
+    BUSY_FRACTION = 0.1
+    """Above this fraction of a CPU the process counts as busy, and the lag is probed
+    more often."""
+    WINDOW_S = 10.0
+    WINDOWS = 6
 
     def __init__(
         self, clock: IReactorTime, *, cpu_s: Callable[[], float] = time.process_time
     ) -> None:
         self._clock = clock
         self._cpu_s, self._used_s = cpu_s, cpu_s()
-        self._slices: deque[float] = deque([0.0], maxlen=self.SLICES)
-        self._slice_ends = 0.0
-        self._pending: IDelayedCall | None = None
-        self._due = 0.0
+        self._longest_by_window: deque[float] = deque([0.0], maxlen=self.WINDOWS)
+        self._window_ends_at = 0.0
+        self._timer: IDelayedCall | None = None
+        self._due_at = 0.0
 
     @property
     def longest_s(self) -> float:
         """The duration of the longest turn in the last minute."""
-        return max(self._slices)
+        return max(self._longest_by_window)
 
     def startService(self) -> None:
         super().startService()
-        self._slice_ends = self._clock.seconds() + self.SLICE_S
-        self._next()
+        self._window_ends_at = self._clock.seconds() + self.WINDOW_S
+        self._set_timer()
 
     def stopService(self) -> None:
         super().stopService()
-        if self._pending is not None:
-            self._pending.cancel()
-            self._pending = None
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
 
     def metrics(self) -> Iterator[Metric]:
         yield gauge(
@@ -64,18 +65,20 @@ class TurnProbe(Service):
             self.longest_s,
         )
 
-    def _next(self) -> None:
+    def _set_timer(self) -> None:
         used_s, self._used_s = self._used_s, self._cpu_s()
-        step_s = self.IDLE_STEP_S
-        if self._used_s - used_s >= self.BUSY_SHARE * self.STEP_S:
-            step_s = self.STEP_S
-        self._due = self._clock.seconds() + step_s
-        self._pending = self._clock.callLater(step_s, self._woken)
+        interval_s = self.IDLE_INTERVAL_S
+        if self._used_s - used_s >= self.BUSY_FRACTION * self.INTERVAL_S:
+            interval_s = self.INTERVAL_S
+        self._due_at = self._clock.seconds() + interval_s
+        self._timer = self._clock.callLater(interval_s, self._woken)
 
     def _woken(self) -> None:
         now = self._clock.seconds()
-        if now >= self._slice_ends:
-            self._slices.append(0.0)
-            self._slice_ends = now + self.SLICE_S
-        self._slices[-1] = max(self._slices[-1], now - self._due)
-        self._next()
+        if now >= self._window_ends_at:
+            self._longest_by_window.append(0.0)
+            self._window_ends_at = now + self.WINDOW_S
+        self._longest_by_window[-1] = max(
+            self._longest_by_window[-1], now - self._due_at
+        )
+        self._set_timer()

@@ -42,12 +42,12 @@ class _Host:
     addresses: list[str] = field(default_factory=list)
     """The last one that accepted a connection first, those that failed last, otherwise
     in the resolver's order."""
-    looked_up: float = float("-inf")
+    looked_up_at: float = float("-inf")
     """When the last lookup ended, in monotonic seconds."""
-    suspect: bool = False
+    is_suspect: bool = False
     """Whether the last lookup or an address has failed; the next lookup comes
     sooner."""
-    looking: bool = False
+    is_resolving: bool = False
     failure: str = "no such host"
     waiting: list[Deferred[list[str]]] = field(default_factory=list)
 
@@ -60,7 +60,7 @@ class AddressBook:
         self._clock = clock
         self._lookup = lookup
         self._hosts: dict[str, _Host] = {}
-        self._looking = 0
+        self._lookup_count = 0
 
     def find(self, host: str) -> Deferred[list[str]]:
         """
@@ -71,26 +71,26 @@ class AddressBook:
         """
         if _is_ip(host):
             return succeed([host])
-        known = self._known(host)
+        entry = self._entry_of(host)
         now = self._clock.seconds()
-        due = now - known.looked_up >= (RETRY_S if known.suspect else FRESH_S)
-        if due and not known.looking:
-            self._look_up(host, known)
-        if known.addresses:
-            return succeed(list(known.addresses))
-        if not known.looking:
-            return fail(PeerUnreachable(f"{host}: {known.failure}"))
-        # A cancelled Deferred stays in the list; over() skips it.
+        is_due = now - entry.looked_up_at >= (RETRY_S if entry.is_suspect else FRESH_S)
+        if is_due and not entry.is_resolving:
+            self._look_up(host, entry)
+        if entry.addresses:
+            return succeed(list(entry.addresses))
+        if not entry.is_resolving:
+            return fail(PeerUnreachable(f"{host}: {entry.failure}"))
+        # A cancelled Deferred stays in the list; lookup_ended() skips it.
         waiting: Deferred[list[str]] = Deferred(lambda _: None)
-        known.waiting.append(waiting)
+        entry.waiting.append(waiting)
         return waiting
 
     def worked(self, host: str, address: str) -> None:
         """Record that a host's address accepted a connection, so it is tried first."""
-        known = self._hosts.get(host)
-        if known is not None and address in known.addresses:
-            known.addresses.remove(address)
-            known.addresses.insert(0, address)
+        entry = self._hosts.get(host)
+        if entry is not None and address in entry.addresses:
+            entry.addresses.remove(address)
+            entry.addresses.insert(0, address)
 
     def failed(self, host: str, address: str | None = None) -> None:
         """
@@ -99,53 +99,55 @@ class AddressBook:
         :param address: the one that could not be connected to; it comes last from now
             on.
         """
-        known = self._hosts.get(host)
-        if known is None:
+        entry = self._hosts.get(host)
+        if entry is None:
             return
-        known.suspect = True
-        if address in known.addresses:
-            known.addresses.remove(address)
-            known.addresses.append(address)
+        entry.is_suspect = True
+        if address in entry.addresses:
+            entry.addresses.remove(address)
+            entry.addresses.append(address)
 
-    def _known(self, host: str) -> _Host:
-        known = self._hosts.pop(host, None) or _Host()
+    def _entry_of(self, host: str) -> _Host:
+        entry = self._hosts.pop(host, None) or _Host()
         if len(self._hosts) >= HOSTS_MAX:
-            unused = [name for name, other in self._hosts.items() if not other.looking]
+            unused = [
+                name for name, other in self._hosts.items() if not other.is_resolving
+            ]
             for name in unused[:1]:
                 del self._hosts[name]
         # Insert it again, so that the dict is in the order of last use.
-        self._hosts[host] = known
-        return known
+        self._hosts[host] = entry
+        return entry
 
-    def _look_up(self, host: str, known: _Host) -> None:
-        if self._looking >= LOOKUPS_MAX:
-            known.failure = "too many name lookups in progress"
+    def _look_up(self, host: str, entry: _Host) -> None:
+        if self._lookup_count >= LOOKUPS_MAX:
+            entry.failure = "too many name lookups in progress"
             return
-        known.looking = True
-        self._looking += 1
+        entry.is_resolving = True
+        self._lookup_count += 1
 
-        def over(found: list[str] | Failure) -> None:
-            self._looking -= 1
-            known.looking = False
-            known.looked_up = self._clock.seconds()
+        def lookup_ended(found: list[str] | Failure) -> None:
+            self._lookup_count -= 1
+            entry.is_resolving = False
+            entry.looked_up_at = self._clock.seconds()
             # After a failed lookup the next one is due in RETRY_S, too.
-            known.suspect = isinstance(found, Failure) or not found
-            waiting, known.waiting = known.waiting, []
+            entry.is_suspect = isinstance(found, Failure) or not found
+            waiting, entry.waiting = entry.waiting, []
             if isinstance(found, Failure):
-                known.failure = f"name lookup failed: {found.getErrorMessage()}"
+                entry.failure = f"name lookup failed: {found.getErrorMessage()}"
             elif found:
                 # The address in use stays first if the name still resolves to it.
-                used = known.addresses[:1]
-                known.addresses = sorted(found, key=lambda address: [address] != used)
+                used = entry.addresses[:1]
+                entry.addresses = sorted(found, key=lambda address: [address] != used)
             for deferred in waiting:
                 if deferred.called:
                     continue
-                if known.addresses:
-                    deferred.callback(list(known.addresses))
+                if entry.addresses:
+                    deferred.callback(list(entry.addresses))
                 else:
-                    deferred.errback(PeerUnreachable(f"{host}: {known.failure}"))
+                    deferred.errback(PeerUnreachable(f"{host}: {entry.failure}"))
 
-        self._lookup(host).addBoth(over)
+        self._lookup(host).addBoth(lookup_ended)
 
 
 def thread_lookup(reactor: IReactorFromThreads) -> Lookup:

@@ -50,7 +50,7 @@ class _Contexts(NamedTuple):
     expires: float
 
 
-_Stamp = tuple[tuple[int, ...], ...]
+_FileStats = tuple[tuple[int, ...], ...]
 
 
 class Certificates:
@@ -66,7 +66,7 @@ class Certificates:
         :raises BadConfiguration: with one line, if they cannot be used.
         """
         self.files = files
-        self._stamp = self._look()
+        self._stats = self._stat_files()
         self._contexts = _read(files)
         self._now = now
         self._problem = ""
@@ -98,18 +98,18 @@ class Certificates:
     def read_again(self) -> None:
         """Reload the TLS files now, and log whether they can be used."""
         self._problem = ""
-        self._try(self._look())
+        self._reload(self._stat_files())
 
     def _newest(self) -> _Contexts:
-        stamp = self._look()
+        stats = self._stat_files()
         # Files that cannot be used may become valid, or their directory readable.
-        again = self._problem and self._now() - self._tried_at >= RETRY_S
-        if again or stamp != self._stamp:
-            self._try(stamp)
+        is_retry_due = self._problem and self._now() - self._tried_at >= RETRY_S
+        if is_retry_due or stats != self._stats:
+            self._reload(stats)
         return self._contexts
 
-    def _try(self, stamp: _Stamp) -> None:
-        self._stamp, self._tried_at = stamp, self._now()
+    def _reload(self, stats: _FileStats) -> None:
+        self._stats, self._tried_at = stats, self._now()
         before, self._problem = self._problem, ""
         try:
             self._contexts = _read(self.files)
@@ -123,7 +123,7 @@ class Certificates:
         else:
             self._log.info("the new TLS files are in use")
 
-    def _look(self) -> _Stamp:
+    def _stat_files(self) -> _FileStats:
         """
         Return inode, size and times of the TLS files that exist, to detect changes.
         """
@@ -144,8 +144,8 @@ def _read(files: TlsFiles) -> _Contexts:
     # Without renegotiation a write never waits for the other end.
     server.options |= ssl.OP_NO_RENEGOTIATION
     client = _client(partial_chain=True)
-    _check("KVS_TLS_CERT (--tls-cert)", files.certificate, "a certificate")
-    _check("KVS_TLS_CA (--tls-ca)", files.authorities, "certificates")
+    _check_pem("KVS_TLS_CERT (--tls-cert)", files.certificate, "a certificate")
+    _check_pem("KVS_TLS_CA (--tls-ca)", files.authorities, "certificates")
     with _for_openssl(files.authorities) as authorities:
         client.load_verify_locations(authorities)
     try:
@@ -262,14 +262,14 @@ def _chain(server: ssl.SSLContext, client: ssl.SSLContext) -> dict[bytes, int]:
     # The public method is new in Python 3.13, and does not decode the dates.
     end: Any = shake_hands(server, client)
     return {
-        ssl.PEM_cert_to_DER_cert(one.public_bytes()): ssl.cert_time_to_seconds(
-            one.get_info()["notAfter"]
+        ssl.PEM_cert_to_DER_cert(certificate.public_bytes()): ssl.cert_time_to_seconds(
+            certificate.get_info()["notAfter"]
         )
-        for one in end._sslobj.get_verified_chain()  # noqa: SLF001 - see above
+        for certificate in end._sslobj.get_verified_chain()  # noqa: SLF001 - see above
     }
 
 
-def _check(setting: str, path: str, wanted: str) -> None:
+def _check_pem(setting: str, path: str, wanted: str) -> None:
     try:
         with _for_openssl(path) as readable:
             ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(readable)

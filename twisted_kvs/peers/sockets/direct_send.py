@@ -21,7 +21,7 @@ _TCP_INFO, _TCP_CLOSE = struct.Struct("B51xI"), 7
 after a reset."""
 _ALIVE_MS = 1000
 """A machine that has sent data within this time cannot have rebooted since."""
-_PROBES = {"TCP_KEEPIDLE": 300, "TCP_KEEPINTVL": 100, "TCP_KEEPCNT": 3}
+_KEEPALIVE_OPTIONS = {"TCP_KEEPIDLE": 300, "TCP_KEEPINTVL": 100, "TCP_KEEPCNT": 3}
 """The defaults of Redis; the system's own begin after two hours."""
 
 
@@ -48,14 +48,14 @@ class EagerSender:
             transport.setTcpNoDelay(True)
         handle = transport.getHandle() if ISystemHandle.providedBy(transport) else None
         self._socket = handle if isinstance(handle, socket.socket) else None
-        self._full = self._socket is None
+        self._uses_transport = self._socket is None
         self.written = 0
         """How many bytes ``send`` has taken, whether transmitted or still buffered."""
 
     def send(self, data: bytes) -> None:
         """Write to the socket now; the transport buffers what the kernel refuses."""
         self.written += len(data)
-        if not self._full:
+        if not self._uses_transport:
             assert self._socket is not None
             try:
                 sent = self._socket.send(data)
@@ -63,7 +63,7 @@ class EagerSender:
                 sent = 0  # If this is more than a full buffer, the transport finds out.
             if sent == len(data):
                 return
-            self._full = True
+            self._uses_transport = True
             data = data[sent:]
         self._transport.write(data)
 
@@ -73,9 +73,11 @@ class EagerSender:
             # The other end may be gone already, or this is a Unix socket.
             with suppress(OSError):
                 self._transport.setTcpKeepAlive(True)
-                for name in filter(partial(hasattr, socket), _PROBES):
+                for name in filter(partial(hasattr, socket), _KEEPALIVE_OPTIONS):
                     option = getattr(socket, name)
-                    self._socket.setsockopt(socket.IPPROTO_TCP, option, _PROBES[name])
+                    self._socket.setsockopt(
+                        socket.IPPROTO_TCP, option, _KEEPALIVE_OPTIONS[name]
+                    )
 
     def undelivered_bytes(self) -> int:
         """

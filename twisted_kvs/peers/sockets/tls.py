@@ -36,7 +36,7 @@ PIECE_BYTES = 16 * 1024
 OpenSSL's buffers, which never shrink while the connection is open."""
 PATIENT = b"kvs-link"
 """A shop offers this protocol beside HTTP (ALPN).  Its handshake then waits while the
-node is busy: a thousand at once would hold up all other clients for seconds."""
+node is busy: a thousand at once would delay all other clients for seconds."""
 
 
 class TlsFailed(Exception):
@@ -56,9 +56,9 @@ class TlsConnection:
     sender: EagerSender
     _tls: ssl.SSLObject | None = None
     """The TLS session; None while the connection is in plain text."""
-    _ready = False
+    _is_ready = False
     """Whether the TLS handshake is complete."""
-    _ended = False
+    _has_ended = False
     """Whether either end has closed TLS; then nothing more can be sent."""
     _problem: ssl.SSLError | None = None
 
@@ -71,7 +71,7 @@ class TlsConnection:
 
     @property
     def connected(self) -> bool:
-        return not self._ended and bool(self.transport.connected)
+        return not self._has_ended and bool(self.transport.connected)
 
     # The protocol of the TCP connection.
 
@@ -91,7 +91,7 @@ class TlsConnection:
             self._protocol.dataReceived(data)
             return
         for piece in _pieces(data):
-            if not self._ended:
+            if not self._has_ended:
                 self._incoming.write(piece)
                 self._advance()
 
@@ -102,9 +102,9 @@ class TlsConnection:
         tls = self._tls
         assert tls is not None
         try:
-            if not self._ready:
+            if not self._is_ready:
                 tls.do_handshake()
-                self._ready = True
+                self._is_ready = True
                 self.secured_now()
             # Asking for more than there is would cost an exception.
             while self._incoming.pending or tls.pending():
@@ -121,7 +121,7 @@ class TlsConnection:
         self._flush()
 
     def _end(self) -> None:
-        self._ended = True
+        self._has_ended = True
         self._flush()
         self.transport.loseConnection()
 
@@ -137,7 +137,7 @@ class TlsConnection:
         """Send; what is written before the handshake is over is dropped."""
         if self._tls is None:
             self.sender.send(data)
-        elif self._ready and not self._ended:
+        elif self._is_ready and not self._has_ended:
             for piece in _pieces(data):
                 self._tls.write(piece)
                 self._flush()
@@ -154,7 +154,7 @@ class TlsConnection:
     def loseConnection(self) -> None:
         """Close once all data is sent, without waiting for the peer's close_notify."""
         if self._tls is not None:
-            self._ended = True
+            self._has_ended = True
             # unwrap() sends close_notify, and raises because the peer's has not come.
             with suppress(ssl.SSLError):
                 self._tls.unwrap()
@@ -171,7 +171,7 @@ class TlsConnection:
         return self._tls
 
     def closed_by_peer(self) -> bool:
-        return self._ended or self.sender.closed_by_peer()
+        return self._has_ended or self.sender.closed_by_peer()
 
 
 # Declared on the class: doing it for each connection would take 0.2 ms.
@@ -181,8 +181,8 @@ classImplements(TlsConnection, ISSLTransport, IPushProducer)
 class TlsServer(TlsConnection):
     """An incoming connection that detects from its first byte whether it is TLS."""
 
-    _begun = False
-    _held = b""
+    _has_begun = False
+    _deferred_input = b""
     """The input of a handshake that waits."""
 
     def __init__(
@@ -206,20 +206,20 @@ class TlsServer(TlsConnection):
         """
         Start TLS if the connection's first byte asks for it, then process the data.
         """
-        if self._begun:
+        if self._has_begun:
             super().dataReceived(data)
-        elif self._held:
-            self._held += data
-            if len(self._held) > PIECE_BYTES:
+        elif self._deferred_input:
+            self._deferred_input += data
+            if len(self._deferred_input) > PIECE_BYTES:
                 self._begin()
         else:
-            self._held = data
+            self._deferred_input = data
             is_patient = data[0] == HANDSHAKE and PATIENT in data
             if not (is_patient and self._defer(self._begin)):
                 self._begin()
 
     def _begin(self) -> None:
-        data, self._held, self._begun = self._held, b"", True
+        data, self._deferred_input, self._has_begun = self._deferred_input, b"", True
         if data and self.connected:
             if data[0] == HANDSHAKE:
                 self.begin(self._context(), is_server=True)

@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from twisted_kvs.core.auth.secret_lines import split_lines
 from twisted_kvs.core.errors import BadConfiguration
 
-from .env_values import OF_OTHERS, suggestion, unquoted
+from .env_values import NON_NODE_VARIABLES, suggestion, unquoted
 from .text_files import read_text
 from .variables import NAMES
 
@@ -33,7 +33,7 @@ def read_env_file(
     :raises BadConfiguration: if it cannot be read, or has another kind of line.  The
         message shows nothing of the file, which may have a secret.
     """
-    found = {}
+    variables = {}
     for number, line in enumerate(split_lines(read_text(path)), 1):
         if not line or line.startswith(("#", ";")):
             continue
@@ -54,17 +54,17 @@ def read_env_file(
             raise BadConfiguration(
                 f"line {number} of {path} has {name}, expected {name.upper()}"
             )
-        if name not in {*NAMES, *OF_OTHERS}:
+        if name not in {*NAMES, *NON_NODE_VARIABLES}:
             meant = suggestion(name, NAMES)
             # A line with a secret in Base64 looks like a name, too.
             what = f"{name} in line" if is_ours or meant else "line"
             warn(f"ignoring {what} {number} of {path}: no setting has this name{meant}")
-        found[name] = setting[2]
-    if not found:
+        variables[name] = setting[2]
+    if not variables:
         warn(f"{path} has no settings")
     for line in find_repeats(path):
         warn(line)
-    return found
+    return variables
 
 
 def find_repeats(path: str) -> Iterator[str]:
@@ -78,7 +78,7 @@ def find_repeats(path: str) -> Iterator[str]:
     for number, line in enumerate(split_lines(read_text(path)), 1):
         setting = _LINE.fullmatch(line)
         # Any other name may be a secret.
-        if setting and setting[1] in {*NAMES, *OF_OTHERS, "REDIS_NODES"}:
+        if setting and setting[1] in {*NAMES, *NON_NODE_VARIABLES, "REDIS_NODES"}:
             name, value = setting[1], unquoted(setting[2])
             earlier, replaced = last.get(name, (0, value))
             last[name] = number, value

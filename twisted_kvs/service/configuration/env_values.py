@@ -2,7 +2,7 @@
 Clean up the values of environment variables: quotes, comments, ``~`` and typos.
 
 A shell removes quotes and comments and replaces ``~``.  ``docker run --env-file`` and
-Kubernetes hand on every character, and systemd all but the quotes.
+Kubernetes hand on every character, and systemd hands on all but the quotes.
 
 Invariant: a path that exists is used as it was given.  Earlier releases took each
 character for a part of the name, so their data may be there.
@@ -20,7 +20,7 @@ from twisted_kvs.core.errors import BadConfiguration
 _QUOTES = "[\"'\u2018-\u201f]"
 _NOT_REPLACED = re.compile(rf"^~|^{_QUOTES}|{_QUOTES}$|(?:^|\s)#|\$[A-Za-z_{{(]")
 _NOT_REMOVED = re.compile(rb"""(["']).*\1|(?:.*\s)?#\s.*""")
-OF_OTHERS = (
+NON_NODE_VARIABLES = (
     *("KVS_CA", "KVS_NODE", "KVS_PAYLOAD_FILE", "KVS_TOKEN"),
     *("KVS_FILES", "KVS_NET", "KVS_PUBLISH"),
 )
@@ -39,14 +39,14 @@ def unquoted(text: str) -> str:
     return text
 
 
-def meant_path(text: str) -> str:
+def expanded_path(text: str) -> str:
     """Return a path without quotes, and with the home directory for ``~``."""
     return os.path.expanduser(unquoted(text))
 
 
 def is_unclear_path(text: str) -> bool:
     """Whether a configured path has quotes, ``~``, a comment or a shell variable."""
-    return text != meant_path(text) or _NOT_REPLACED.search(text) is not None
+    return text != expanded_path(text) or _NOT_REPLACED.search(text) is not None
 
 
 def find_path(text: str, directory: str = "") -> str:
@@ -55,7 +55,9 @@ def find_path(text: str, directory: str = "") -> str:
 
     :param directory: where relative paths begin.
     """
-    return text if os.path.exists(os.path.join(directory, text)) else meant_path(text)
+    return (
+        text if os.path.exists(os.path.join(directory, text)) else expanded_path(text)
+    )
 
 
 def parse_path(text: str, directory: str = "") -> str:
@@ -76,12 +78,12 @@ def parse_path(text: str, directory: str = "") -> str:
 
 def is_unclear_secret(secret: bytes) -> bool:
     """
-    Whether a secret seems to include quotes or a comment, which count as its part.
+    Whether a secret seems to include quotes or a comment, which count as part of it.
     """
     return _NOT_REMOVED.fullmatch(secret) is not None
 
 
-def find_slips(environ: Mapping[str, str], known: Sequence[str]) -> list[str]:
+def find_misspelled(environ: Mapping[str, str], known: Sequence[str]) -> list[str]:
     """
     Return the environment variables that look like misspelled settings of a node.
 
@@ -96,7 +98,7 @@ def find_slips(environ: Mapping[str, str], known: Sequence[str]) -> list[str]:
     }
     return sorted(
         name
-        for name in ours - {*known, *OF_OTHERS}
+        for name in ours - {*known, *NON_NODE_VARIABLES}
         if not (_SERVICE.fullmatch(name) or environ[name].startswith("tcp://"))
     )
 

@@ -37,7 +37,7 @@ from twisted_kvs.slots import COUNTS
 
 from .env_file import ONCE, read_env_file
 from .env_values import (
-    find_slips,
+    find_misspelled,
     is_unclear_path,
     is_unclear_secret,
     parse_path,
@@ -220,16 +220,16 @@ class Options(usage.Options):
 
         :raises BadConfiguration: with one line, if a value is invalid.
         """
-        slips = list(self._unknown())
+        typos = list(self._unknown_variables())
         if self[ENV_FILE] is not None:
             try:
-                self._in_file = read_env_file(self[ENV_FILE], slips.append)
+                self._in_file = read_env_file(self[ENV_FILE], typos.append)
             except BadConfiguration as error:
                 raise BadConfiguration(f"--{ENV_FILE}: {error}") from None
             self._environ = {**self._environ, **self._in_file}
         me, replica_count, first_view = self._membership()
         rundir = self._run_directory()
-        directory = self._path(DATA_DIR, str(rundir), empty_is_good=True)
+        directory = self._path(DATA_DIR, str(rundir), may_be_empty=True)
         auth_file, link_file = self._path(AUTH_FILE), self._path(LINK)
         if directory is None:
             directory = f"{DATA_ROOT}/{directory_name(me)}"
@@ -259,7 +259,7 @@ class Options(usage.Options):
             groups=int(self._choice(GROUPS, list(map(str, COUNTS)), "1")),
             old_site=self._site(OLD_SITE),
             link_file=link_file and os.path.abspath(link_file),
-            warnings=(*self._warnings, *slips),
+            warnings=(*self._warnings, *typos),
         )
         check_cap(self.configuration.settings, self.configuration.groups)
         if link_file and self.configuration.groups > 1:
@@ -267,8 +267,8 @@ class Options(usage.Options):
                 f"{LINK.shown} is set, but a cluster with {GROUPS.name} has no links"
             )
 
-    def _unknown(self) -> Iterator[str]:
-        for name in find_slips(self._environ, NAMES):
+    def _unknown_variables(self) -> Iterator[str]:
+        for name in find_misspelled(self._environ, NAMES):
             yield (
                 f"ignoring the environment variable {name}: no setting has this name"
                 + (suggestion(name, NAMES) or "; see twistd kvs --help")
@@ -284,12 +284,13 @@ class Options(usage.Options):
         return None if given is None else _not_empty(variable, unquoted(given))
 
     def _path(
-        self, variable: Variable, directory: str = "", *, empty_is_good: bool = False
+        self, variable: Variable, directory: str = "", *, may_be_empty: bool = False
     ) -> str | None:
         """
         Return a setting's value as a path; None if the setting is absent.
 
-        A relative path in the file of settings counts from the directory of that file.
+        A relative path in the file of settings is relative to the directory of that
+        file.
         """
         given, base = self._given(variable), ""
         if given is None:
@@ -304,7 +305,7 @@ class Options(usage.Options):
                 "and move it"
             )
         path = path and os.path.join(base, path)
-        return path if empty_is_good else _not_empty(variable, path)
+        return path if may_be_empty else _not_empty(variable, path)
 
     def _membership(self) -> tuple[Name, int | None, tuple[Name, ...]]:
         me = Name(ME_DEFAULT)
@@ -484,7 +485,7 @@ class Options(usage.Options):
                 f"{settings.gossip_interval_s}, expected at most "
                 f"{settings.dead_after_s / 2:g}, half of KVS_DEAD_AFTER_S"
             )
-        # Otherwise the largest body could never be admitted: 503 for ever.
+        # The largest body must fit, or it would get status 503 for ever.
         if settings.body_bytes_in_flight_max < settings.body_bytes_max:
             raise BadConfiguration(
                 "KVS_BODY_BYTES_IN_FLIGHT_MAX (--body-bytes-in-flight-max): got "

@@ -63,12 +63,12 @@ def read_secret_file(
     :raises BadConfiguration: if the file cannot be read, or has no secret.
     """
     content = read_bytes(path)
-    earlier = _as_read_earlier(content)
-    bound = _find_bound(earlier, Path(directory)) if directory else None
+    old_secrets = _secrets_of_0_3_0(content)
+    last_used = _find_last_used(old_secrets, Path(directory)) if directory else None
     try:
         secrets = parse_secret_file(decode(content))
     except BadConfiguration:
-        if bound is None:
+        if last_used is None:
             raise
         secrets = ()
     if len(secrets) > 1:
@@ -77,17 +77,17 @@ def read_secret_file(
             words = line.partition(" #")[0].rstrip()  # That end has its own warning.
             if not is_comment and (" " in words or words.endswith(":")):
                 warn(_HEADING.format(number=number))
-    if bound is None or bound in secrets:
+    if last_used is None or last_used in secrets:
         return secrets
     # Members that are not updated yet must know the secret that this node signs with.
-    if secrets and secrets[0] in earlier:
-        warn(_ACCEPTS.format(number=earlier[bound]))
-        return (*secrets, bound)
-    warn(_SIGNS.format(number=earlier[bound]))
-    return (bound, *secrets)
+    if secrets and secrets[0] in old_secrets:
+        warn(_ACCEPTS.format(number=old_secrets[last_used]))
+        return (*secrets, last_used)
+    warn(_SIGNS.format(number=old_secrets[last_used]))
+    return (last_used, *secrets)
 
 
-def _as_read_earlier(content: bytes) -> dict[bytes, int]:
+def _secrets_of_0_3_0(content: bytes) -> dict[bytes, int]:
     """Return the secrets that release 0.3.0 found in a file, and their line numbers."""
     try:
         lines = content.decode("utf-8-sig").split("\n")[:LINES_MAX]
@@ -100,7 +100,7 @@ def _as_read_earlier(content: bytes) -> dict[bytes, int]:
     }
 
 
-def _find_bound(secrets: dict[bytes, int], directory: Path) -> bytes | None:
+def _find_last_used(secrets: dict[bytes, int], directory: Path) -> bytes | None:
     """
     Return the first of ``secrets`` whose fingerprint a store in ``directory`` has.
     """

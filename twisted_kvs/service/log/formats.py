@@ -52,8 +52,8 @@ FILE_DEFAULT = "twistd.log"
 """Log file of a daemon without ``--logfile``, the same as in ``twistd``."""
 
 # Prefixes and names of the fields that Twisted itself adds to events.
-_FRAME = ("log_", "_")
-_LEGACY = frozenset({"format", "isError", "message", "system", "time"})
+_TWISTED_PREFIXES = ("log_", "_")
+_TWISTED_FIELDS = frozenset({"format", "isError", "message", "system", "time"})
 _CONTROLS = {
     # Terminals interpret 128 to 159 (C1 controls), too.  Some programs break lines at
     # U+2028 and U+2029.
@@ -62,8 +62,8 @@ _CONTROLS = {
     10: "\\n",
     13: "\\r",
 }
-_ANSWERS = "twisted.web._newclient.HTTPClientParser"
-_OF_TWISTD = re.compile(
+_HTTP_CLIENT_LOGGER = "twisted.web._newclient.HTTPClientParser"
+_TWISTD_STARTUP = re.compile(
     r"twistd .* starting up\.|reactor class: .*|\w+ starting on \S+"
 )
 """Matches Twisted's own start-up messages, which are demoted from info to debug so that
@@ -102,7 +102,9 @@ class LogStyle:
         predicate = _FromLevel(level)
         # At level info Twisted's HTTP client logs every unexpected 1xx response.  With
         # those, anything that listens on a peer's port could flood the log.
-        predicate.setLogLevelForNamespace(_ANSWERS, max(level, LogLevel.warn))
+        predicate.setLogLevelForNamespace(
+            _HTTP_CLIENT_LOGGER, max(level, LogLevel.warn)
+        )
         return FilteringLogObserver(observer, [predicate])
 
 
@@ -112,11 +114,11 @@ def _encoded(lines: Sequence[Line], encoding: str = "utf-8") -> bytes:
 
 
 def _write_to(out: IO[Any], lines: Sequence[Line]) -> None:
-    # Not by ``out.write``: Python aborts at its exit if a thread is blocked in there.
-    rest = _encoded(lines, getattr(out, "encoding", None) or "utf-8")
-    while rest:
+    # Use ``os.write``: Python aborts at its exit if a thread blocks in ``out.write``.
+    unwritten = _encoded(lines, getattr(out, "encoding", None) or "utf-8")
+    while unwritten:
         try:
-            rest = rest[os.write(out.fileno(), rest) :]
+            unwritten = unwritten[os.write(out.fileno(), unwritten) :]
         except BlockingIOError:
             # Another process that shares the pipe has made it non-blocking.
             select.select([], [out], [])
@@ -128,14 +130,14 @@ class _FromLevel(LogLevelFilterPredicate):
         # why the process ends, so it is logged at every level.
         if event.get("log_namespace") == "stderr":
             return PredicateResult.yes
-        if _is_of_twistd(event):
+        if _is_twistd_startup(event):
             event = {**event, "log_level": LogLevel.debug}
         return super().__call__(event)
 
 
-def _is_of_twistd(event: LogEvent) -> bool:
+def _is_twistd_startup(event: LogEvent) -> bool:
     return _logger(event).startswith(("twisted.scripts.", "log_legacy")) and bool(
-        _OF_TWISTD.fullmatch(_said(event))
+        _TWISTD_STARTUP.fullmatch(_said(event))
     )
 
 
@@ -150,12 +152,12 @@ def as_text(event: LogEvent) -> str:
 
 
 def _with_traceback(event: LogEvent, indent: str = "\t") -> str:
-    said, failure = f"{_said(event)}\n", event.get("log_failure")
+    message, failure = f"{_said(event)}\n", event.get("log_failure")
     traceback = event.get("log_traceback") if failure is None else _traceback(failure)
     if traceback is None:
-        return said
+        return message
     lines = traceback.rstrip("\n").split("\n")
-    return said + "".join(f"{indent}{line.translate(_CONTROLS)}\n" for line in lines)
+    return message + "".join(f"{indent}{line.translate(_CONTROLS)}\n" for line in lines)
 
 
 def as_json(event: LogEvent) -> str:
@@ -166,19 +168,21 @@ def as_json(event: LogEvent) -> str:
     ``fields`` has the values that were formatted into the message.  An event with a
     failure also has ``error`` and ``traceback``.
     """
-    said = _said(event, escaped=False)
+    message = _said(event, escaped=False)
     written: dict[str, object] = {
         "time": datetime.fromtimestamp(event.get("log_time") or 0.0, UTC).isoformat(
             timespec="microseconds"
         ),
         "level": _level(event),
         "logger": _logger(event),
-        "message": said,
+        "message": message,
     }
     fields = {
-        name: _plain(value)
+        name: _json_value(value)
         for name, value in event.items()
-        if not name.startswith(_FRAME) and name not in _LEGACY and value != said
+        if not name.startswith(_TWISTED_PREFIXES)
+        and name not in _TWISTED_FIELDS
+        and value != message
     }
     if fields:
         written["fields"] = fields
@@ -231,13 +235,13 @@ def _logger(event: LogEvent) -> str:
 
 def _said(event: LogEvent, *, escaped: bool = True) -> str:
     # If an event cannot be formatted, this returns a text that says so.
-    said: str = eventAsText(
+    message: str = eventAsText(
         event, includeTraceback=False, includeTimestamp=False, includeSystem=False
     )
     failure = event.get("log_failure")
     if failure is not None:
-        said = f"{said}: {_error(failure)}" if said else _error(failure)
-    return said.translate(_CONTROLS) if escaped else said
+        message = f"{message}: {_error(failure)}" if message else _error(failure)
+    return message.translate(_CONTROLS) if escaped else message
 
 
 def _error(failure: Failure) -> str:
@@ -254,7 +258,7 @@ def _traceback(failure: Failure) -> str:
         return "(a traceback that cannot be formatted)"
 
 
-def _plain(value: object) -> object:
+def _json_value(value: object) -> object:
     if value is None or isinstance(value, bool | str):
         return value
     if isinstance(value, int) and abs(value) <= _INTEGER_MAX:
@@ -312,11 +316,11 @@ def twistd_observer(
         emit = SyslogObserver(options.get("prefix") or "").emit
         queue.open(syslog_target(style, emit))
         return style.filtered(queue)
-    name, stays = options.get("logfile"), options.get("nodaemon")
-    if name == "-" and not stays:
+    name, in_foreground = options.get("logfile"), options.get("nodaemon")
+    if name == "-" and not in_foreground:
         # A daemon has no standard output: twistd reports that and exits.
         return None
-    if name == "-" or (stays and not name):
+    if name == "-" or (in_foreground and not name):
         return style.observer(sys.stdout, queue)
     file = LogFile.fromFullPath(name or FILE_DEFAULT)
     queue.open(LogTarget(style.write, lambda lines: file.write(_encoded(lines))))

@@ -1,5 +1,5 @@
 """
-Lets a thread write the log, so that a log that blocks costs lines, and never an answer.
+Lets a thread write the log, so that a blocked log loses lines but delays no answer.
 
 A pipe, a terminal, a disk and syslog can all block.  Lines wait in a queue meanwhile.
 If it is full, the oldest are dropped: the last lines of a process say why it has ended.
@@ -31,12 +31,12 @@ WRITE_CHARS = 64 * 2**10
 every 5 ms, so line by line it could not keep up."""
 LAST_CHARS = 8 * 2**10
 """How much of the queue's end is kept if the log is too slow for an ending process."""
-ERRORS_SPARED = 16
+ERRORS_KEPT_MAX = 16
 """So many errors are kept beyond those limits, the latest ones."""
 FINISH_S = 0.5
 """How long an ending process waits for its log; a usual stop ends within 5 s."""
 FINISH_ERROR_S = 2.0
-"""The same while an error waits, which may be the reason for the end."""
+"""How long it waits if an error is queued, which may be the reason for the end."""
 _DROPPED = (
     "{dropped} log lines were dropped, because the log was blocked or could not be "
     "written; check its reader or its disk"
@@ -68,13 +68,13 @@ class LogQueue:
         self._target: LogTarget | None = None
         self._thread: Thread | None = None
         self._lines, self._chars = deque[Line](), 0
-        self._spared = deque[Line]()
-        """Errors for which ``_lines`` had no room; older than all of those."""
+        self._kept_errors = deque[Line]()
+        """Errors for which ``_lines`` had no room; older than all lines there."""
         self._writing: list[Line] = []
         self._calls: dict[Callable[[], None], None] = {}
         self._waited_s: float | None = None
         """How long the process has waited since ``finish``; None before that."""
-        self._reported = 0
+        self._reported_drops = 0
         self._dropped = self._dropped_by_launcher = 0
 
     @property
@@ -134,7 +134,7 @@ class LogQueue:
         with self._changed:
             if not self._wait(FINISH_S / 2):
                 self._shorten(LAST_CHARS)
-                waiting = *self._writing, *self._spared, *self._lines
+                waiting = *self._writing, *self._kept_errors, *self._lines
                 has_error = any(line.is_error for line in waiting)
                 self._wait(FINISH_ERROR_S if has_error else FINISH_S)
 
@@ -162,7 +162,7 @@ class LogQueue:
         return is_written
 
     def _has_work(self) -> bool:
-        return bool(self._lines or self._spared or self._calls)
+        return bool(self._lines or self._kept_errors or self._calls)
 
     def _pop(self) -> Line:
         line = self._lines.popleft()
@@ -172,10 +172,10 @@ class LogQueue:
     def _shorten(self, chars_max: int) -> None:
         while self._chars > chars_max and len(self._lines) > 1:
             if (line := self._pop()).is_error:
-                self._spared.append(line)
-                if len(self._spared) <= ERRORS_SPARED:
+                self._kept_errors.append(line)
+                if len(self._kept_errors) <= ERRORS_KEPT_MAX:
                     continue
-                self._spared.popleft()
+                self._kept_errors.popleft()
             self._dropped += 1
 
     def _run(self) -> None:
@@ -187,7 +187,7 @@ class LogQueue:
         with self._changed:
             self._changed.wait_for(self._has_work)
             calls, self._calls = self._calls, {}
-            self._writing, self._spared = list(self._spared), deque()
+            self._writing, self._kept_errors = list(self._kept_errors), deque()
             left = self._chars - WRITE_CHARS
             while self._lines and self._chars > left:
                 self._writing.append(self._pop())
@@ -205,13 +205,13 @@ class LogQueue:
         """Write lines, after a notice of new drops; return how many are lost."""
         assert self._target is not None
         notice = []
-        if dropped > self._reported:
+        if dropped > self._reported_drops:
             event = {
                 "log_format": _DROPPED,
                 "log_level": LogLevel.warn,
                 "log_namespace": __name__,
                 "log_time": time.time(),  # noqa: TID251 - as Twisted dates each event
-                "dropped": dropped - self._reported,
+                "dropped": dropped - self._reported_drops,
             }
             notice = [Line(self._target.render(event), is_error=False)]
         try:
@@ -219,5 +219,5 @@ class LogQueue:
         except Exception:
             # There is no other log in which to say why.
             return len(lines)
-        self._reported = dropped
+        self._reported_drops = dropped
         return 0
