@@ -6,7 +6,7 @@ from twisted.internet.defer import ensureDeferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.cluster.turn_budget import REST_MAX_S, TURN_BUDGET_S, TurnBudget
+from twisted_kvs.cluster.turn_budget import PAUSE_MAX_S, TURN_BUDGET_S, TurnBudget
 
 
 class TurnBudgetTests(SynchronousTestCase):
@@ -43,4 +43,4 @@ class TurnBudgetTests(SynchronousTestCase):
             self.clock.advance(0)
             self.assertEqual(done, [*range(count)])
             self.assertFalse(self.turn.has_time())
-            self.clock.advance(REST_MAX_S)
+            self.clock.advance(PAUSE_MAX_S)

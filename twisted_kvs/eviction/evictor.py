@@ -120,22 +120,20 @@ class Evictor:
             can_evict=lambda: self._can_evict,
         )
         self._evicted_count = 0
-        self._unfreed_bytes = 0
+        self._owed_bytes = 0
         """The bytes of this node's writes for which it has not made room yet.  If they
         grow too many, further writes are refused as overload."""
         self._is_exhausted = not self._settings.evicts
         """Whether the policy finds nothing to evict, so that the cap refuses writes."""
-        self._last_useful_scan = 0
-        """``Victims.completed_scans`` when a key was last evicted, or none had to be.
+        self._useful_scan = 0
+        """``Victims.scan_count`` when a key was last evicted, or none had to be.
         After two more scans, the store is assumed to have no candidate."""
         self._evicting_commit = math.inf
         """The commit after which the store no longer lists the evicted keys, so that
         the scan may restart; infinite if there is no such commit."""
         self._was_over = self._is_stopped = self._has_uncounted_expiries = False
         self._timer: IDelayedCall | None = None
-        self._may_have_forgotten = self._settings.evicts and bool(
-            self.replica.applied.floor
-        )
+        self._has_forgotten = self._settings.evicts and bool(self.replica.applied.floor)
         """Whether evictions may be gone that an absent member has not seen.  A new
         process assumes so until each member has reported the floor."""
         self._logged_caps: dict[Name, Cap] = {}
@@ -188,7 +186,7 @@ class Evictor:
         # A freed value names a version, too (R46).
         evictions = [version.evicted or is_evicting(version) for version in siblings]
         evictions += [has_deferred_delete(version.value) for version in siblings]
-        return any(evictions) if siblings else self._may_have_forgotten
+        return any(evictions) if siblings else self._has_forgotten
 
     def charge(
         self, size: int, writes: Sequence[tuple[str, bytes | None, int]]
@@ -215,14 +213,14 @@ class Evictor:
             for key, _, expires in writes
         ):
             # A key gets a TTL, so a volatile policy has a candidate again.
-            self._is_exhausted, self._unfreed_bytes = False, 0
-            self._last_useful_scan = self.victims.completed_scans
+            self._is_exhausted, self._owed_bytes = False, 0
+            self._useful_scan = self.victims.scan_count
         if self._is_exhausted or not size:
             return
         allowed = self._cap // OVERSHOOT_DIVISOR + self._settings.commit_bytes_max
-        if self._unfreed_bytes > allowed and self._excess_bytes(self._cap) > allowed:
+        if self._owed_bytes > allowed and self._excess_bytes(self._cap) > allowed:
             raise Overloaded("writes come faster than this node can evict; try again")
-        self._unfreed_bytes += size
+        self._owed_bytes += size
 
     def before_early_answer(
         self, writes: Iterable[tuple[str, bytes | None, int]]
@@ -236,11 +234,11 @@ class Evictor:
 
     def keep_pace(self) -> None:
         """Evict and compact for the writes that this node has just executed."""
-        if self._unfreed_bytes and self._may_choose:
+        if self._owed_bytes and self._may_choose:
             until, excess = self.runtime.now() + TURN_S, self._excess_bytes(self._cap)
             for _ in range(TURN_SLICES):
                 excess = self._evict_slice(excess)
-                if not self._unfreed_bytes or self.runtime.now() > until:
+                if not self._owed_bytes or self.runtime.now() > until:
                     break
             if excess:
                 self._schedule()
@@ -261,17 +259,15 @@ class Evictor:
         self._fit_cap_to_disk()
         floor, stable = self.replica.applied.floor, self.compactor.stable
         # In a healthy cluster, too, a peer's floor may arrive before the reports.
-        is_in_doubt = (
-            self._may_have_forgotten or not stable or self.compactor.blocked_by()
-        )
-        self._may_have_forgotten = bool(
+        is_in_doubt = self._has_forgotten or not stable or self.compactor.blocked_by()
+        self._has_forgotten = bool(
             self._settings.evicts and is_in_doubt and not leq(floor, stable)
         )
         self.victims.refresh()
         is_over = self._excess_bytes(self._cap) > 0
         # Wait for a second round: the writer's evictions, or a peer's reads, may be on
         # their way.
-        if (is_over and self._was_over) or self._unfreed_bytes:
+        if (is_over and self._was_over) or self._owed_bytes:
             self._schedule()
         self._was_over = is_over
         self._is_exhausted &= is_over or not self._settings.evicts
@@ -304,9 +300,8 @@ class Evictor:
 
     def _can_free_enough(self) -> bool:
         """Whether eviction is known to free enough; finding out may take some calls."""
-        self._freeable_bytes = totals = self._freeable_bytes or accumulate(
-            self.victims.disk_bytes()
-        )
+        totals = self._freeable_bytes or accumulate(self.victims.disk_bytes())
+        self._freeable_bytes = totals
         missing = self.storage.missing_bytes
         for _ in range(ESTIMATE_QUERIES):
             if (freeable := next(totals, None)) is None:
@@ -389,11 +384,7 @@ class Evictor:
             self._has_uncounted_expiries = False
             return 0
         until = storage.readable.until
-        expired = [
-            version
-            for version in storage.by_expiry(until)
-            if version.expires <= now.expires
-        ]
+        expired = [v for v in storage.by_expiry(until) if v.expires <= now.expires]
         self._has_uncounted_expiries = is_full(expired) or until > now
         # The wall clock may have been set back.
         if (expired or until > now) and not self.committer.full:
@@ -405,10 +396,7 @@ class Evictor:
     def _evict_slice(self, excess: int) -> int:
         """Free some of ``excess`` bytes; return how many are left and can be freed."""
         if not excess:
-            self._unfreed_bytes, self._last_useful_scan = (
-                0,
-                self.victims.completed_scans,
-            )
+            self._owed_bytes, self._useful_scan = (0, self.victims.scan_count)
             return 0
         # No key has to go for the rows of a list that was evicted or deleted.
         rows = self.compactor.rows
@@ -420,7 +408,7 @@ class Evictor:
             size = left + self._cap // HEADROOM_DIVISOR
             freed = self._evict_next(size) if self._settings.evicts else 0
             left = 0 if self._is_exhausted else max(0, left - freed)
-        self._unfreed_bytes = max(0, min(self._unfreed_bytes, excess) - (excess - left))
+        self._owed_bytes = max(0, min(self._owed_bytes, excess) - (excess - left))
         self._commit()
         return left
 
@@ -430,20 +418,18 @@ class Evictor:
         if self._evicting_commit <= replica.durable_commit:
             self._evicting_commit = math.inf
             victims.refresh()
-        chosen = {victim.key: victim for victim in self._choose(min(size, SLICE_BYTES))}
-        if evictions := self.evict({key: victim.ts for key, victim in chosen.items()}):
-            self._is_exhausted, self._last_useful_scan = False, victims.completed_scans
+        chosen = {v.key: v for v in self._choose(min(size, SLICE_BYTES))}
+        if evictions := self.evict({key: v.ts for key, v in chosen.items()}):
+            self._is_exhausted, self._useful_scan = False, victims.scan_count
             self._evicting_commit = replica.last_commit
         # The scan has reached its end twice, so it has seen all keys.
-        elif victims.completed_scans >= self._last_useful_scan + 2:
+        elif victims.scan_count >= self._useful_scan + 2:
             before = self._excess_bytes(0)
             for key in replica.antichains.pending_keys():
                 if self.evict({key: math.inf}):
                     return before - self._excess_bytes(0)
             self._is_exhausted = True
-        return sum(
-            [len(victim.key) + chosen[victim.key].length for victim in evictions]
-        )
+        return sum([len(v.key) + chosen[v.key].length for v in evictions])
 
     def _choose(self, size: int) -> list[VersionSummary]:
         """Return the next victims, up to the first long list, which may suffice."""
@@ -472,11 +458,9 @@ class Evictor:
     def _schedule(self) -> None:
         if self._timer is None and not self._is_stopped:
             pause_s = self._settings.compact_pause_s
-            self._timer = self.runtime.clock.callLater(
-                pause_s, self._evict_in_background
-            )
+            self._timer = self.runtime.clock.callLater(pause_s, self._evict_later)
 
-    def _evict_in_background(self) -> None:
+    def _evict_later(self) -> None:
         self._timer = None
         self._commit()
         # Count again only if some were left: under a load of expiring values, there are

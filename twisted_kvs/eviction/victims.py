@@ -35,7 +35,7 @@ POOL_MAX = 20_000
 """Limit for the candidates that LRU keeps in memory."""
 RANDOM_DIVISOR = 4
 """A random policy evicts one in this many of the keys that it passes."""
-EVICTIONS_PER_SCANNED = 8
+IDLE_SCAN_DIVISOR = 8
 """While all candidates of LRU fit into memory, its scan for candidates that it has
 dropped examines one version for this many evictions.  Otherwise it examines one for
 each eviction."""
@@ -58,7 +58,7 @@ class Victims:
         self._is_volatile = self._policy.startswith("volatile")
         majority = self._replica.majority_writes
         self._majority_keys = majority.keys if majority else ()
-        self.completed_scans = 0
+        self.scan_count = 0
         """How often the scan of all candidates has reached its end."""
         self._restart()
 
@@ -68,9 +68,7 @@ class Victims:
         self._skipped = 0
         """How many more keys the scan by expiry has skipped than proposed."""
         self._pool = pool = _Pool(reads) if reads else None
-        self.order = (
-            self._in_scan_order() if pool is None else self._least_recent_first(pool)
-        )
+        self.order = self._in_scan_order() if pool is None else self._in_lru_order(pool)
         """Yields the proposals without end, and None after each query of the store, so
         that the caller can bound its work."""
 
@@ -144,7 +142,7 @@ class Victims:
         """Yield all candidates in the store, in an endless cyclic scan."""
         while True:
             yield from self._scan_once()
-            self.completed_scans += 1
+            self.scan_count += 1
             yield []
 
     def _in_scan_order(self) -> Iterator[VersionSummary | None]:
@@ -154,7 +152,7 @@ class Victims:
             yield from found
             yield None
 
-    def _least_recent_first(self, pool: _Pool) -> Iterator[VersionSummary | None]:
+    def _in_lru_order(self, pool: _Pool) -> Iterator[VersionSummary | None]:
         """
         Yield the least recently used versions first.
 
@@ -166,21 +164,13 @@ class Victims:
         while True:
             vv = self._replica.durable.vv
             entries = [((*cursors.get(a, (0, 0)), a), n) for a, n in vv.items()]
-            oldest = min(
-                [entry for entry, last in entries if entry[1] < last], default=None
-            )
+            oldest = min([at for at, last in entries if at[1] < last], default=None)
             while least_recent := pool.take(oldest[0] if oldest else math.inf):
                 used_us, version = least_recent
                 yield version
                 yielded_count += 1
-                if (
-                    yielded_count
-                    % (
-                        OUTLINES_MAX
-                        * (1 if pool.has_overflowed else EVICTIONS_PER_SCANNED)
-                    )
-                    == 0
-                ):
+                divisor = 1 if pool.has_overflowed else IDLE_SCAN_DIVISOR
+                if yielded_count % (OUTLINES_MAX * divisor) == 0:
                     pool.add(next(self._scan), until_us=used_us)
                 if self._replica.durable.vv is not vv:
                     break

@@ -390,23 +390,21 @@ class KVSService(MultiService):
             ("store", self._close_store, 0.3, ""),
         )
         deadline = self._clock.seconds()
-        for name, stop, allowed_s, awaited in stops:
+        for name, stop, allowed_s, goal in stops:
             stopping = maybeDeferred(stop)
-            if awaited and not self._is_hurried:
-                await self._wait_without_limit(stopping, awaited)
+            if goal and not self._is_hurried:
+                await self._wait_fully(stopping, goal)
             deadline = max(deadline + allowed_s, self._clock.seconds())
-            await self._wait_with_limit(
-                name, stopping, deadline - self._clock.seconds(), awaited
+            await self._wait_at_most(
+                name, stopping, deadline - self._clock.seconds(), goal
             )
 
-    async def _wait_without_limit(
-        self, stopping: Deferred[object], awaited: str
-    ) -> None:
+    async def _wait_fully(self, stopping: Deferred[object], goal: str) -> None:
         """Wait for a part without a time limit, until a second signal."""
         # Warn while waiting, because a process that is killed logs nothing.
         text = "this node stays until {aim}; to kill it now would be a node failure"
         log_timer = self._clock.callLater(
-            LOG_WAIT_AFTER_S, self._log.warn, text, aim=awaited
+            LOG_WAIT_AFTER_S, self._log.warn, text, aim=goal
         )
         stopped: Deferred[None] = Deferred()
         DeferredList([stopping]).addCallback(lambda _: stopped.callback(None))
@@ -414,8 +412,8 @@ class KVSService(MultiService):
         if log_timer.active():
             log_timer.cancel()
 
-    async def _wait_with_limit(
-        self, name: str, stopping: Deferred[object], limit_s: float, awaited: str
+    async def _wait_at_most(
+        self, name: str, stopping: Deferred[object], limit_s: float, goal: str
     ) -> None:
         try:
             await stopping.addTimeout(max(limit_s, 0), self._clock, _timed_out)
@@ -423,10 +421,10 @@ class KVSService(MultiService):
         except DeferredTimeoutError:
             self._log.warn(
                 "this stop is a node failure: the node ends before {aim}"
-                if awaited
+                if goal
                 else "{part} did not stop in time, stopping the rest of the node",
                 part=name,
-                aim=awaited,
+                aim=goal,
             )
         except Exception:
             self._log.failure(

@@ -46,7 +46,7 @@ FREE_BYTES_MIN = 64 * MIB
 
 
 @dataclass(slots=True)
-class _PendingCommit:
+class _Uncommitted:
     """The writes that were answered early, and that one commit will make durable."""
 
     commit: int
@@ -75,7 +75,7 @@ class EarlyWrites:
         self._has_room, self._has_failed = True, False
         self.timer: IDelayedCall | None = None
         """Starts the commit of the writes that were journaled last."""
-        self.owed: deque[_PendingCommit] = deque()
+        self.owed: deque[_Uncommitted] = deque()
         """The commits that early answers depend on; empty if all are durable."""
         self.promised: WireVector = {}
         """The applied VV at the last successful call of ``promise``."""
@@ -95,7 +95,7 @@ class EarlyWrites:
             if fallback := self._fallback_reason(now) or self._append_to_journal():
                 return fallback
             if not owed or owed[-1].commit < commit:
-                owed.append(_PendingCommit(commit, now, []))
+                owed.append(_Uncommitted(commit, now, []))
                 if self.timer is None:
                     self.timer = self._clock.callLater(self._delay_s, self._commit_now)
             owed[-1].versions += versions
@@ -175,7 +175,7 @@ class EarlyWrites:
         self.owed.clear()
         if versions := self._replica.replay(versions):
             self.owed.append(
-                _PendingCommit(self._replica.last_commit, -math.inf, versions)
+                _Uncommitted(self._replica.last_commit, -math.inf, versions)
             )
             self.promised = self._replica.applied_vv
         elif self._journal is not None:

@@ -33,7 +33,7 @@ _FIELD = struct.Struct("<QQ")
 another seed reads as 0."""
 
 
-class LastProgress(NamedTuple):
+class Written(NamedTuple):
     """What the last process has written at least; 0 if that is not known."""
 
     serial: int
@@ -56,9 +56,7 @@ class Progress:
         fields = zip(
             _FIELD.iter_unpack(data), (self._seed, self._boot_seed), strict=True
         )
-        self.left = LastProgress(
-            *[n if n ^ seed == xor else 0 for (n, xor), seed in fields]
-        )
+        self.left = Written(*[n if n ^ seed == xor else 0 for (n, xor), seed in fields])
 
     def check(self, log: Path, serial: int) -> None:
         """

@@ -21,7 +21,7 @@ _TCP_INFO, _TCP_CLOSE = struct.Struct("B51xI"), 7
 after a reset."""
 _ALIVE_MS = 1000
 """A machine that has sent data within this time cannot have rebooted since."""
-_KEEPALIVE_OPTIONS = {"TCP_KEEPIDLE": 300, "TCP_KEEPINTVL": 100, "TCP_KEEPCNT": 3}
+_KEEPALIVE = {"TCP_KEEPIDLE": 300, "TCP_KEEPINTVL": 100, "TCP_KEEPCNT": 3}
 """The defaults of Redis; the system's own begin after two hours."""
 
 
@@ -73,10 +73,10 @@ class EagerSender:
             # The other end may be gone already, or this is a Unix socket.
             with suppress(OSError):
                 self._transport.setTcpKeepAlive(True)
-                for name in filter(partial(hasattr, socket), _KEEPALIVE_OPTIONS):
+                for name in filter(partial(hasattr, socket), _KEEPALIVE):
                     option = getattr(socket, name)
                     self._socket.setsockopt(
-                        socket.IPPROTO_TCP, option, _KEEPALIVE_OPTIONS[name]
+                        socket.IPPROTO_TCP, option, _KEEPALIVE[name]
                     )
 
     def undelivered_bytes(self) -> int:

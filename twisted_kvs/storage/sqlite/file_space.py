@@ -41,8 +41,8 @@ CAPPED_WAL_BYTES_MIN = 20 * 2**20
 """The lowest limit for the log of a store with a cap; above the log's usual size."""
 FREE_PAGES = 128
 """A busy store keeps up to this many free pages for new rows; see
-``FREE_PAGES_DIVISOR``."""
-FREE_PAGES_DIVISOR = 10
+``FREE_DIVISOR``."""
+FREE_DIVISOR = 10
 """A busy store vacuums free pages only if they are more than one in this many pages of
 the file, and more than ``FREE_PAGES``, because new rows would use them again.  An idle
 store returns all of them to the file system."""
@@ -109,11 +109,11 @@ class FileSpace:
         self._removed_rows = removed
         """Rows that were removed or became smaller since the file was rewritten;
         decides whether a ``VACUUM`` is worth it."""
-        self._wants_full_vacuum = self._wants_truncation = self._is_idle_cleanup = False
+        self._must_vacuum = self._must_truncate = self._is_idle_cleanup = False
         self._checkpointed_pages = 0
         """The pages written before the last checkpoint, estimated."""
         self._copied_pages = -1
-        self.log_pinned_since: float | None = None
+        self.pinned_since: float | None = None
         """Since when a reader has kept the log from being reused; None if none does."""
         self.saves_space = False
 
@@ -171,13 +171,13 @@ class FileSpace:
         if self._log_pages * self._page_bytes >= CHECKPOINT_BYTES:
             return MaintenanceTask.CHECKPOINT
         # While a reader holds the log, a vacuum would only make it longer.
-        if self._free_max is not None and not self.log_pinned_since:
+        if self._free_max is not None and not self.pinned_since:
             return MaintenanceTask.INCREMENTAL_VACUUM
-        if self._wants_full_vacuum and not self.log_pinned_since:
+        if self._must_vacuum and not self.pinned_since:
             return MaintenanceTask.FULL_VACUUM
         return (
             MaintenanceTask.TRUNCATE_LOG
-            if self._wants_truncation
+            if self._must_truncate
             else MaintenanceTask.NOTHING
         )
 
@@ -195,23 +195,19 @@ class FileSpace:
             self._set_pinned(self._copied_pages == copied < logged)
             self._copied_pages = copied
         free, pages = self._free_and_total_pages()
-        if (
-            free > FREE_PAGES
-            and free * FREE_PAGES_DIVISOR > pages
-            and self._free_max is None
-        ):
+        if free > FREE_PAGES and free * FREE_DIVISOR > pages and self._free_max is None:
             self._free_max = FREE_PAGES // 2
         return logged * self._page_bytes
 
     def _set_pinned(self, is_pinned: bool) -> None:
-        self.log_pinned_since = (
-            (self.log_pinned_since or time.monotonic()) if is_pinned else None
+        self.pinned_since = (
+            (self.pinned_since or time.monotonic()) if is_pinned else None
         )
 
     def schedule_truncation(self) -> None:
         """Schedule a checkpoint, which commits do not wait for, and a truncation."""
         self._log_pages = max(self._log_pages, CHECKPOINT_BYTES // self._page_bytes + 1)
-        self._wants_truncation = True
+        self._must_truncate = True
 
     def schedule_idle_cleanup(self, rows: int) -> None:
         """
@@ -220,8 +216,8 @@ class FileSpace:
         :param rows: the number of all rows.
         """
         self._free_max = 0
-        self._wants_full_vacuum = self._removed_rows * FULL_VACUUM_DIVISOR > rows
-        self._wants_truncation = self._is_idle_cleanup = True
+        self._must_vacuum = self._removed_rows * FULL_VACUUM_DIVISOR > rows
+        self._must_truncate = self._is_idle_cleanup = True
 
     def vacuum_incrementally(self) -> None:
         """
@@ -233,7 +229,7 @@ class FileSpace:
         """
         wanted, (free, _) = self._free_max, self._free_and_total_pages()
         if wanted is None or free <= wanted:
-            self._wants_truncation |= wanted == 0
+            self._must_truncate |= wanted == 0
             self._free_max = None
             return
         pages = min(free - wanted, self._vacuum_pages)
@@ -256,7 +252,7 @@ class FileSpace:
 
         :raises DiskFull: if the disk is full.
         """
-        self._wants_full_vacuum = False
+        self._must_vacuum = False
         if self._free_and_total_pages()[1] * self._page_bytes <= FULL_VACUUM_BYTES_MAX:
             with report_full_disk(self._connection):
                 self._connection.execute("VACUUM")
@@ -268,7 +264,7 @@ class FileSpace:
 
         :raises DiskFull: if the disk is full.
         """
-        self._wants_truncation = False
+        self._must_truncate = False
         self.truncate_wal()
         if self._is_idle_cleanup:
             self._is_idle_cleanup = False

@@ -87,10 +87,10 @@ class Reserve:
         self._ballast = database.with_name(BALLAST_FILE)
         self.near_bytes = 0
         """With less free space ``tend`` has work to do."""
-        self.is_nearly_full = self.is_log_too_long = False
+        self.has_ballast = self.must_truncate = False
         """Whether there is a ballast, and whether the log is too long for the disk."""
-        self.was_nearly_full = False
-        """``is_nearly_full`` at the last ``tend``; a commit may have found room
+        self.had_ballast = False
+        """``has_ballast`` at the last ``tend``; a commit may have found room
         since."""
         self.missing_bytes = 0
         """By how much the usable space must grow; above 0 while it is low."""
@@ -136,7 +136,7 @@ class Reserve:
                     )
                 self._cleaned_at = self._space.written
             self._space.set_saves_space(bool(self.missing_bytes))
-        self.was_nearly_full = self.is_nearly_full
+        self.had_ballast = self.has_ballast
         return self._writer.next_task
 
     def run(self, write: Callable[[], T], commit: Commit | None = None) -> T:
@@ -148,7 +148,7 @@ class Reserve:
         :param commit: what it writes; None for maintenance.
         :raises DiskFull: if it does not fit, or would leave too little room.
         """
-        if not self.is_nearly_full:
+        if not self.has_ballast:
             if commit and self._groups and commit.number % PADDING_COMMITS == 0:
                 self._padded_size = pad_log(self._log_path, self._padded_size)
             return write()
@@ -194,20 +194,19 @@ class Reserve:
         """Measure the space; truncate the log if the next ``size`` bytes need it."""
         self._measure()
         is_long = file_bytes(self._log_path) > self._full_size // SHRINK_PARTS
-        is_log_too_long = (
-            self.is_nearly_full
-            and self._after_checkpoint - 2 * size < 2 * self._full_size
+        must_truncate = (
+            self.has_ballast and self._after_checkpoint - 2 * size < 2 * self._full_size
         )
-        self.is_log_too_long = is_long and is_log_too_long
+        self.must_truncate = is_long and must_truncate
         # A commit may fill the disk unforeseen, as compaction rewrites large values.
         outgrows_ballast = (
-            self.is_nearly_full and self._growth + size > self._full_size // 2
+            self.has_ballast and self._growth + size > self._full_size // 2
         )
-        if truncates or self.is_log_too_long or outgrows_ballast:
+        if truncates or self.must_truncate or outgrows_ballast:
             self._truncate_log()
             self._measure()
         limit = RECOVERED_BALLASTS if self.missing_bytes else LOW_BALLASTS
-        is_low = self.is_nearly_full and self._usable < limit * self._full_size
+        is_low = self.has_ballast and self._usable < limit * self._full_size
         missing = max(1, int(RECOVERED_BALLASTS * self._full_size) - self._usable)
         if not self.missing_bytes:
             self._peak_usable, self._least_used = 0, self._used
@@ -244,14 +243,11 @@ class Reserve:
             used,
         )
         # Some file systems report no size.
-        self.is_nearly_full = bool(total) and free < self.near_bytes * (
-            1 + self.is_nearly_full
+        self.has_ballast = bool(total) and free < self.near_bytes * (
+            1 + self.has_ballast
         )
-        log_pinned_since = self._space.log_pinned_since
-        if (
-            log_pinned_since is None
-            or time.monotonic() - log_pinned_since < LOG_PINNED_S
-        ):
+        pinned_since = self._space.pinned_since
+        if pinned_since is None or time.monotonic() - pinned_since < LOG_PINNED_S:
             self._usable += file_bytes(self._log_path)
 
     def _disk(self) -> tuple[int, int]:
@@ -318,9 +314,7 @@ class Reserve:
 
     def _resize_ballast(self) -> None:
         size = file_bytes(self._ballast)
-        wanted = (
-            min(self._full_size, size + self._disk()[0]) if self.is_nearly_full else 0
-        )
+        wanted = min(self._full_size, size + self._disk()[0]) if self.has_ballast else 0
         # If another program was faster, the next call tries again.
         with suppress(OSError):
             if wanted > size:

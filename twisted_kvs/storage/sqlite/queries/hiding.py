@@ -78,7 +78,7 @@ def read_hidden_until(connection: apsw.Connection) -> Expiry:
     return Expiry(EMPTIED, END)
 
 
-def has_rows_to_hide(
+def can_hide_more(
     connection: apsw.Connection, hidden_until: Expiry, upto_us: int
 ) -> bool:
     """Whether a value after ``hidden_until`` has expired by ``upto_us``."""
@@ -87,7 +87,7 @@ def has_rows_to_hide(
     )
 
 
-def move_hidden_until(
+def hide_until(
     connection: apsw.Connection, hidden_until: Expiry, goal: Expiry
 ) -> tuple[Expiry, list[str]]:
     """
