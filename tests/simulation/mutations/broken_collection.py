@@ -68,7 +68,7 @@ MUTATIONS = (
     Mutation(
         "R15",
         "a proxy's data is gone before its version vector says so",
-        "self._hold_reads()",
+        "self._freeze_reads()",
         "pass",
         "tests.storage.sqlite.test_store.PublicationTests."
         "test_data_is_dropped_when_that_is_published",

@@ -92,8 +92,8 @@ MUTATIONS = (
     Mutation(
         "R46",
         "a delete of a value that was freed writes nothing",
-        "one.evicted or is_evicting(one)",
-        "is_evicting(one)",
+        "version.evicted or is_evicting(version)",
+        "is_evicting(version)",
         "tests.protocol.test_absences.AbsenceTests.test_delete_after_expiry",
     ),
     Mutation(
@@ -425,7 +425,7 @@ MUTATIONS = (
     Mutation(
         "R45",
         "DEL of a deleted key writes another tombstone",
-        "any(marks)",
+        "any(evictions)",
         "True",
         "tests.eviction.test_replicas.PartitionTests.test_second_delete",
     ),

@@ -8,7 +8,7 @@ MUTATIONS = (
     Mutation(
         "R6",
         "a checkpoint needs more room than the ballast has",
-        " or outgrows:",
+        " or outgrows_ballast:",
         ":",
         "tests.storage.sqlite.test_files.BallastTests.test_enough_for_a_checkpoint",
     ),
@@ -53,7 +53,7 @@ MUTATIONS = (
     Mutation(
         "R6",
         "a cache evicts keys that cannot end the shortage",
-        " and self._can_end_shortage():",
+        " and self._can_free_enough():",
         ":",
         "tests.protocol.test_full_disks.ShortTests.test_no_eviction_in_vain",
     ),

@@ -8,7 +8,7 @@ MUTATIONS = (
     Mutation(
         "R24",
         "a value is hidden that a join may show",
-        "if key not in kept]",
+        "if key not in still_shown]",
         "]",
         "tests.storage.sqlite.test_hiding.HidingTests.test_join_that_loses_its_ttl",
     ),
@@ -29,7 +29,7 @@ MUTATIONS = (
     Mutation(
         "R24",
         "a winner is hidden without its loser",
-        " AND NOT EXISTS ({_LASTING})",
+        " AND NOT EXISTS ({_UNEXPIRED_SIBLINGS})",
         "",
         "tests.storage.sqlite.test_hiding.HidingTests."
         "test_expired_winner_hides_the_loser",
@@ -45,7 +45,7 @@ MUTATIONS = (
     Mutation(
         "R24",
         "a renewal of the marks drops those made meanwhile",
-        "(self.table, self._next))",
+        "(self.table, self._next_table))",
         "(self.table,))",
         "tests.storage.sqlite.test_hiding.HidingTests.test_sibling_between_slices",
     ),
@@ -59,8 +59,8 @@ MUTATIONS = (
     Mutation(
         "R24",
         "a restart forgets that values are hidden",
-        "VALUES ('hidden', ?)",
-        "VALUES ('other', ?)",
+        'store_meta(connection, "hidden"',
+        'store_meta(connection, "other"',
         "tests.storage.sqlite.test_hiding.HidingTests.test_clock_is_set_back",
     ),
     Mutation(

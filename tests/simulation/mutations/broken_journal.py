@@ -8,7 +8,7 @@ MUTATIONS = (
     Mutation(
         "R55",
         "a start ignores the journal",
-        "self._replay(_expanded(self._journal.left, self._replica))",
+        "self._replay(_with_full_pasts(self._journal.left, self._replica))",
         "pass",
         History(
             "advance milliseconds=2000; "

@@ -106,8 +106,8 @@ MUTATIONS = (
     Mutation(
         "R45",
         "a read in a partition renews nothing",
-        "await self.renew(due)",
-        "del due",
+        "await self.renew(wanted)",
+        "del wanted",
         "tests.eviction.test_sessions.SessionTests.test_in_use",
     ),
     Mutation(

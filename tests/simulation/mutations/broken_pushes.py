@@ -208,7 +208,7 @@ MUTATIONS = (
     Mutation(
         "R38",
         "a stalled primary counts rounds of gossip instead of seconds",
-        "min(counted_s, self.clock.seconds() - self._began)",
+        "min(counted_s, self.clock.seconds() - self._began_at)",
         "self.waited_s + 0.5",
         "tests.protocol.test_sick_disks.StallFailoverTests.test_quick_gossip",
     ),

@@ -196,8 +196,8 @@ MUTATIONS = (
     Mutation(
         "R16",
         "a node does not adopt K from its peers",
-        "register = register.join(count) if mine.entries else count",
-        "register = register if mine.entries else count",
+        "own_count = own_count.join(count) if mine.entries else count",
+        "own_count = own_count if mine.entries else count",
         History("k node=n0 k=3; advance milliseconds=2500"),
     ),
     Mutation(
@@ -210,7 +210,7 @@ MUTATIONS = (
     Mutation(
         "R17",
         "the checksum keeps the versions that a write replaces",
-        "join_hashes([version_hash(version) for version in known])",
+        "join_hashes([version_hash(version) for version in versions])",
         "0",
         History(
             "put node=n0; advance milliseconds=200; put node=n0; "
@@ -313,8 +313,8 @@ MUTATIONS = (
     Mutation(
         "R20",
         "the markers of a journal are not expanded",
-        "list(takewhile(lambda one: not has_marker(one.past), versions))",
-        "versions and left.versions",
+        "list(takewhile(lambda version: not has_marker(version.past), versions))",
+        "versions and record.versions",
         "tests.protocol.test_retired.JournalTests.test_kill",
     ),
     Mutation(

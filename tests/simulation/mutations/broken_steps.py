@@ -91,7 +91,7 @@ MUTATIONS = (
     Mutation(
         "R60",
         "a turn has time for any amount of work",
-        "self._now() - self._began <= TURN_BUDGET_S",
+        "self._now() - self._began_at <= TURN_BUDGET_S",
         "True",
         "tests.test_turn_budget.TurnBudgetTests.test_work_waits_for_the_next_turn",
     ),
