@@ -79,7 +79,7 @@ class Forbidden(KVSError):
 
 
 class OwnedByLink(Forbidden):
-    """The key is a mirror of another cluster's, or holds the state of a link."""
+    """The key mirrors a key of another cluster, or holds the state of a link."""
 
     code = "owned_by_link"
 
@@ -125,7 +125,9 @@ class TooLarge(KVSError):
 
 
 class NeedsMore(Exception):
-    """A script has exceeded a limit of short steps, and may succeed in a long one."""
+    """
+    A script has exceeded a limit of ordinary steps; it may succeed as a long step.
+    """
 
 
 class UnsupportedBody(KVSError):
@@ -144,8 +146,8 @@ class ConditionFailed(KVSError):
 
 class WritesMissing(KVSError):
     """
-    One end of a link lacks writes that the other has got from it.  It was restored or
-    replaced, or the node that has them is away.
+    One end of a link lacks writes that it has sent to the other end.  Its data was
+    restored or replaced, or the node that has these writes is unreachable.
     """
 
     code = "writes_missing"
@@ -170,14 +172,16 @@ class Overloaded(KVSError):
 
 
 class KeyLocked(Overloaded):
-    """A long step has a key of forwarded SETs, so they must be sent as steps (R52)."""
+    """
+    A long step has locked a key of forwarded SETs; send them again as steps (R52).
+    """
 
     code = "key_locked"
 
 
 class SentAgain(KVSError):
     """
-    A primary of release 0.7.0 takes a long step for the retry of a client that has
+    A primary of release 0.7.0 mistakes a long step for the retry of a client that has
     timed out.  Nothing was written.  Later releases only pass this error on.
     """
 

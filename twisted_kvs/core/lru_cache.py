@@ -51,7 +51,9 @@ class LruCache(Generic[K, V]):
         return found[0]
 
     def pop(self, key: K) -> V | None:
-        """Remove a key and return its value; None if it has none, or a large one."""
+        """
+        Remove a key and return its value; None if it is absent or was in ``large``.
+        """
         if self._large is not None:
             self._large.pop(key)
         found = self._old.pop(key, None)
@@ -70,14 +72,14 @@ class LruCache(Generic[K, V]):
             self._bytes -= self._young.pop(key)[1]
 
     def missing(self, keys: Iterable[K]) -> list[K]:
-        """Return the keys that have no value; the others count as used."""
+        """Return the keys that are not cached, and mark the cached keys as used."""
         return [k for k in keys if k not in self._young and self.get(k) is None]
 
     def put(self, key: K, value: V) -> None:
-        """Cache a value; one of more than half the limit only in ``large``, if any."""
+        """Cache a value.  Only ``large`` takes a value of more than half the limit."""
         size = self._size(key, value)
         if size > self._half:
-            # An earlier value must not come back.
+            # Remove the key's earlier value, which ``get`` would otherwise return.
             self.pop(key)
             if self._large is not None:
                 self._large.put(key, value)

@@ -32,8 +32,8 @@ _WANTED = (
 # RFC 1123 does not allow underscores, but container names have them.
 _LABEL = "[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9_])?"
 _HOST = re.compile(rf"{_LABEL}(?:\.{_LABEL})*")
-# Resolvers take a host with such an end for an IPv4 address in an old notation, as in
-# 10.1 or 0x7f.1.
+# Resolvers read a host that ends with a number as an IPv4 address in an old notation,
+# as in 10.1 or 0x7f.1.
 _NUMERIC_END = re.compile(r"(?:.*\.)?(?:[0-9]+|0x[0-9a-f]*)")
 _PORT = re.compile("[1-9][0-9]{0,4}")
 _INCARNATION = re.compile("[0-9a-f]{16}")

@@ -43,10 +43,11 @@ byte."""
 CRDT = b"\1"
 """The first byte of a stored CRDT value."""
 FREED = b"\xff"
-"""The first byte of a freed value, which no client is shown.  UTF-8 never has it."""
+"""The first byte of an expired value whose bytes were freed.  No client sees such a
+value, and UTF-8 never contains this byte."""
 EMPTIED = 1
-"""The expiry time given to a CRDT without items, and to a freed value.  It lies in the
-past, so the key counts as deleted and compaction removes it."""
+"""The expiry time given to a CRDT without items, and to a value whose bytes were freed.
+It lies in the past, so the key counts as deleted and compaction removes it."""
 
 DAMAGED = _BINARY
 """Placeholder for a stored value that fails its checksum; equal to no valid value."""
@@ -140,7 +141,7 @@ def check_size(size: int, bytes_max: int) -> None:
 
 def to_stored(content: bytes, bytes_max: int) -> bytes:
     """
-    Return a value as it is stored: readable text as a JSON string, the rest as bytes.
+    Return a value as it is stored: readable text as a JSON string, all else as binary.
 
     :raises TooLarge: if it has more than ``bytes_max`` bytes.
     """
@@ -151,7 +152,7 @@ def to_stored(content: bytes, bytes_max: int) -> bytes:
         except UnicodeDecodeError:
             pass
         else:
-            # Escapes can double its size.
+            # Escapes can double the size of the text.
             if len(text) <= STORED_BYTES_MAX:
                 return text
     return pack(Binary(OCTETS, content))

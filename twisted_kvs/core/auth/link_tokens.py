@@ -38,11 +38,14 @@ class LinkToken(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def id(self) -> str:
-        """The word by which an auth file revokes this token, with its renewals."""
+        """The id by which an auth file revokes this token, with its renewals."""
         return link_id(self.sub, self.iat)
 
     def renewed(self, now: float) -> LinkToken:
-        """Return the token for today, or for this hour if it lasts only days."""
+        """
+        Return the token with a later expiry.  Renewals are equal throughout a day, or
+        throughout a 24th of the lifetime if that is shorter.
+        """
         step_s = min(DAY_S, self.days * DAY_S // 24)
         until = now - now % step_s + self.days * DAY_S
         return msgspec.structs.replace(self, exp=max(self.exp, until))

@@ -1,7 +1,8 @@
 """
 The lines of a file with secrets: the auth file, and the cluster's secret file.
 
-Invariant: a comment is no secret.  It can be guessed, or is a secret that was revoked.
+Invariant: a comment never counts as a secret.  It can be guessed, or is a secret that
+was revoked.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ _COMMENT = re.compile(
     [#;] .*
     # One of 4096 secrets in Base64 begins with two slashes.
     | (?! (?: [A-Za-z0-9+/=]{4} )+ $ ) // .*
-    # Rules, with or without a heading; also of dashes and box-drawing characters.
+    # Ruled lines, with or without a heading; also of dashes and box characters.
     | [-=*_~+./ ]{3,}
     | (?P<rule> [-=*_~+] ) (?P=rule){2} .* (?P=rule){3}
     | [-=*]{2,} \s .*

@@ -71,7 +71,7 @@ class Secrets:
         of the cluster.
 
         Nodes compare these hashes to detect that their auth files differ.  Only a node
-        that has the cluster's secret can check a guess against one.
+        that has the cluster's secret can check a guessed secret against a hash.
         """
         use = b"auth file " + b"\n".join(sorted(set(others)))
         return tuple(_derive(secret, use)[:MARK_BYTES] for secret in self._given)
@@ -110,8 +110,7 @@ def parse_secret_file(text: str) -> tuple[bytes, ...]:
 
     Comments, blank lines, and blanks around a secret are ignored.
 
-    :returns: in the order of the file; the line ``default`` gives the publicly known
-        one.
+    :returns: in the order of the file; the line ``default`` gives ``DEFAULT_SECRET``.
     :raises BadConfiguration: if there is no secret, or one is not UTF-8.  The message
         shows nothing of the file.
     """

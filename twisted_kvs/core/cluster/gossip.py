@@ -5,10 +5,10 @@ An exchange starts with one hash of the version vector, the view, the replicatio
 K and the retired actors.  If it is equal on both sides there is nothing to exchange,
 and it costs the same for ten keys and for a million.
 
-The next member is drawn from a shuffled deck of *all* members.  Each has one turn per
-deck, while random choice would leave some out for long in small clusters.  Members
-believed dead are included: after a partition both sides believe the other dead, and
-would never talk again (hole H13).
+The next member is drawn from a shuffled deck of *all* members.  Each member is drawn
+once per deck.  In small clusters, random choice would leave some members out for a long
+time.  Members believed dead are included: after a partition both sides believe the
+other dead, and would never talk again (hole H13).
 
 Follows Demers et al., "Epidemic algorithms for replicated database maintenance" (1987)
 and Doerr and Kostrygin, "Randomized rumor spreading revisited" (ICALP 2017).
@@ -57,7 +57,7 @@ def digest(
 
 
 class PeerShuffle:
-    """The deck of gossip partners, shuffled anew when each has had its turn."""
+    """The deck of gossip partners, shuffled anew when all have been drawn."""
 
     def __init__(self) -> None:
         self._cards: list[Name] = []

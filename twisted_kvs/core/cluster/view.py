@@ -28,7 +28,7 @@ from twisted_kvs.core.names import is_name, name_order
 _Natural: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=COUNTER_MAX)]
 ID_STEP = 1000
 """The ids that one member returns lie this far apart (R48).  Lua prints numbers in full
-only below 10^14, so a greater step would leave too few."""
+only below 10^14, so a greater distance would leave too few ids."""
 
 
 class Member(msgspec.Struct, frozen=True, array_like=True):
@@ -40,8 +40,8 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     present: bool
     """Whether the node is a member; False after its removal."""
     first: tuple[_Natural, _Natural]
-    """The view's Lamport counter when the node was first added, and its position among
-    the nodes added then.  Decides the node's number; in a merge the smaller wins."""
+    """The view's Lamport counter when the node was first added, and its index among the
+    nodes added then.  Decides the node's number; in a merge the smaller wins."""
 
     def join(self, other: Member) -> Member:
         """Keep the newer membership state and the older first addition."""
@@ -91,7 +91,7 @@ class View:
         present = frozenset(name for name, x in self._entries.items() if x.present)
         if present or not self._entries:
             return present
-        # The sides have counted on from the same n, so the first one that occurs twice
+        # Both sides have counted on from the same n, so the lowest n that occurs twice
         # shows when they parted.
         counts = Counter(member.n for member in self._entries.values())
         twice = (n for n, count in counts.items() if count > 1)
@@ -132,7 +132,8 @@ class View:
 
     @cached_property
     def _id_offsets(self) -> Mapping[Name, int]:
-        # Not the numbers: both sides of a partition give their new nodes the same.
+        # The offsets are hashes of the names.  The nodes' numbers would collide: both
+        # sides of a partition give their new nodes the same numbers.
         offsets: dict[Name, int] = {}
         taken: set[int] = set()
         for name in self.numbers:
@@ -256,8 +257,8 @@ class ReplicaCount(msgspec.Struct, frozen=True, array_like=True):
         """
         Return the replication factor of a node that starts with an empty store.
 
-        :param k: K as the operator set it; None if it was not set: any other register
-            wins.
+        :param k: K as the operator set it; None if it was not set.  Any other register
+            then wins over the result.
         """
         return REPLICA_COUNT_DEFAULT if k is None else cls(1, k)
 
@@ -293,7 +294,8 @@ class ViewRecord(msgspec.Struct, frozen=True, kw_only=True):
     and it has not served since.  It then waits for the data of all members, silent ones
     too, since any of them may have been a replica (R16)."""
     has_served: bool = False
-    """Whether this node has caught up as a replica, and was no proxy since (R15)."""
+    """Whether this node has caught up as a replica, and has not been a proxy since
+    (R15)."""
 
 
 NO_MEMBERSHIP = ViewRecord()
@@ -303,10 +305,10 @@ def may_adopt(mine: View, theirs: View, *, me: Name) -> bool:
     """
     Return whether a peer's view may be merged into this node's (R16).
 
-    A node without a view only takes one that names it.  A node with a view refuses one
-    that neither names it nor has a name in common: two clusters would become one.  A
-    view with an invalid name is always refused, or soon every node would try to dial
-    it.
+    A node without a view only takes a view that names it.  A node with a view also
+    takes a view that has a name in common with its own; otherwise two clusters would
+    become one.  A view with an invalid name is always refused, or soon every node would
+    try to dial it.
     """
     if not (theirs.knows(me) or (mine and mine.shares_name(theirs))):
         return False

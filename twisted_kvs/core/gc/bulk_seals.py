@@ -1,9 +1,10 @@
 """
-A *bulk seal* is one version that stands for the seals of many keys (R9).
+Seals many keys in bulk, with a single version (R9).
 
-These seals have the dots just before its own, but no replica stores them.  A replica
-only removes what they replace, and raises its floor over that.  So the bulk seal
-carries the floor of its writer, and a node below that floor cannot apply it.
+The seals of the keys have the dots just before the dot of this version, but no replica
+stores them.  A replica only removes the versions that the seals replace, and raises its
+floor over these versions.  So a ``BulkSeal`` carries the floor of its writer, and a
+node below that floor cannot apply it.
 
 Rules: R9, delete; R20, retired actors; R29, protocol version.
 """
@@ -25,19 +26,20 @@ from twisted_kvs.core.versions import SEAL_TS, Antichain, Version, is_intact
 BULK_KEYS_MIN = 16
 """Fewer keys get a seal each, since a bulk seal would save little."""
 RECENT_MAX = 256
-"""WATCH searches only so many bulk seals, which limits its time."""
+"""Limit for the bulk seals that WATCH searches, to bound its time."""
 _CRC_BYTES = 4
 _decode = msgspec.msgpack.Decoder(tuple[dict[Actor, int], list[str]]).decode
 
 
 class BulkSeal(NamedTuple):
-    """A decoded bulk seal."""
+    """One version that represents the seals of many keys, decoded."""
 
     version: Version
     floor: VersionVector
-    """May have a marker (R20)."""
+    """The writer's floor; may have a marker (R20)."""
     keys: list[str]
-    """In the order of their dots; empty for a key that has left with a split."""
+    """In the order of their dots.  A key that a split has moved to another group is
+    replaced by an empty string."""
 
     @classmethod
     def of(cls, version: Version) -> BulkSeal:
@@ -55,7 +57,7 @@ class BulkSeal(NamedTuple):
 
 
 class RecentBulkSeals:
-    """Finds keys in the last bulk seals, until these are dropped; for WATCH."""
+    """Finds keys in the latest bulk seals that are still stored; for WATCH."""
 
     def __init__(self, siblings: Callable[[str], Antichain]) -> None:
         self._siblings, self._keys = siblings, deque[str](maxlen=RECENT_MAX)
@@ -75,7 +77,7 @@ def is_bulk(version: Version) -> bool:
 
 
 def first_counter(version: Version) -> int:
-    """Return the first of the counters that a version takes."""
+    """Return the first counter that a version uses; a bulk seal uses many."""
     taken = len(BulkSeal.of(version).keys) if is_bulk(version) else 0
     return version.counter - taken
 

@@ -2,15 +2,15 @@
 Compaction: when a replica may drop tombstones and causal history (R9, R11, R12).
 
 A version is *stable* when every member has reported that it has the version and
-everything that the version comes after.  A report also promises that every later write
-of its node replaces what it covers of the key, or is at least made later.  So a stable
-version is before all writes of its key that are still to come (after the causal
-stability of Baquero, Almeida, Shoker, arXiv 1710.04469), and history can be removed in
-three steps:
+everything that the version comes after.  With its report, a node also promises that
+each of its later writes replaces the reported versions of that key, or is at least made
+after them.  So a stable version is before all writes of its key that are still to come
+(after the causal stability of Baquero, Almeida, Shoker, arXiv 1710.04469), and history
+can be removed in three phases:
 
 1. The past of a stable version is dropped: every member has applied all that it names.
-2. When a deletion has won, or a value that has expired everywhere, and the whole key
-   is stable, one replica writes a *seal* over it: a tombstone with the lowest
+2.  When all siblings are stable, and the winner is a tombstone or has expired
+   everywhere, one replica writes a *seal* over it: a tombstone with the lowest
    timestamp.  From then on the deletion no longer wins against concurrent writes.
 3. When the seal is stable it is dropped, and nothing is left of the key.
 
@@ -81,10 +81,10 @@ def forget_stable(
     # CRDT siblings whose merge is empty keep their pasts: compaction finds the key only
     # by these, and still has to seal it (R32).
     awaited = len(siblings) > 1 and _is_emptied(winner(siblings))
-    # Not needed if a sibling is a tombstone: compaction finds the key by that, and it
-    # may stay for months (R28).
+    # They need not keep them if a sibling is a tombstone: compaction finds the key by
+    # the tombstone, which may stay for months (R28).
     awaited = awaited and all(v.value is not None or v.is_seal for v in siblings)
-    # Beside an eviction the pasts decide the winner (R45).
+    # If a sibling is an eviction, the pasts decide the winner, so they stay (R45).
     awaited = awaited or has_eviction(siblings)
     for version in siblings:
         upto = version.upto
@@ -98,7 +98,7 @@ def forget_stable(
 
 
 def upto_of(versions: Iterable[Version]) -> VersionVector:
-    """Return a vector that covers versions and those of their pasts that are left."""
+    """Return a vector that covers versions and their remaining pasts."""
     # The writes of an actor come after each other: the last one names the most.
     last = {one.actor: one for one in sorted(versions, key=attrgetter("counter"))}
     return join(EMPTY, *[one.upto for one in last.values()])
@@ -108,9 +108,9 @@ def is_in_doubt(siblings: Antichain) -> bool:
     """
     Return whether replicas may disagree on the winner of a key (R45).
 
-    Beside an eviction, the winner depends on the pasts of the other siblings.  A late
-    eviction may find such a past dropped here, but not elsewhere.  To agree again, each
-    replica at which the eviction wins seals the key.
+    If a sibling is an eviction, the winner depends on the pasts of the other siblings.
+    A late eviction may find such a past dropped here, but not elsewhere.  To agree
+    again, each replica at which the eviction wins seals the key.
     """
     return has_eviction(siblings) and not all(version.past for version in siblings)
 
@@ -144,12 +144,14 @@ def awaits_seal(
     Return whether a key may be sealed: it is deleted or expired, and stable (R9, R27).
 
     :param passed_us: a time that the wall clocks of all members have passed.
-    :param cuts: if there are any, a tombstone with an expiry is kept until then (R28).
+    :param cuts: if there are any, a tombstone with an expiry is kept until it expires
+        (R28).
     :param kept_from_us: CRDTs that became empty at or after this time are kept (R34).
     """
     if cuts and any(v.value is None and v.expires > passed_us for v in siblings):
-        # The tombstone may be stable only because what it replaces was given up.  That
-        # returns under a new dot, and would win against a seal (hole H27).
+        # The tombstone may be stable only because the write that it replaces was given
+        # up.  If that write returns under a new dot, it would win against a seal (hole
+        # H27).
         return False
     won = winner(siblings)
     return (

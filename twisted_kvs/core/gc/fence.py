@@ -1,11 +1,11 @@
 """
-Fences: which versions survive a full join, the resynchronisation of a node that has
+Decides which versions survive a full join, the resynchronisation of a node that has
 missed deletes whose tombstones are already compacted (R10).
 
 Replicas forget history: no replica can tell a node that was away which versions it has
 to remove.  So a full join lists the dots of *all* versions that are live at the sender,
-together with its claim (the sender's version vector).  The receiver decides for each of
-its own versions::
+together with its ``claim`` (the sender's version vector).  The receiver decides for
+each of its own versions::
 
     above the claim               unknown to the sender:                 stays
     below the claim, listed       live at the sender:                    stays
@@ -29,13 +29,13 @@ LiveDots: TypeAlias = dict[Actor, list[int]]
 
 class Fence:
     """
-    Decides which local versions a full join removes; eight bytes for each listed dot.
+    The live dots that a full join lists, which decide what the receiver removes.
+
+    Each dot takes eight bytes.
     """
 
     def __init__(self, claim: VersionVector) -> None:
-        """
-        Until dots are spared, the fence dooms every version that ``claim`` covers.
-        """
+        """Until live dots are added, every version that ``claim`` covers is removed."""
         self.claim = claim
         self._live: dict[Actor, array[int]] = {}
 
@@ -44,7 +44,7 @@ class Fence:
 
     @property
     def listed(self) -> dict[Actor, int]:
-        """For each actor, the last dot that was spared."""
+        """For each actor, the counter of the last live dot that was added."""
         return {actor: known[-1] for actor, known in self._live.items() if known}
 
     def spare(self, live: Mapping[Actor, Sequence[int]]) -> None:
@@ -52,7 +52,7 @@ class Fence:
         Add dots of versions that are live at the sender, and so must be kept.
 
         :param live: in ascending order for each actor, over all calls.
-        :raises ValueError: if they are not.
+        :raises ValueError: if the dots are out of order.
         """
         for actor, counters in live.items():
             known = self._live.setdefault(actor, array("q"))

@@ -45,7 +45,7 @@ KeyCounts: TypeAlias = dict[int, KeyCount]
 def recounted(
     counts: Mapping[int, KeyCount], gone: Iterable[Shown], come: Iterable[Shown]
 ) -> KeyCounts:
-    """Return the counts after some values have gone, and others have come."""
+    """Return the counts after some values were removed and other values added."""
     changed = dict(counts)
     for sign, shown in (-1, gone), (1, come):
         plain: list[int] = []
@@ -68,13 +68,16 @@ def recounted(
 
 
 def shown_at(siblings: Antichain, wall_us: int) -> list[Shown]:
-    """Return the key of some siblings if it counts at a time, or else nothing."""
+    """Return the key and expiry of siblings if a listing shows them at ``wall_us``."""
     return shown_after(siblings, [v.expires for v in siblings if v.expires <= wall_us])
 
 
 def shown_after(siblings: Antichain, passed: Collection[int]) -> list[Shown]:
     """
-    Return ``shown_at`` for a store, which may stop between equal expiry times.
+    Return the key and expiry of siblings if a listing shows them after ``passed``.
+
+    A store uses this instead of one time, because it may stop between two values that
+    expire together.
 
     :param passed: those expiry times of the siblings that have passed.  A store looks
         at a key again only at these times, so no other time may change the result.

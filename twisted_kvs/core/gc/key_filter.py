@@ -1,5 +1,6 @@
 """
-A Bloom filter of keys, as bytes; it holds the keys of dropped evictions (R45).
+A Bloom filter of keys, as bytes; it holds the evicted keys whose tombstones were
+dropped (R45).
 
 Rule: R45, eviction.
 """

@@ -8,8 +8,8 @@ old actors and gives each list a short name:
 
 * An actor is *retired* when it writes no more and every member has its last write.
 * A *generation* is a set of retired actors with their last counters.
-* A *marker* stands for all entries of a generation in a vector.  It is written only for
-  a reader that is known to know the generation, and the reader expands it again.
+* A *marker* stands for all entries of a generation in a vector.  A node writes it only
+  if the reader has confirmed the generation.  The reader expands it again.
 
 If generation ``5f0c...`` retires ``a`` at 7 and ``b`` at 2::
 
@@ -99,8 +99,8 @@ class Retired:
         """
         Hash of the names of all known generations, which gossip compares.
 
-        Comparing the heads would not do: two nodes may have retired the same actors in
-        different steps.
+        Comparing the current generations is not enough: two nodes may have retired the
+        same actors by way of different generations.
         """
         names = "".join(sorted(self._generations)).encode()
         return hashlib.blake2b(names, digest_size=GENERATION_BYTES).hexdigest()
@@ -146,7 +146,8 @@ class Retired:
 
     def join(self, other: Retired) -> Retired:
         """
-        Return the generations of both, with a head of the actors retired by either.
+        Return the generations of both sides.  The current one has the actors that
+        either side has retired.
         """
         if other.head == self.head and other._generations.keys() <= (
             self._generations.keys()
@@ -180,7 +181,7 @@ class Retired:
         return packed
 
     def layered(self, vector: VersionVector) -> VersionVector:
-        """Return an equal vector, on the current generation if it covers that."""
+        """Return an equal vector, layered on the current generation if possible."""
         return (on_base(vector, self._base(self.head)) if self.head else None) or vector
 
     def unpack(self, vector: VersionVector) -> VersionVector:
@@ -267,7 +268,8 @@ def is_marker(actor: str) -> bool:
 
 def has_marker(vector: Iterable[Actor]) -> bool:
     """
-    Return whether a vector has a marker; after ``unpack``, its generation is unknown.
+    Return whether a vector has a marker.  A marker that is left after ``unpack`` names
+    an unknown generation.
     """
     if type(vector) is Layered:
         vector = vector.above
@@ -303,11 +305,11 @@ def _name(parent: str, entries: VersionVector, added: VersionVector) -> str:
     """
     Return the name of a generation: the sum of the hashes of all its entries.
 
-    Equal sets have equal names, in whatever steps they were built.  The time it takes
+    Equal sets have equal names, in whatever order they were built.  The time for this
     depends on the number of added entries only.
 
     :param parent: name of the generation that has all of ``entries``.
-    :param added: entries that are new, or have a greater counter than there.
+    :param added: entries that are new, or have a greater counter than in ``entries``.
     """
     total = int(parent or "0", 16)
     for actor, counter in added.items():

@@ -19,7 +19,7 @@ TOMBSTONE_BYTES = 100
 """About what a tombstone takes on disk beside its key."""
 Sized: TypeAlias = tuple[int, int, bool]
 """A sibling's timestamp, its bytes unless it has expired, and whether it is a CRDT or
-a freed value."""
+``Version.is_freed``."""
 
 
 class Usage(Struct, frozen=True, array_like=True, gc=False):
@@ -52,15 +52,17 @@ def measure(versions: Iterable[tuple[str, int, int]]) -> Usage:
 
 
 def value_bytes(key: str, length: int) -> int:
-    """Return what a value counts while it is shown; a receipt counts nothing."""
+    """Return the bytes that a shown value counts for the cap; 0 for a receipt."""
     return len(key.encode()) + length if length and key[0] != RECEIPTS else 0
 
 
 def counted_bytes(siblings: Sequence[Sized]) -> int:
     """
-    Return what a key counts: its last writer, or of a CRDT its largest sibling, which
-    stands for the join.  The largest also counts beside a freed value, which a write
-    with an earlier timestamp may have replaced (R46).
+    Return the bytes that a key counts for the cap: those of its latest sibling.
+
+    For a CRDT, the largest sibling counts, as an estimate of the join.  The largest
+    also counts if a sibling's bytes were freed, because a write with an earlier
+    timestamp may have replaced that value (R46).
     """
     if any(takes_largest for _, _, takes_largest in siblings):
         return max([size for _, size, _ in siblings])
@@ -68,7 +70,9 @@ def counted_bytes(siblings: Sequence[Sized]) -> int:
 
 
 def readable_bytes(siblings: Sequence[Version], wall_us: int) -> int:
-    """Return ``counted_bytes`` for the versions of one key."""
+    """
+    Return the bytes that the siblings of one key count for the cap at ``wall_us``.
+    """
     sizes = [
         0 if one.is_over(wall_us) else value_bytes(one.key, len(one.value or b""))
         for one in siblings

@@ -46,7 +46,7 @@ class Loss(msgspec.Struct, frozen=True, array_like=True, order=True, gc=False):
 
 
 class AskLosses(PeerMessage, frozen=True, tag="AskLosses"):
-    """Asks a member for its newest losses of some keys, or of those with a prefix."""
+    """Asks a member for its newest losses, of named keys or of keys with a prefix."""
 
     keys: tuple[str, ...] = ()
     prefix: str = ""

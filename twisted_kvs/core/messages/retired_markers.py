@@ -3,7 +3,7 @@ Shortens the version vectors in peer messages by markers, and expands them again
 
 A message has a marker only if its receiver is believed to know the generation.  Markers
 are expanded before a received message is used.  Only a client's causal payload can keep
-one: all nodes that knew its generation may have lost their disks.
+a marker: all nodes that knew its generation may have lost their disks.
 
 Rule: R20, retired actors.
 """
@@ -90,7 +90,7 @@ def _converted(
     message: _Message, convert: _Conversion, convert_payload: _Conversion
 ) -> _Message:
     if isinstance(message, Push):
-        return message  # It has only pasts, and each write sends one.
+        return message  # Fast path: its only vectors are pasts.
     changed = _changes(message, _OF_MESSAGE, convert)
     changed |= _changes(message, ("vector", "early"), convert_payload)
     if isinstance(message, Forward) and (options := message.options).early:

@@ -1,13 +1,13 @@
 """
 The change feed: which keys have changed since a reader's checkpoint (R26).
 
-The server keeps nothing for a reader that is away.  Each page shows the *current*
-durable state, and its checkpoint says what the reader has received with it.  Any node
-that covers the checkpoint can continue from there.
+The server keeps nothing for a reader that is away.  Each answer (``FeedPage``) shows
+the current durable state, and its checkpoint says what the reader has then received.
+Any node that covers the checkpoint can continue from there.
 
-A feed begins with a listing of all keys, in their order.  Then come *rounds*: each one
-reports the keys of all changes up to the version vector (VV) that the node had when the
-round began, in the order of dots.
+A feed begins with a listing of all keys, in their order.  Then the feed scans the
+changes again and again.  Each scan reports the changed keys in the order of dots, up to
+the version vector (VV) that the node had when the scan began.
 
 Invariant: once the checkpoint's vector ``done`` covers a change, the reader has been
 told a state of its key that includes the change.  So when ``done`` covers VV, the copy
@@ -42,12 +42,12 @@ from twisted_kvs.core.versions import Antichain, has_any_value, visible
 from .listing import PAGE_BYTES_MAX, answer_bytes, join_upto
 
 EXAMINED_MAX = 500
-"""Limit for the changes that one page examines.  Each of their keys is read by itself,
-which takes 13 ms of CPU time in total for small values."""
+"""Limit for the changes that one ``FeedPage`` examines.  Each of their keys is read by
+itself, which takes 13 ms of CPU time in total for small values."""
 FRUITLESS_MAX = 4
-"""A page examines up to this many times ``EXAMINED_MAX`` changes if few of them match
-the reader's prefix.  Otherwise a reader could not catch up while others write many keys
-that it does not follow."""
+"""A ``FeedPage`` examines up to this many times ``EXAMINED_MAX`` changes if few of them
+match the reader's prefix.  Otherwise a reader could not catch up while other clients
+write many keys that it does not follow."""
 
 
 class FeedPage(NamedTuple):
@@ -71,15 +71,15 @@ class FeedPage(NamedTuple):
 
 
 class Place(NamedTuple):
-    """A position in the feed: the checkpoint, and the end of the current round."""
+    """A cursor in the feed: the checkpoint, and the end of the current scan."""
 
     since: Checkpoint | None
     round: VersionVector | None
-    """The vector up to which the current round reports changes; None between rounds."""
+    """The vector up to which the current scan reports changes; None between scans."""
 
 
 class _Page:
-    """Collects the keys for one page, up to a limit in bytes."""
+    """Collects the keys for one ``FeedPage``, up to a limit in bytes."""
 
     def __init__(self, bytes_max: int) -> None:
         self.keys: dict[str, Antichain] = {}
@@ -100,7 +100,7 @@ class _Page:
 
 
 class Feed:
-    """One reader's cursor in the change feed of one node; produces the pages."""
+    """One reader's cursor in the change feed of one node; reads it page by page."""
 
     def __init__(
         self,
@@ -115,11 +115,12 @@ class Feed:
         examined_max: int = EXAMINED_MAX,
     ) -> None:
         """
-        :param prefix: only keys that begin with this are reported; a marked prefix
-            stands for names in its Redis database.
+        :param prefix: only keys that begin with this are reported; a prefix that begins
+            with the number of a Redis database stands for names in that database.
         :param since: None: report everything.  To report future changes only, begin
             where ``done`` and ``seen`` are the durable version vector.
-        :param values: False: the reader needs none, so ``UNREAD`` may take their place.
+        :param values: False: the reader needs no values, so ``UNREAD`` may replace
+            them.
         :param hidden: whether the listing has keys whose values a deletion hides.
         :param lists: False: the reader keeps no copy, so it is never reset.
         :param everywhere: whether the prefix stands for names in all databases (R35).
@@ -148,7 +149,8 @@ class Feed:
         Return whether a node with the version vector ``vv`` lacks writes that the
         feed's reader may have received elsewhere.
 
-        Pull them before you read a page, because otherwise it begins with ``reset``.
+        Pull these writes before you call ``read``; otherwise its result begins with
+        ``reset``.
         """
         return self._since is not None and not leq(self._since.seen, vv)
 
@@ -170,15 +172,15 @@ class Feed:
     @property
     def place(self) -> Place:
         """
-        The feed's current position.  Pages read at the same moment from the same
-        position are equal, so readers can share them.
+        The feed's current cursor.  Feeds with equal cursors read equal results at the
+        same moment, so their readers can share one result.
         """
         return Place(self._since, self._round)
 
     def go_on(self, place: Place) -> None:
         """
-        Jump to the position that another feed has reached from this one's position,
-        after sharing that feed's page.
+        Take the new cursor of another feed, whose last result this feed's reader has
+        shared.
         """
         self._since, self._round = place
 
@@ -190,7 +192,7 @@ class Feed:
     def skip(self, vv: VersionVector) -> None:
         """
         Advance the checkpoint to ``vv`` without reading a page, because no key of this
-        feed has changed until then.  Only while the reader has caught up.
+        feed has changed until then.  Call this only while the reader has caught up.
         """
         assert self._since is not None and self._since.after is None
         self._since = self._since._replace(done=vv, seen=vv)
@@ -201,7 +203,8 @@ class Feed:
         Return the next page, read in this turn.  Ask only a serving replica (R15).
         """
         vv, since = durable.vv, self._since
-        # A reader below the horizon may have missed compacted deletes, and starts over.
+        # A reader below ``Frontier.horizon`` may have missed compacted deletes, and
+        # starts over.
         if (
             since is None
             or self.lacks(vv)
@@ -293,8 +296,8 @@ class Feed:
 
     def _is_changed_by(self, row: str, dot: Dot, heads: Antichain) -> bool:
         """Whether a row may change a value although no write of its head follows."""
-        # A page may arrive after the head of another actor that has replaced its own
-        # (R47).
+        # A page of a collection may arrive after another actor's head has replaced the
+        # head that was written with it (R47).
         if any(is_paged(head.value) and head.actor != dot[0] for head in heads):
             return True
         # A new consumer, a claim or an acknowledgement may write only rows (R50).
@@ -308,7 +311,8 @@ class Feed:
 def for_reader(checkpoint: Checkpoint, durable: Frontier) -> Checkpoint:
     """
     Return a checkpoint to send to the reader: without the writes that were given up
-    (R28).  So a checkpoint that does name one shows that its reader has received it.
+    (R28).  So if a checkpoint names such a write, its reader has really received the
+    write.
     """
     return checkpoint.convert(lambda vector: below(vector, durable.cuts))
 

@@ -3,7 +3,7 @@ Knows which keys belong to links: these are never evicted or flushed, and only t
 owner may write them.
 
 A shop's node has the rules in its settings.  Head office stores the rules of each shop
-when that first connects, and its replicas read them from there.
+when the shop first connects, and its replicas read the rules from the store.
 """
 
 from __future__ import annotations
@@ -22,9 +22,10 @@ from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.core.versions import visible
 
 SHOPS = f"{RECORDS}shop:"
-"""Before a shop's name: the key of its rules at head office."""
+"""This prefix and a shop's name are the key of the shop's rules at head office."""
 SHOPS_VERSION = f"{RECORDS}version"
-"""A key that is written with each of these, so that replicas notice a change."""
+"""A key that is written together with any shop's rules, so that replicas notice a
+change."""
 _PULLED = (
     "is pulled from head office, so change it there; to restore a backup, start the "
     "node without KVS_LINK"
@@ -33,7 +34,7 @@ _decode = msgspec.json.Decoder(LinkRules).decode
 
 
 class LinkedKeys:
-    """The keys of the links of one cluster; ``in`` says whether a key is one."""
+    """The keys of the links of one cluster; test a key with ``in``."""
 
     def __init__(self, own: LinkRules | None) -> None:
         """:param own: the rules of this cluster's link, if it is a shop."""
@@ -55,7 +56,8 @@ class LinkedKeys:
         """Replace the shops by those with these stored rules."""
         self._lists: set[tuple[int, bytes]] = set()
         self._prefixes: dict[int, dict[tuple[int, bytes], str]] = {}
-        """By their length; each with the reason why clients may not write its keys."""
+        """The prefixes by their length.  Each has the reason why clients may not write
+        its keys; empty if they may."""
         self.has_shops = False
         for value in stored:
             with suppress(msgspec.DecodeError):  # A client may have had such a key.

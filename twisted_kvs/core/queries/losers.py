@@ -17,15 +17,16 @@ from twisted_kvs.core.values import merges
 from twisted_kvs.core.versions import Antichain, Version, winner
 
 FIELD_BYTES_MAX = 200
-"""A loss has only so many bytes of a field's name."""
+"""Limit for the bytes of a field's name in a ``Loss``."""
 ITEMS: dict[ValueKind, What] = {ValueKind.HASH: "field", ValueKind.ZSET: "score"}
 """The collections in which one write of an item hides another."""
 
 
 def lost_versions(siblings: Antichain, won: Version) -> Iterator[Loss]:
     """
-    Yield the siblings that have lost as a whole.  A renewal is among them: no mark
-    tells it from the write whose value and timestamp it has (R31).
+    Yield the siblings that have lost as a whole.  That includes a mere change of the
+    TTL: it cannot be distinguished from the write whose value and timestamp it has
+    (R31).
     """
     writes = [v for v in siblings if not (v.is_seal or v.evicted or v.is_freed)]
     last = winner(tuple([v for v in siblings if not merges(v.value)]))
@@ -51,7 +52,10 @@ def lost_versions(siblings: Antichain, won: Version) -> Iterator[Loss]:
 
 
 def _has_replaced(won: Version, plain: bytes) -> bool:
-    """Whether a join lacks a plain value: it counts as seen by any later one (R32)."""
+    """
+    Whether a joined CRDT lacks a plain value.  The join drops a plain value as seen by
+    any later write (R32).
+    """
     entries = State.of(won.value).cell(ONLY).entries if merges(won.value) else None
     return entries is not None and plain not in [one[TAG_BYTES:] for one in entries]
 
@@ -60,7 +64,7 @@ def lost_items(
     key: str, joined: State, origin: Callable[[bytes], str]
 ) -> Iterator[Loss]:
     """
-    Yield the writes that a joined string, hash or sorted set hides, or a page of one.
+    Yield the writes that a joined string, hash, sorted set or page hides.
 
     :param origin: returns the node that made an entry of a cell.
     """

@@ -34,18 +34,19 @@ class Frontier(msgspec.Struct, frozen=True, gc=False):
     lamport: int
     """The node's Lamport counter, as in causal payloads (R18)."""
     floor: VersionVector = {}
-    """Below it, pasts and seals were dropped (R10, R11).  A peer that does not cover it
-    may have missed deletes, and needs a full join."""
+    """The vector below which pasts and seals were dropped (R10, R11).  A peer that does
+    not cover it may have missed deletes, and needs a full join."""
     retired: Retired = NOBODY
     """The retired actors, which markers abbreviate in messages and payloads (R20)."""
     dropped: VersionVector = {}
     """Own writes that this node dropped on becoming a proxy, after all replicas had
     them (R15)."""
     horizon: VersionVector = {}
-    """Above it, the change feed knows every delete.  A reader whose checkpoint does not
-    cover it must start over (R26)."""
+    """The vector above which the change feed knows every delete.  A reader whose
+    checkpoint does not cover it must start over (R26)."""
     cuts: VersionVector = {}
-    """``vv`` also covers the writes above these, which were given up as lost (R28)."""
+    """``vv`` also covers the writes above these cuts, which were given up as lost
+    (R28)."""
 
     @classmethod
     def of(cls, state: ReplicaState, retired: Retired) -> Frontier:
@@ -122,10 +123,11 @@ class Stage:
     claim: VersionVector
     lamport: int
     upto: VersionVector
-    """Covers the received versions and their pasts; joins the clock at the end."""
+    """Covers the received versions and their pasts; is joined into the causal clock at
+    the end."""
     floor: VersionVector = field(default_factory=dict)
-    """The sender's floor.  The receiver gets no history below it, so it raises its own
-    floor when the stage becomes visible."""
+    """The sender's floor.  The receiver gets no pasts or tombstones below it, so it
+    raises its own floor when the stage becomes visible."""
     fence: Fence | None = None
     """For a full join: which local versions the sender has removed (R10)."""
     versions: int = 0
@@ -141,6 +143,6 @@ class Stage:
     """Whether a full join was just resumed from a new snapshot, so that the sender
     lists its live dots anew."""
     folded: bool = False
-    """``Delta.folded`` of the snapshot with which the fence began."""
+    """``Delta.folded`` of the snapshot with which the list of live dots began."""
     cuts: VersionVector = field(default_factory=dict)
     """The sender's cuts; the stage is applied only if this node has the same (R28)."""

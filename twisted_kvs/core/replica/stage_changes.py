@@ -38,5 +38,6 @@ class ValidateStage:
     """VV before this delta.  Staged versions that it covers are dropped: they were
     applied or overwritten while the delta was in transit."""
     fence: Fence | None = None
-    """For a full join: the local versions that it dooms become invisible now, and are
-    removed while the stage is folded (R10).  Its dots were stored with the parts."""
+    """For a full join: decides which local versions to remove.  They become invisible
+    now, and are removed while the stage is folded (R10).  The live dots were stored
+    with the parts."""

@@ -2,12 +2,12 @@
 Receives anti-entropy deltas that are too large for one message (R7).
 
 The parts of one delta are stored invisibly, as a numbered *stage*.  When all have
-arrived, one commit makes the stage *valid* (visible).  Later commits *fold* it: they
-merge its versions into the ordinary ones.
+arrived, one commit makes the stage visible.  Later commits *fold* it: they merge its
+versions into the ordinary ones.
 
 Invariants: no stage number is used twice, not even after a restart while an old stage
-is still being folded.  Stages that take disk space and will never become valid are
-known, so that they can be dropped.
+is still being folded.  Stages that take disk space and will never become visible are
+tracked, so that they can be dropped.
 
 Rules: R6, knowledge, applied and durable; R7, a pull is one atomic delta;
 R10, floor and full join; R52, long steps.
@@ -46,7 +46,7 @@ real write reaches it."""
 
 
 class Staging:
-    """The stages of one replica that are not valid yet."""
+    """The stages of one replica that are not visible yet."""
 
     def __init__(
         self, commits: CommitCollector, views: list[OpenSnapshot], rng: random.Random
@@ -56,10 +56,10 @@ class Staging:
         self._last = rng.getrandbits(STAGE_BITS)
         self._receiving: set[int] = set()
         self._finished: set[int] = set()
-        """Those of ``_receiving`` that a pending commit makes valid."""
+        """The stages in ``_receiving`` that a pending commit makes visible."""
         self._stored: set[int] = set()
-        """The stages that have parts on disk and are not valid; to find abandoned
-        ones."""
+        """The stages that have parts on disk and are not visible; to find abandoned
+        stages."""
         self.parts_stored = 0
         """Counts the stored parts of all stages, as a sign of progress."""
         self._forgotten = 0
@@ -89,7 +89,9 @@ class Staging:
         )
 
     def begin_own(self, last: Dot, cuts: VersionVector) -> Stage:
-        """Begin a stage for the batch of a long step, which ends with a dot (R52)."""
+        """
+        Begin a stage for the batch of a long step, which ends with ``last`` (R52).
+        """
         self._last += 1
         self._receiving.add(self._last)
         return Stage(self._last, EMPTY, dict([last]), 0, EMPTY, cuts=cuts)
@@ -99,15 +101,16 @@ class Staging:
         Continue an interrupted stage from a later snapshot of the sender, which leaves
         out ``stage.staged``.
 
-        A full join keeps its fence and goes on with the list, if the rest is an
-        ordinary delta for a node that has finished that full join.
+        A full join keeps its list of live dots and continues it, if a node that had
+        finished this full join could take the new snapshot as an ordinary delta.
 
         :raises BadPeerMessage: if the delta could hide deletes, or the sender's vector
             or floor has gone back.  The caller must then ``drop`` the stage.
         """
         refuse_floor(delta)
         if not (leq(stage.claim, delta.claim) and leq(stage.floor, delta.floor)):
-            # Without that floor, nothing says that staged versions lack their pasts.
+            # The floor must not go back: only it records that staged versions lack
+            # their pasts.
             raise BadPeerMessage("the sender of a delta has an older store; pull again")
         stage.base = join(stage.base, delta.base)
         stage.claim, stage.floor = delta.claim, delta.floor
@@ -135,7 +138,7 @@ class Staging:
         Store one part of a stage, and return the commit that makes it durable.
 
         :param live: in a full join, more dots that are live at the sender (R10).
-        :param unseen_by: the view of the long step that has made the versions.
+        :param unseen_by: the snapshot of the long step that has made the versions.
         :raises BadPeerMessage: if the claim does not cover a version, or ``live`` is
             unexpected or out of order.  The caller must then ``drop`` the stage.
         """
@@ -178,20 +181,18 @@ class Staging:
             view.end_stage(stage.number, is_valid=False)
 
     def finish(self, stage: Stage) -> None:
-        """Record that a pending commit makes a stage valid."""
+        """Record that a pending commit makes a stage visible."""
         self._finished.add(stage.number)
 
     def rolled_back(self) -> None:
-        """Drop the stages that the failed commits would have made valid (R6)."""
+        """Drop the stages that the failed commits would have made visible (R6)."""
         for number in sorted(self._finished):
             self._drop(number)
         self._receiving -= self._finished
         self._finished.clear()
 
     def drop_leftovers(self) -> None:
-        """
-        Drop the abandoned stages that a full disk has kept from being dropped (R6).
-        """
+        """Drop the abandoned stages that remained because the disk was full (R6)."""
         for number in sorted(self._stored - self._receiving):
             self._drop(number)
 

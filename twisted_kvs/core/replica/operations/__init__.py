@@ -1,1 +1,1 @@
-"""Operations on a replica that one feature each needs."""
+"""Operations on a replica, each for a single feature."""

@@ -2,10 +2,11 @@
 The versions by which a replica evicts keys, or frees the space of expired values (R45).
 
 Invariant: an eviction replaces only what its node has, and loses against a concurrent
-write as a whole.  That of a plain value ranks just below the value, so that a write
-which the value has beaten stays hidden.  It also names the value, so that a write which
-has replaced it wins with any timestamp.  That of a CRDT is a value that has seen
-nothing, so it removes no item from a concurrent version; see ``crdt/evictions.py``.
+write as a whole.  The eviction of a plain value ranks just below the value, so that a
+write which the value has beaten stays hidden.  It also names the value, so that a write
+which has replaced it wins with any timestamp.  The eviction of a CRDT is a value that
+has seen nothing, so it removes no item from a concurrent version; see
+``crdt/evictions.py``.
 
 Rules: R3, write; R9, delete; R12, stable; R45, eviction; R46, absent members;
 R47, pages.
@@ -48,7 +49,7 @@ def evict(
     Evict keys, and return the new versions.
 
     A key is left out if its eviction might replace a write that the replica lacks, or
-    tear its value.
+    let a concurrent write bring back only a part of its value.
 
     :param shown: the winners of different keys in the applied state.
     :param stable: the writes that every member has (R12).
@@ -59,8 +60,8 @@ def evict(
 
 def _may_tear(replica: Replica, shown: Version) -> bool:
     """
-    Return whether a concurrent write could bring back only one of the trees between
-    which the pages of a value are moving (R47).
+    Return whether a concurrent write could bring back only a part of a value.  That can
+    happen while its pages are moving from one tree of pages to another (R47).
     """
     with suppress(ValueDamaged):
         trees = trees_of(State.of(shown.value).items) if is_paged(shown.value) else ()
@@ -70,9 +71,10 @@ def _may_tear(replica: Replica, shown: Version) -> bool:
 
 def free_expired(replica: Replica, keys: list[str], passed_us: int) -> list[Version]:
     """
-    Free the plain values that had expired by a time, and return the writes (R46).
+    Free the bytes of plain values that expired by ``passed_us``; return the new
+    versions (R46).
 
-    A value with siblings stays, because the write would replace these, too.
+    A value with siblings stays, because the write would replace the siblings, too.
     """
     removals: list[_Removal] = []
     replica.antichains.prepare(keys)
@@ -131,8 +133,9 @@ def is_evicting(version: Version) -> bool:
     """
     Return whether an eviction has written a version.
 
-    Its seal has an expiry, unlike those of compaction.  Its tombstone names versions,
-    and lacks the expiry ``EMPTIED`` with which 0.5.0 marks those of expired values.
+    The seal of an eviction has an expiry, unlike the seals of compaction.  The
+    tombstone of an eviction names versions.  So does the tombstone that release 0.5.0
+    wrote for an expired value, but that one has the expiry ``EMPTIED``.
     """
     if version.value is None:
         is_marked = version.expires == EMPTIED
@@ -153,8 +156,8 @@ def winning_eviction(siblings: Antichain) -> Version | None:
     """
     Return the winner of a key that has only seals and evictions of plain values.
 
-    The eviction of a CRDT must stay: without its generation, a process could use an old
-    writer id again.
+    The eviction of a CRDT must stay: without its ``History.generation``, a process
+    could use an old writer id again.
     """
     won = None if has_crdt(siblings) else winner(siblings)
     if won is None or won.is_seal:

@@ -3,8 +3,8 @@ Backup and restore of hidden siblings: concurrent versions that have lost by
 last-writer-wins, and that reads do not show (R21).
 
 Invariant: a hidden version is restored after its winner, by the same actor.  So a
-vector that covers it covers the winner, and no replica ever shows it in place of that
-one.
+vector that covers the hidden version covers the winner, and no replica ever shows the
+hidden version instead.
 
 The hidden version is still concurrent with the winner, because its past ends before the
 winner's dot: a dotted version vector (Preguica et al., arXiv 1011.5808).  No actor is

@@ -2,8 +2,8 @@
 Turns the writes of a long step into one batch, over many turns (R52).
 
 The batch has a spare actor of the process, since other writes go on meanwhile.  A small
-one is applied at once.  A large one is stored like a peer's delta: as an invisible
-stage (R7), which one small commit then shows.
+batch is applied at once.  A large batch is stored like a peer's delta: as an invisible
+stage (R7), which one small commit then makes visible.
 
 Rules: R7, a pull is one atomic delta; R21, batches; R33, changes of CRDTs;
 R52, long steps.
@@ -26,7 +26,7 @@ from .step_snapshot import StepSnapshot
 
 
 class LongBatch:
-    """The versions of one long step; they come after what its view shows."""
+    """The versions of one long step; they come after what its snapshot shows."""
 
     def __init__(
         self,
@@ -36,15 +36,16 @@ class LongBatch:
         editor: CrdtEditor,
         payload: Payload,
     ) -> None:
-        """From now on, the view no longer moves."""
+        """Freeze the snapshot: it no longer advances to the present."""
         view.is_fixed = True
         self._replica, self.view, self._editor = replica, view, editor
         self._writer, self._lamport = writer, payload.lamport
         self._minter = replace(writer)
-        """Its counter is used up only when a version is stored."""
+        """A copy of the writer, whose own counter advances only when versions are
+        stored."""
         self._stage: Stage | None = None
         self.versions: list[Version] = []
-        """Those that are not stored yet."""
+        """The minted versions that are not stored yet."""
         self.size = 0
         """The bytes of their values."""
         vv = view.frontier.vv
@@ -52,12 +53,15 @@ class LongBatch:
         self._follow(payload.vector)
 
     def _follow(self, vector: VersionVector) -> None:
-        # A missing write may be a delete or an increment: these must not be lost (R33).
+        # Do not come after missing writes: one may be a delete or an increment, which
+        # must not be replaced unseen (R33).
         if leq(vector, self.view.frontier.vv):
             self._past = join(self._past, vector)
 
     def follow(self, key: str) -> None:
-        """Come after the versions of a key; needed only if the view lacks writes."""
+        """
+        Add a key's versions to the past; needed only if the snapshot lacks writes.
+        """
         for version in self.view.siblings(key):
             self._follow(version.upto)
 
@@ -71,7 +75,8 @@ class LongBatch:
             self._stage = self._replica.staging.begin_own(
                 self.last, self.view.frontier.cuts
             )
-            # The store may keep the rows of a dropped stage for a while.
+            # Use up the counters now: the store may keep the versions of a dropped
+            # stage for a while.
             self._writer.counter += count
 
     def mint(
@@ -103,7 +108,7 @@ class LongBatch:
         return self._replica.staging.add(self._stage, versions, unseen_by=self.view)
 
     def apply(self) -> Minted:
-        """Make all writes visible; those of a stage must be durable."""
+        """Make all writes visible; staged writes must be durable first."""
         replica, (stage, self._stage) = self._replica, (self._stage, None)
         lamport = max(replica.applied.lamport, self._lamport) + 1
         replica.hear_lamport(lamport)

@@ -3,7 +3,7 @@ Recovers writes that the cluster gave up as lost, but that a node still has (R28
 
 Their node was removed while it was partitioned, or its old disk was restored.  The
 version vectors of all other nodes already cover the dots of these writes, so these
-nodes would ignore them.  So their node writes *copies* of them, under new dots.
+nodes would ignore them.  So the node that has the writes copies them under new dots.
 
 Rules: R3, write; R8, eager push; R10, floor and full join; R28, lost writes;
 R45, eviction.
@@ -30,7 +30,7 @@ class ReturnedWrites:
         self._rng = rng
         self._writers: dict[tuple[bool, int], Writer] = {}
         """The actors for the copies, by whether this node has the whole past of the
-        key, and by the version's position among its siblings."""
+        key, and by the version's index among its siblings."""
 
     @property
     def dots(self) -> VersionVector:
@@ -60,12 +60,14 @@ class ReturnedWrites:
         # copies would replace these missing writes (R3).
         whole = leq(past, replica.applied.vv)
         for place, version in enumerate(siblings):
-            # The writes of an actor come after each other, so each version has its own.
+            # The writes of an actor come after each other, so each sibling gets an
+            # actor of its own.
             if (whole, place) not in self._writers:
                 self._writers[whole, place] = self._draw()
             writer = self._writers[whole, place]
             upto = join(past, writer.upto)
-            # All copies come after the evicted versions, so none names these (R45).
+            # All copies come after the evicted versions, so no copy names them in
+            # ``evicted`` (R45).
             ts = effective_ts(version, siblings)
             write = key, None if ts == SEAL_TS else version.value, version.expires
             copies.append(writer.mint(write, ts=ts, past=upto))
@@ -77,8 +79,8 @@ class ReturnedWrites:
         Make the other nodes apply the deletes among the returned writes.
 
         Compaction may have left no trace of such a delete here.  So this writes a seal
-        that replaces nothing, and raises the floor over it.  The others then need a
-        full join (R10).
+        that replaces nothing, and raises the floor over it.  The other nodes then need
+        a full join (R10).
         """
         replica, writer = self._replica, self._draw()
         # Skip a counter: a peer then refuses a push of the seal, and pulls it together

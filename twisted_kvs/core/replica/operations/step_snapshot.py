@@ -1,12 +1,13 @@
 """
 The state of a replica as a long step sees it, over many turns of the reactor (R52).
 
-The view keeps the former siblings of each key that changes, so it shows one moment.  A
-step that writes also *locks* the keys that it looks up: other steps wait before they
-write them.  Its view moves on to the present for as long as no locked key changes.
+The snapshot keeps the former siblings of each key that changes, so it shows one moment.
+A step that writes also locks the keys that it looks up: other steps wait before they
+write these keys.  Its snapshot advances to the present as long as no locked key
+changes.
 
 Plain HTTP writes, replication and compaction wait for no lock.  If they change a locked
-key, the view stays *behind*.  The step is then like a replica in a partition: its
+key, the snapshot stops advancing.  The step is then like a replica in a partition: its
 writes are concurrent with theirs.
 
 Rules: R7, a pull is one atomic delta; R52, long steps.
@@ -27,11 +28,12 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Antichain
 
 FORMER_BYTES_MAX = 256 * 2**20
-"""A view that would have to keep more of what others replace is void."""
+"""Limit for the former siblings that a snapshot keeps; above it, the snapshot is
+void."""
 
 
 class StepSnapshot:
-    """One long step's view of the keys, and its locks."""
+    """One long step's snapshot of the keys, and its locks."""
 
     def __init__(self, replica: Replica, *, locks: bool) -> None:
         self._replica, self.locks = replica, locks
@@ -42,15 +44,16 @@ class StepSnapshot:
         self._patterns: dict[object, Callable[[str], bool]] = {}
         self._former: SortedDict[str, Antichain] = SortedDict()
         self._ordered: set[str] = set()
-        """The keys that other steps have written since the view's moment.  Unlike
-        other writes, these must not be concurrent with this step."""
+        """The keys that other steps have written since the snapshot's moment.  Unlike
+        other writes, their writes must not be concurrent with this step."""
         self.restart()
 
     def restart(self) -> None:
         """Show the present, for a step that begins again; the locks stay."""
         self._locked = dict.fromkeys(self._locked, False)
         self._stages: set[int] = set()
-        """The stages under way of which the view has seen all parts (R7)."""
+        """The unfinished stages that the snapshot has seen from their first part on
+        (R7)."""
         self.is_behind = self.is_void = self.is_fixed = False
         self._move_on()
         if not self.locks:
@@ -60,7 +63,9 @@ class StepSnapshot:
                 self._keep(key, self._live.durable(key))
 
     def resume(self) -> None:
-        """Move on if possible; call it before each slice of the step."""
+        """
+        Advance to the present if possible; call this before each slice of the step.
+        """
         if self.locks and not (self.is_behind or self.is_fixed or self._stages):
             self._move_on()
 
@@ -88,7 +93,8 @@ class StepSnapshot:
         return self._merged(self._live.durable_rows.stored(first, count), first, count)
 
     def _merged(self, stored: list[str], first: str, count: int) -> list[str]:
-        # No cursor of the store may stay open over a pause, so each page is a query.
+        # No cursor of the store may stay open over a pause, so each batch of keys is a
+        # query.
         pending = [key for key in self._live.pending_keys() if key >= first]
         former = islice(self._former.irange(first), count)
         return sorted({*stored, *pending, *former})[:count]
@@ -112,7 +118,7 @@ class StepSnapshot:
     def lock(self, key: str) -> Antichain:
         """Return the siblings of a key, and lock it; its rows share the lock."""
         found = self.siblings(key)
-        # It may have changed while a stage has kept the view from moving on.
+        # The key may have changed while a stage kept the snapshot from advancing.
         self.is_behind |= self.locks and key in self._former
         if self.locks and key[0] != ROWS:
             self._locked[key] = not found
@@ -134,18 +140,18 @@ class StepSnapshot:
         self._locked, self._patterns = {}, {}
 
     def is_overtaken(self, key: str) -> bool:
-        """Return whether another step has written a key since the view's moment."""
+        """Return whether another step has written a key since the snapshot's moment."""
         return key in self._ordered
 
     # What happens to the replica meanwhile.
 
     def ordering(self, keys: Iterable[str]) -> None:
-        """Note that another step writes these keys, which are not locked."""
+        """Record that another step writes these keys, which are not locked."""
         if self.locks:
             self._ordered.update([key for key in keys if not is_internal(key)])
 
     def changing(self, key: str, before: Antichain, after: Antichain) -> None:
-        """Note a change of a key."""
+        """Keep the former siblings of a key that changes."""
         new = [one for one in after if all(one.dot != old.dot for old in before)]
         if valued(before) != valued(after) or not all(one.is_seal for one in new):
             self._keep(key, before)
@@ -158,7 +164,7 @@ class StepSnapshot:
         self.is_behind = self.is_behind or self.holds(key)
 
     def staging(self, stage: int, keys: Collection[str], *, is_first: bool) -> None:
-        """Note a part of a stage.  Its keys count as changed from now on."""
+        """Record a part of a stage.  Its keys count as changed from now on."""
         if is_first:
             self._stages.add(stage)
         if stage in self._stages:
@@ -167,6 +173,6 @@ class StepSnapshot:
                 self._keep(key, self._live.applied(key))
 
     def end_stage(self, stage: int, *, is_valid: bool) -> None:
-        """Note that a stage has become visible, or was dropped."""
+        """Record that a stage has become visible, or was dropped."""
         self.is_void |= is_valid and stage not in self._stages
         self._stages.discard(stage)

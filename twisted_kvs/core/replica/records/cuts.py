@@ -7,7 +7,7 @@ of their actor is the last counter before them.
 
 Invariant: a node that knows a cut has no version above it.  If a node hears of a cut
 while it has such versions, they were not lost.  It then writes them again, under other
-dots, before it adopts the cut.  A node takes versions only from nodes that know the
+dots, before it adopts the cut.  A node accepts versions only from nodes that know the
 same cuts: any other node may have given up versions that are here, and its later writes
 would replace them.
 
@@ -55,7 +55,7 @@ class Cuts:
         self.known: VersionVector = EMPTY
         self.heard: VersionVector = EMPTY
         """The cuts of this node and all peers.  Differs from ``known`` while this node
-        may still have versions above one, which it must write again first."""
+        may still have versions above a new cut, which it must write again first."""
         self._on_change = on_change
 
     def load(self, stored: VersionVector) -> None:

@@ -4,9 +4,9 @@ Deduplication of retries: remembers executed write requests by their id (R22).
 A node learns of a request by executing it, or together with its writes: from a push or
 a delta.  It forgets all of them when its process ends.
 
-A request is *indexed* by the dot of its first version, unless this node only forwarded
-it.  Invariant: this node has the versions of an indexed request, or versions that
-replaced them.  Only indexed requests are sent to peers.
+A node also indexes a request by the dot of its first version, unless it has only
+forwarded the request.  Invariant: the node has the versions of each request in this
+index, or versions that replaced them.  Only these requests are sent to peers.
 
 Rules: R6, knowledge, applied and durable; R15, roles; R22, repeated requests.
 """
@@ -32,17 +32,21 @@ SENT_MAX = 10_000
 """Limit for the records of executed requests that one delta carries, counted in writes;
 1 to 2 MB.  The newest requests are sent."""
 KEPT_BYTES_MAX = 256
-"""The reply of a step up to this size is remembered as long as its request.  A larger
-one is a *long reply*, and may be forgotten sooner."""
+"""The reply of a step up to this size is remembered as long as its request.  A longer
+reply may be forgotten sooner."""
 LONG_BYTES_MAX = 256 * 1024
-"""Limit for the long replies that are remembered of one request."""
+"""Limit for the remembered replies of one request that exceed ``KEPT_BYTES_MAX``."""
 ALL_LONG_BYTES_MAX = 2**20
-"""Limit for the long replies that a node remembers, and so for those in one message.
-The newest are kept: a failover repeats only the last requests of the old primary."""
+"""Limit for all remembered replies that exceed ``KEPT_BYTES_MAX``, and so for such
+replies in one message.  The newest are kept: a failover repeats only the last requests
+of the old primary."""
 
 
 def shortened(replies: list[bytes], long_bytes_max: int = 0) -> list[bytes]:
-    """Return the replies, with empty ones for the long replies beyond a total size."""
+    """
+    Return the replies; empty those above ``KEPT_BYTES_MAX`` that do not fit into
+    ``long_bytes_max`` together.
+    """
     kept = []
     for reply in replies:
         if len(reply) > KEPT_BYTES_MAX:
@@ -80,8 +84,8 @@ class ExecutedRequests:
         """Two queues of (time to forget, request): one for ids of clients, one for ids
         of forwarding nodes."""
         self._long: deque[tuple[int, list[bytes]]] = deque()
-        """The replies of the requests that have long ones, with their size; the oldest
-        first."""
+        """The size and the replies of each request with a reply above
+        ``KEPT_BYTES_MAX``; the oldest first."""
         self._long_bytes = 0
         self.elsewhere: VersionVector = EMPTY
         """Covers the writes of the requests that other nodes have executed for this
@@ -101,7 +105,7 @@ class ExecutedRequests:
         """
         Remember a request that another node has executed for this one.
 
-        :param vector: that of the causal payload in the answer.
+        :param vector: the vector of the causal payload in the answer.
         """
         self.add(request, indexed=False)
         self.elsewhere = join(self.elsewhere, vector)
@@ -185,8 +189,9 @@ class ExecutedRequests:
         """
         Forget the requests whose writes ``vv`` does not cover.
 
-        After a rollback (R6), or when a node has dropped its data (R15): without their
-        versions it cannot return a payload that covers them.
+        Call this after a rollback (R6), or when the node has dropped its data (R15).
+        Without the versions of a request, the node cannot return a payload that covers
+        them.
         """
         for ends in self._ends:
             for _ in range(len(ends)):

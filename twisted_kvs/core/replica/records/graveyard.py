@@ -1,16 +1,16 @@
 """
 The graveyard: compacted deletes that a store remembers for the change feed (R26).
 
-Compaction replaces a tombstone by a *seal*, and finally drops that, too (R9).  A reader
-of the feed that was away meanwhile would keep the deleted value for ever.  So the store
-keeps the dot and the key of each dropped seal, which is a *grave*, and the feed reports
-it like a version.
+Compaction replaces a tombstone by a seal, and finally drops the seal, too (R9).  A
+reader of the feed that was away meanwhile would keep the deleted value for ever.  So
+the store keeps the dot and the key of each dropped seal, which is a *grave*, and the
+feed reports it like a version.
 
-If there are too many graves, or if keys were removed without one, the *horizon*, the
-version vector above which the graves are complete, rises to the compaction floor.  A
-reader whose checkpoint covers the horizon misses no deletion.
+``Graveyard.horizon`` is the version vector above which the graves are complete: a
+reader whose checkpoint covers it misses no deletion.  It rises to the floor if there
+are too many graves, or if keys were removed without a grave.
 
-Invariant: graves are removed one commit after the horizon has risen above them.  The
+Invariant: graves are removed one commit after ``horizon`` has risen above them.  The
 store may show a commit before it is published, and until then the old horizon counts.
 
 Rules: R9, delete; R20, retired actors; R26, feed.
@@ -61,7 +61,7 @@ class Graveyard:
         """
         Reload the number of graves and the horizon from disk.
 
-        :param horizon: that of ``stored``, with its markers expanded.
+        :param horizon: the horizon of ``stored``, with its markers expanded.
         """
         self._clear(self._reader.count_graves())
         self.horizon = horizon
@@ -69,8 +69,8 @@ class Graveyard:
 
     def bury(self, seals: Iterable[Change]) -> None:
         """Keep graves for the seals that the open commit drops."""
-        # Also if other versions of the key are left: a reader may have received these
-        # while the deletion won against them.
+        # Keep a grave even if other versions of the key are left: a reader may have
+        # received these versions while the deletion won against them.
         self._new += [seal for seal in seals if not is_internal(seal[1])]
 
     def bury_bulk(self, version: Version) -> None:

@@ -1,7 +1,8 @@
 """
-Tells the writes of majority keys from all others that a replica has stored.
+Tracks which of the writes that a replica has stored are writes of majority keys.
 
-A vote names only these.  So the next primary need not have the writes of other keys.
+A vote names only these writes.  So the next primary need not have the writes of other
+keys.
 
 Rule: R53, majority keys.
 """
@@ -25,18 +26,25 @@ class MajorityWrites(NamedTuple):
     patterns_mark: int
 
     def noted(self, state: ReplicaState) -> WireVector:
-        """Return the vector of a state; all its writes if it had other patterns."""
+        """
+        Return a vector that covers the writes of majority keys in a state record; its
+        whole VV if the record was stored with other key patterns.
+        """
         mark, vector = state.majority_writes or (None, {})
         return vector if mark == self.patterns_mark else state.vv
 
     def visible(self, state: ReplicaState) -> VersionVector:
-        """Return that vector without the versions that are only staged."""
+        """
+        Return a vector that covers these writes, except those that are only staged.
+        """
         return meet(self.noted(state), state.vv)
 
     def after(
         self, state: ReplicaState, stored: Iterable[Version]
     ) -> tuple[int, WireVector]:
-        """Return the field for the next state, whose commit stores these versions."""
+        """
+        Return ``majority_writes`` for the next state, whose commit adds ``stored``.
+        """
         vector = self.noted(state)
         for one in stored:
             if one.counter > vector.get(one.actor, 0) and head_of(one.key) in self.keys:

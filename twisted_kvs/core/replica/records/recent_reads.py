@@ -1,8 +1,9 @@
 """
 When keys were last read, for eviction of the least recently used (LRU) keys (R45).
 
-The times are hints, and only in memory: a read is no write.  They are kept by a 32-bit
-hash of the key, so that long keys cost no more memory and traffic than short ones.
+The times are hints, and only in memory: a read must not cause a write.  They are kept
+by a 32-bit hash of the key, so that long keys cost no more memory and traffic than
+short ones.
 
 Rule: R45, eviction.
 """
@@ -48,7 +49,7 @@ class RecentReads:
         self.known = ReadTimes(READS_MAX)
         self._own: dict[int, int] = {}
         self.keys: dict[str, None] | None = None
-        """While set, it collects the keys that are read here."""
+        """Unless None, collects the keys that are read at this node."""
 
     @property
     def collects(self) -> bool:

@@ -30,9 +30,9 @@ from twisted_kvs.core.causality import (
 from twisted_kvs.core.versions import Evicted, Version
 
 DELETE_KEPT_US = 90 * 86_400 * 1_000_000
-"""How long a tombstone that replaced missing writes is kept, so that it still hides
-them if they are given up as lost and then return (R28).  A node may be away for weeks;
-the limit frees the space if it never returns."""
+"""How long a tombstone that replaced missing writes is kept.  It must still hide these
+writes if they are given up as lost and then return (R28).  A node may be away for
+weeks; the limit frees the space if it never returns."""
 
 
 @dataclass(slots=True)
