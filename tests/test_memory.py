@@ -113,7 +113,7 @@ class MemoryTests(SynchronousTestCase):
         """Nothing is kept for each command, key, channel or connection."""
         self.patch(pending, "CACHE_BYTES_MAX", SMALL_BYTES)
         self.patch(executor, "UNWRITTEN_BYTES_MAX", SMALL_BYTES)
-        self.patch(WriteAges, "STEP_S", math.inf)
+        self.patch(WriteAges, "INTERVAL_S", math.inf)
         load = SteadyLoad(Path(self.mktemp()))
         self.addCleanup(load.close)
         before, rounds = load.run(100), 200

@@ -80,7 +80,7 @@ class WriteAgesTests(SynchronousTestCase):
             now = counter * 0.01
             self.ages.durable(minted(counter), now)
             lag = self.ages.oldest_lacking_s({ACTOR: counter - 3}, now)
-            self.assertLess(lag, 0.02 + WriteAges.STEP_S + 1e-9)
+            self.assertLess(lag, 0.02 + WriteAges.INTERVAL_S + 1e-9)
 
     def test_a_batch(self) -> None:
         """Writes of one commit are of one age."""
@@ -106,15 +106,15 @@ class WriteAgesTests(SynchronousTestCase):
     @slow
     def test_a_dead_peer_costs_no_memory(self) -> None:
         """However long it is away; its lag is too great by a part at most."""
-        count = 100 * WriteAges.MARKS_MAX
+        count = 100 * WriteAges.TIMES_MAX
         for counter in range(1, count):
             self.ages.durable(minted(counter), float(counter))
-        self.assertLessEqual(len(self.ages._marks[ACTOR]), WriteAges.MARKS_MAX)
+        self.assertLessEqual(len(self.ages._times[ACTOR]), WriteAges.TIMES_MAX)
         for known in (0, count // 100, count // 2, count - 100, count - 2):
             age = count - (known + 1)
             lag = self.ages.oldest_lacking_s({ACTOR: known}, float(count))
             self.assertGreaterEqual(lag, age)
-            self.assertLess(lag, age * (1 + 2 * WriteAges.PART) + 2)
+            self.assertLess(lag, age * (1 + 2 * WriteAges.AGE_FRACTION) + 2)
 
 
 class TurnTests(SynchronousTestCase):

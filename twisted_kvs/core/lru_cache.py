@@ -29,7 +29,7 @@ class LruCache(Generic[K, V]):
         :param size: returns about how many bytes an entry takes.
         :param large: takes the entries that are too large for this cache.
         """
-        self._half = bytes_max // 2
+        self._half_bytes = bytes_max // 2
         self._size, self._large = size, large
         self.clear()
 
@@ -37,18 +37,18 @@ class LruCache(Generic[K, V]):
         self._young: dict[K, tuple[V, int]] = {}
         self._old: dict[K, tuple[V, int]] = {}
         """The entries from before the last swap, each value with its size in bytes."""
-        self._bytes = 0
+        self._young_bytes = 0
         if self._large is not None:
             self._large.clear()
 
     def get(self, key: K) -> V | None:
-        found = self._young.get(key)
-        if found is None:
-            found = self._old.get(key)
-            if found is None:
+        entry = self._young.get(key)
+        if entry is None:
+            entry = self._old.get(key)
+            if entry is None:
                 return None if self._large is None else self._large.get(key)
-            self.put(key, found[0])
-        return found[0]
+            self.put(key, entry[0])
+        return entry[0]
 
     def pop(self, key: K) -> V | None:
         """
@@ -56,11 +56,11 @@ class LruCache(Generic[K, V]):
         """
         if self._large is not None:
             self._large.pop(key)
-        found = self._old.pop(key, None)
+        entry = self._old.pop(key, None)
         if key in self._young:
-            found = self._young.pop(key)
-            self._bytes -= found[1]
-        return None if found is None else found[0]
+            entry = self._young.pop(key)
+            self._young_bytes -= entry[1]
+        return None if entry is None else entry[0]
 
     def discard(self, keys: Collection[K]) -> None:
         """Remove many keys, in less time than ``pop`` takes for each."""
@@ -69,7 +69,7 @@ class LruCache(Generic[K, V]):
         for key in self._old.keys() & keys:
             del self._old[key]
         for key in self._young.keys() & keys:
-            self._bytes -= self._young.pop(key)[1]
+            self._young_bytes -= self._young.pop(key)[1]
 
     def missing(self, keys: Iterable[K]) -> list[K]:
         """Return the keys that are not cached, and mark the cached keys as used."""
@@ -78,7 +78,7 @@ class LruCache(Generic[K, V]):
     def put(self, key: K, value: V) -> None:
         """Cache a value.  Only ``large`` takes a value of more than half the limit."""
         size = self._size(key, value)
-        if size > self._half:
+        if size > self._half_bytes:
             # Remove the key's earlier value, which ``get`` would otherwise return.
             self.pop(key)
             if self._large is not None:
@@ -86,10 +86,10 @@ class LruCache(Generic[K, V]):
             return
         replaced = self._young.get(key)
         if replaced is not None:
-            self._bytes -= replaced[1]
+            self._young_bytes -= replaced[1]
         elif self._large is not None:
             self._large.pop(key)
-        self._bytes += size
-        if self._bytes > self._half:
-            self._old, self._young, self._bytes = self._young, {}, size
+        self._young_bytes += size
+        if self._young_bytes > self._half_bytes:
+            self._old, self._young, self._young_bytes = self._young, {}, size
         self._young[key] = value, size

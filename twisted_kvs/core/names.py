@@ -25,7 +25,7 @@ _NAME_CHARACTERS_MAX = HOST_CHARACTERS_MAX + len(":65535")
 _ACTOR_CHARACTERS_MAX = _NAME_CHARACTERS_MAX + len("#") + 16
 _CACHED_NAMES_MAX = 4096
 
-_WANTED = (
+_EXPECTED_FORM = (
     "expected an IPv4 address, an IPv6 address in brackets or a host name, "
     "then a colon and a port from 1 to 65535, as in 10.0.0.21:8080"
 )
@@ -44,7 +44,7 @@ _ORIGIN = re.compile(
 _DEFAULT_PORT = re.compile(r"(http://.*):80$|(https://.*):443$")
 """Matches a web origin with the default port of its scheme, which browsers omit."""
 
-_V4, _V6, _HOST_NAME, _NO_NAME = range(4)
+_V4, _V6, _HOST_NAME, _INVALID = range(4)
 _Order = tuple[int, int, str, int]
 
 
@@ -62,7 +62,7 @@ def parse_name(text: str) -> Name:
         canonical = _canonical_host(host.lower())
         if canonical is not None:
             return Name(f"{canonical}:{port}")
-    raise BadName(f"got {_shown(text)}, {_WANTED}")
+    raise BadName(f"got {_quoted(text)}, {_EXPECTED_FORM}")
 
 
 def parse_names(text: str) -> tuple[Name, ...]:
@@ -93,7 +93,7 @@ def parse_origins(text: str) -> tuple[str, ...]:
     for origin in origins:
         if origin != "*" and not _ORIGIN.fullmatch(origin):
             raise BadName(
-                f"got {_shown(origin)}, expected * or origins without a path, as in "
+                f"got {_quoted(origin)}, expected * or origins without a path, as in "
                 "https://app.example,http://10.0.0.9:3000"
             )
     return tuple(_DEFAULT_PORT.sub(r"\1\2", origin) for origin in origins)
@@ -116,21 +116,21 @@ def split_name(name: Name) -> tuple[str, int]:
 
     :raises BadName: if ``name`` is not canonical.
     """
-    if _order(name)[0] == _NO_NAME:
-        raise BadName(f"got {_shown(name)}, not in canonical form: {_WANTED}")
+    if _order(name)[0] == _INVALID:
+        raise BadName(f"got {_quoted(name)}, not in canonical form: {_EXPECTED_FORM}")
     host, _, port = name.rpartition(":")
     return host.strip("[]"), int(port)
 
 
 def is_name(text: str) -> bool:
     """Return whether a text is a node's address (``host:port``) in canonical form."""
-    return _order(text)[0] != _NO_NAME
+    return _order(text)[0] != _INVALID
 
 
 @lru_cache(maxsize=_CACHED_NAMES_MAX)
 def _cached_is_actor(text: str) -> bool:
-    name, mark, incarnation = text.rpartition("#")
-    return bool(mark and _INCARNATION.fullmatch(incarnation) and is_name(name))
+    name, separator, incarnation = text.rpartition("#")
+    return bool(separator and _INCARNATION.fullmatch(incarnation) and is_name(name))
 
 
 def is_actor(text: str) -> bool:
@@ -158,7 +158,7 @@ def _order(name: str) -> _Order:
     # Texts that are too long for a name are not cached: the cache limits the number of
     # entries, not their bytes.
     if len(name) > _NAME_CHARACTERS_MAX:
-        return _NO_NAME, 0, name, 0
+        return _INVALID, 0, name, 0
     return _cached_order(name)
 
 
@@ -167,9 +167,9 @@ def _cached_order(name: str) -> _Order:
     try:
         canonical = parse_name(name)
     except BadName:
-        return _NO_NAME, 0, name, 0
+        return _INVALID, 0, name, 0
     if canonical != name:
-        return _NO_NAME, 0, name, 0
+        return _INVALID, 0, name, 0
     host, _, port = name.rpartition(":")
     if host.startswith("["):
         return _V6, int(ipaddress.IPv6Address(host[1:-1])), "", int(port)
@@ -201,5 +201,5 @@ def _canonical_v6(text: str) -> str:
     return str(address) if mapped is None else f"::ffff:{mapped}"
 
 
-def _shown(text: str) -> str:
+def _quoted(text: str) -> str:
     return repr(text if len(text) <= 100 else text[:100] + "...")

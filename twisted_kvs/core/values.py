@@ -55,7 +55,7 @@ DAMAGED = _BINARY
 _CONTROLS = bytes([*range(9), 11, 12, *range(14, 32), 127])
 """Control characters.  Text that has one is stored as binary: JSON would need six
 characters for each."""
-_UNREADABLE = re.compile(b"[%b]" % _CONTROLS)
+_CONTROL_PATTERN = re.compile(b"[%b]" % _CONTROLS)
 _SHORT_BYTES, _PIECE_BYTES = 512, 128 * 1024
 _to_json, _text_of = msgspec.json.encode, msgspec.json.Decoder(str).decode
 
@@ -96,8 +96,8 @@ def unpack(value: bytes) -> Binary | None:
         return None
     if value == DAMAGED:
         raise ValueDamaged("a value is damaged on the disk of this node")
-    head, _, _ = value[1 : MEDIA_TYPE_MAX + 2].partition(_BINARY)
-    return Binary(head.decode(), value[len(head) + 2 :])
+    media_type, _, _ = value[1 : MEDIA_TYPE_MAX + 2].partition(_BINARY)
+    return Binary(media_type.decode(), value[len(media_type) + 2 :])
 
 
 def shown_bytes(value: bytes | None) -> int:
@@ -124,7 +124,7 @@ def is_readable(content: bytes) -> bool:
 
 def _has_controls(content: bytes) -> bool:
     if len(content) <= _SHORT_BYTES:
-        return _UNREADABLE.search(content) is not None
+        return _CONTROL_PATTERN.search(content) is not None
     # A search for each character, in pieces that stay in the CPU's cache, is over ten
     # times as fast as the regular expression.
     return any(

@@ -48,10 +48,10 @@ def split_lines(text: str) -> list[str]:
 
 def secret_lines(text: str) -> list[SecretLine]:
     """Return the secrets and the comments of a file, in its order."""
-    found = []
+    lines = []
     for number, line in enumerate(split_lines(text), 1):
         if line.startswith("\\") and _COMMENT.fullmatch(line[1:]):
-            found.append(SecretLine(number, line[1:], is_comment=False))
+            lines.append(SecretLine(number, line[1:], is_comment=False))
         elif line:
-            found.append(SecretLine(number, line, bool(_COMMENT.fullmatch(line))))
-    return found
+            lines.append(SecretLine(number, line, bool(_COMMENT.fullmatch(line))))
+    return lines

@@ -47,7 +47,7 @@ class Secrets:
             raise BadConfiguration(
                 "got no secret or an empty one, expected at least one"
             )
-        self._given = known = tuple(dict.fromkeys(secrets))
+        self._secrets = known = tuple(dict.fromkeys(secrets))
         if label != 1:
             known = tuple(_derive(secret, b"label %d" % label) for secret in known)
         self.token_keys = tuple(_derive(secret, b"token") for secret in known)
@@ -61,24 +61,23 @@ class Secrets:
         )
         """Hashes that identify the secrets on disk and in logs, without revealing
         them."""
-        self.is_default = hmac.compare_digest(self._given[0], DEFAULT_SECRET)
+        self.is_default = hmac.compare_digest(self._secrets[0], DEFAULT_SECRET)
         """Whether this node signs with the publicly known secret."""
-        self.accepts_default = DEFAULT_SECRET in self._given
+        self.accepts_default = DEFAULT_SECRET in self._secrets
 
-    def marks(self, others: Iterable[bytes]) -> tuple[bytes, ...]:
+    def marks(self, auth_secrets: Iterable[bytes]) -> tuple[bytes, ...]:
         """
-        Return a keyed hash of an auth file's secrets (``others``), one for each secret
-        of the cluster.
+        Return a keyed hash of ``auth_secrets`` for each secret of the cluster.
 
         Nodes compare these hashes to detect that their auth files differ.  Only a node
         that has the cluster's secret can check a guessed secret against a hash.
         """
-        use = b"auth file " + b"\n".join(sorted(set(others)))
-        return tuple(_derive(secret, use)[:MARK_BYTES] for secret in self._given)
+        use = b"auth file " + b"\n".join(sorted(set(auth_secrets)))
+        return tuple(_derive(secret, use)[:MARK_BYTES] for secret in self._secrets)
 
     def labelled(self, label: int) -> Secrets:
         """Return independent keys of the same secrets; each group has its own label."""
-        return Secrets(self._given, label)
+        return Secrets(self._secrets, label)
 
 
 class MessageMac:
@@ -96,10 +95,10 @@ class MessageMac:
         self._inner = hashlib.sha256(bytes(x ^ 0x36 for x in padded) + beginning)
         self._outer = hashlib.sha256(bytes(x ^ 0x5C for x in padded))
 
-    def digest(self, rest: bytes) -> bytes:
-        """Return the HMAC of the message made of the common beginning and ``rest``."""
+    def digest(self, remainder: bytes) -> bytes:
+        """Return the HMAC of the common beginning followed by ``remainder``."""
         inner, outer = self._inner.copy(), self._outer.copy()
-        inner.update(rest)
+        inner.update(remainder)
         outer.update(inner.digest())
         return outer.digest()
 

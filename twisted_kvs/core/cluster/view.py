@@ -135,12 +135,12 @@ class View:
         # The offsets are hashes of the names.  The nodes' numbers would collide: both
         # sides of a partition give their new nodes the same numbers.
         offsets: dict[Name, int] = {}
-        taken: set[int] = set()
+        used: set[int] = set()
         for name in self.numbers:
-            if len(taken) == ID_STEP:
-                taken = {offsets[one] for one in self.members if one in offsets}
-            offsets[name] = _free_offset(name, taken)
-            taken.add(offsets[name])
+            if len(used) == ID_STEP:
+                used = {offsets[n] for n in self.members if n in offsets}
+            offsets[name] = _free_offset(name, used)
+            used.add(offsets[name])
         return offsets
 
     def knows(self, name: Name) -> bool:
@@ -234,11 +234,11 @@ class View:
         return f"View({self._entries!r})"
 
 
-def _free_offset(name: Name, taken: Collection[int]) -> int:
+def _free_offset(name: Name, used: Collection[int]) -> int:
     """Return the hash of a name, or the next offset after it that is not taken."""
     first = int.from_bytes(hashlib.blake2b(name.encode(), digest_size=8).digest())
     offsets = ((first + more) % ID_STEP for more in range(ID_STEP))
-    return next((one for one in offsets if one not in taken), first % ID_STEP)
+    return next((one for one in offsets if one not in used), first % ID_STEP)
 
 
 class ReplicaCount(msgspec.Struct, frozen=True, array_like=True):

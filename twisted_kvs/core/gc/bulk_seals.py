@@ -67,8 +67,8 @@ class RecentBulkSeals:
         while self._keys and not self._siblings(self._keys[0]):
             self._keys.popleft()
         encoded = msgspec.msgpack.encode(key)
-        stored = (one for at in self._keys for one in self._siblings(at))
-        return any(encoded in (one.value or b"") for one in stored)
+        stored = (seal for at in self._keys for seal in self._siblings(at))
+        return any(encoded in (seal.value or b"") for seal in stored)
 
 
 def is_bulk(version: Version) -> bool:
@@ -78,8 +78,8 @@ def is_bulk(version: Version) -> bool:
 
 def first_counter(version: Version) -> int:
     """Return the first counter that a version uses; a bulk seal uses many."""
-    taken = len(BulkSeal.of(version).keys) if is_bulk(version) else 0
-    return version.counter - taken
+    seal_count = len(BulkSeal.of(version).keys) if is_bulk(version) else 0
+    return version.counter - seal_count
 
 
 def bulk_key(dot: Dot) -> str:
@@ -93,14 +93,12 @@ def bulk_value(floor: VersionVector, keys: list[str]) -> bytes:
     return value + zlib.crc32(value).to_bytes(_CRC_BYTES, "little")
 
 
-def split_value(
-    value: bytes, place_of: Callable[[str], int], parts: int
-) -> list[bytes]:
+def split_value(value: bytes, part_of: Callable[[str], int], parts: int) -> list[bytes]:
     """Return the value of a bulk seal for each part of a store that is split."""
     floor, keys = _read(value)
-    placed = [(key, place_of(key) if key else None) for key in keys]
+    owners = [(key, part_of(key) if key else None) for key in keys]
     return [
-        bulk_value(floor, [key if place == part else "" for key, place in placed])
+        bulk_value(floor, [key if owner == part else "" for key, owner in owners])
         for part in range(parts)
     ]
 

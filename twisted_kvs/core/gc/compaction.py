@@ -59,12 +59,12 @@ def stable(
     :param reports: the last reported vector of every other member, None for a member
         that has not reported; then nothing is stable.
     """
-    low = own
+    minimum = own
     for report in reports:
         if report is None:
             return EMPTY
-        low = meet(low, report)
-    return low
+        minimum = meet(minimum, report)
+    return minimum
 
 
 def forget_stable(
@@ -76,25 +76,29 @@ def forget_stable(
     :returns: the siblings that are left, ``siblings`` itself if nothing changes; and
         the vector that the floor must cover from now on.
     """
-    left: list[Version] = []
+    remaining: list[Version] = []
     floor: VersionVector = EMPTY
     # CRDT siblings whose merge is empty keep their pasts: compaction finds the key only
     # by these, and still has to seal it (R32).
-    awaited = len(siblings) > 1 and _is_emptied(winner(siblings))
+    keeps_pasts = len(siblings) > 1 and _is_emptied(winner(siblings))
     # They need not keep them if a sibling is a tombstone: compaction finds the key by
     # the tombstone, which may stay for months (R28).
-    awaited = awaited and all(v.value is not None or v.is_seal for v in siblings)
+    keeps_pasts = keeps_pasts and all(
+        v.value is not None or v.is_seal for v in siblings
+    )
     # If a sibling is an eviction, the pasts decide the winner, so they stay (R45).
-    awaited = awaited or has_eviction(siblings)
+    keeps_pasts = keeps_pasts or has_eviction(siblings)
     for version in siblings:
         upto = version.upto
-        if ((version.past and not awaited) or version.is_seal) and leq(upto, stable):
+        if ((version.past and not keeps_pasts) or version.is_seal) and leq(
+            upto, stable
+        ):
             floor = join(upto, floor) if floor else upto
             if version.is_seal:
                 continue
             version = msgspec.structs.replace(version, past={})
-        left.append(version)
-    return (tuple(left), floor) if floor else (siblings, EMPTY)
+        remaining.append(version)
+    return (tuple(remaining), floor) if floor else (siblings, EMPTY)
 
 
 def upto_of(versions: Iterable[Version]) -> VersionVector:
@@ -128,8 +132,8 @@ def dropped_seals(before: Antichain, after: Antichain) -> list[tuple[Dot, str]]:
     """
     Return the seals that ``forget_stable`` has dropped; the change feed needs them.
     """
-    gone = [v for v in before if v.is_seal and all(v is not left for left in after)]
-    return [(seal.dot, seal.key) for seal in gone]
+    dropped = [v for v in before if v.is_seal and all(v is not kept for kept in after)]
+    return [(seal.dot, seal.key) for seal in dropped]
 
 
 def awaits_seal(

@@ -45,7 +45,7 @@ class Fence:
     @property
     def listed(self) -> dict[Actor, int]:
         """For each actor, the counter of the last live dot that was added."""
-        return {actor: known[-1] for actor, known in self._live.items() if known}
+        return {actor: listed[-1] for actor, listed in self._live.items() if listed}
 
     def spare(self, live: Mapping[Actor, Sequence[int]]) -> None:
         """
@@ -55,13 +55,13 @@ class Fence:
         :raises ValueError: if the dots are out of order.
         """
         for actor, counters in live.items():
-            known = self._live.setdefault(actor, array("q"))
-            last = known[-1] if known else 0
+            listed = self._live.setdefault(actor, array("q"))
+            last = listed[-1] if listed else 0
             for counter in counters:
                 if counter <= last:
                     raise ValueError("dots of a full join are not in ascending order")
                 last = counter
-            known.extend(counters)
+            listed.extend(counters)
 
     def dooms(self, dot: Dot) -> bool:
         """
@@ -72,5 +72,5 @@ class Fence:
         counters = self._live.get(dot[0])
         if counters is None:
             return True
-        place = bisect_left(counters, dot[1])
-        return place == len(counters) or counters[place] != dot[1]
+        index = bisect_left(counters, dot[1])
+        return index == len(counters) or counters[index] != dot[1]

@@ -43,11 +43,11 @@ KeyCounts: TypeAlias = dict[int, KeyCount]
 
 
 def recounted(
-    counts: Mapping[int, KeyCount], gone: Iterable[Shown], come: Iterable[Shown]
+    counts: Mapping[int, KeyCount], removed: Iterable[Shown], added: Iterable[Shown]
 ) -> KeyCounts:
     """Return the counts after some values were removed and other values added."""
     changed = dict(counts)
-    for sign, shown in (-1, gone), (1, come):
+    for sign, shown in (-1, removed), (1, added):
         plain: list[int] = []
         expiries = {0: plain}
         for key, expires in shown:
@@ -64,7 +64,7 @@ def recounted(
                     old.expiring + sign * len(times_ms),
                     (old.expires_ms + sign * sum(times_ms)) % _MODULUS,
                 )
-    return {database: one for database, one in changed.items() if one.keys}
+    return {database: count for database, count in changed.items() if count.keys}
 
 
 def shown_at(siblings: Antichain, wall_us: int) -> list[Shown]:

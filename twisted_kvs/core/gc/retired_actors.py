@@ -58,7 +58,7 @@ NOTHING = ""
 MARKER = "retired#"
 """The prefix of a marker; the generation's name follows.  Cannot be an actor: the name
 of a node has a port."""
-_REMEMBERED_MAX = 8
+_CACHED_BASES_MAX = 8
 _encoder = msgspec.msgpack.Encoder(order="sorted")
 
 
@@ -70,13 +70,13 @@ class Generation(NamedTuple):
     added: WireVector
 
 
-class _Log(msgspec.Struct, frozen=True, array_like=True):
+class _Encoded(msgspec.Struct, frozen=True, array_like=True):
     head: str
     generations: list[Generation]
     """Parents before their children."""
 
 
-_decoder = msgspec.msgpack.Decoder(_Log)
+_decoder = msgspec.msgpack.Decoder(_Encoded)
 
 
 class Retired:
@@ -114,18 +114,18 @@ class Retired:
         return EMPTY if generation == NOTHING else self._base(generation).entries
 
     def _base(self, generation: str) -> Base:
-        found = self._bases.get(generation)
-        if found is None:
+        base = self._bases.get(generation)
+        if base is None:
             added = []
-            at = generation
-            while at != NOTHING:
-                added.append(self._generations[at].added)
-                at = self._generations[at].parent
-            found = Base(generation, join({}, *added))
-            if len(self._bases) >= _REMEMBERED_MAX:
+            ancestor = generation
+            while ancestor != NOTHING:
+                added.append(self._generations[ancestor].added)
+                ancestor = self._generations[ancestor].parent
+            base = Base(generation, join({}, *added))
+            if len(self._bases) >= _CACHED_BASES_MAX:
                 self._bases.clear()
-            self._bases[generation] = found
-        return found
+            self._bases[generation] = base
+        return base
 
     def retire(self, more: VersionVector) -> Retired:
         """
@@ -199,7 +199,7 @@ class Retired:
             if generation != actor and self.knows(generation):
                 del listed[actor]
                 bases += [self._base(generation)] if generation else []
-        layered = [Layered(one, lacking(listed, one.entries)) for one in bases]
+        layered = [Layered(base, lacking(listed, base.entries)) for base in bases]
         return join(*layered) or listed
 
     def encode(self) -> bytes:
@@ -207,8 +207,8 @@ class Retired:
         Return all generations as bytes, for the disk and for peers; empty if none.
         """
         if self._encoded is None:
-            log = _Log(self.head, list(self._generations.values()))
-            self._encoded = _encoder.encode(log) if self._generations else b""
+            record = _Encoded(self.head, list(self._generations.values()))
+            self._encoded = _encoder.encode(record) if self._generations else b""
         return self._encoded
 
     @classmethod
@@ -224,12 +224,12 @@ class Retired:
         if not encoded:
             return cls()
         try:
-            log = _decoder.decode(encoded)
+            decoded = _decoder.decode(encoded)
         except (msgspec.DecodeError, ValueError) as error:
             raise BadPeerMessage(f"retired actors cannot be decoded: {error}") from None
         generations = {} if known is None else dict(known._generations)
-        at, entries = NOTHING, dict[Actor, int]()
-        for generation in log.generations:
+        previous, entries = NOTHING, dict[Actor, int]()
+        for generation in decoded.generations:
             if generation.name in generations:
                 continue
             if generation.parent != NOTHING and generation.parent not in generations:
@@ -240,7 +240,7 @@ class Retired:
                 raise BadPeerMessage(
                     "retired actors: a generation has an invalid actor"
                 )
-            if generation.parent != at:
+            if generation.parent != previous:
                 entries = dict(cls(generations).entries(generation.parent))
             if any(n <= entries.get(a, 0) for a, n in generation.added.items()):
                 raise BadPeerMessage("retired actors: a generation repeats its parent")
@@ -250,11 +250,11 @@ class Retired:
             # The next generation is usually a child of this one, and continues with its
             # entries instead of a copy.
             entries |= generation.added
-            at = generation.name
-            generations[at] = generation
-        if log.head not in generations:
+            previous = generation.name
+            generations[previous] = generation
+        if decoded.head not in generations:
             raise BadPeerMessage("retired actors: the current generation is missing")
-        return cls(generations, log.head)
+        return cls(generations, decoded.head)
 
 
 NOBODY = Retired()

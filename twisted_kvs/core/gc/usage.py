@@ -74,14 +74,14 @@ def readable_bytes(siblings: Sequence[Version], wall_us: int) -> int:
     Return the bytes that the siblings of one key count for the cap at ``wall_us``.
     """
     sizes = [
-        0 if one.is_over(wall_us) else value_bytes(one.key, len(one.value or b""))
-        for one in siblings
+        0 if v.is_over(wall_us) else value_bytes(v.key, len(v.value or b""))
+        for v in siblings
     ]
     if len(sizes) < 2:
         return sum(sizes)
     pairs = zip(siblings, sizes, strict=True)
     return counted_bytes(
-        [(one.ts, size, merges(one.value) or one.is_freed) for one, size in pairs]
+        [(v.ts, size, merges(v.value) or v.is_freed) for v, size in pairs]
     )
 
 

@@ -44,7 +44,7 @@ from .listing import PAGE_BYTES_MAX, answer_bytes, join_upto
 EXAMINED_MAX = 500
 """Limit for the changes that one ``FeedPage`` examines.  Each of their keys is read by
 itself, which takes 13 ms of CPU time in total for small values."""
-FRUITLESS_MAX = 4
+SPARSE_FACTOR = 4
 """A ``FeedPage`` examines up to this many times ``EXAMINED_MAX`` changes if few of them
 match the reader's prefix.  Otherwise a reader could not catch up while other clients
 write many keys that it does not follow."""
@@ -78,12 +78,12 @@ class Place(NamedTuple):
     """The vector up to which the current scan reports changes; None between scans."""
 
 
-class _Page:
+class _PageBuilder:
     """Collects the keys for one ``FeedPage``, up to a limit in bytes."""
 
     def __init__(self, bytes_max: int) -> None:
         self.keys: dict[str, Antichain] = {}
-        self._room = bytes_max
+        self._free_bytes = bytes_max
 
     def add(self, key: str, siblings: Antichain, *, values: bool) -> bool:
         """
@@ -92,9 +92,9 @@ class _Page:
         :param values: whether the key's values count towards the limit.
         """
         size = answer_bytes(key, siblings, values=values)
-        if self.keys and size > self._room:
+        if self.keys and size > self._free_bytes:
             return False
-        self._room -= size
+        self._free_bytes -= size
         self.keys[key] = siblings
         return True
 
@@ -127,22 +127,22 @@ class Feed:
         :param bytes_max: limit for the keys and values of a page; a larger value comes
             alone.
         :param examined_max: limit for the changes that a page examines, > 0; see
-            ``FRUITLESS_MAX``.
+            ``SPARSE_FACTOR``.
         """
         self.prefix = prefix
         self.prefixes = in_all_databases(prefix) if everywhere else ranges_of(prefix)
         """The prefixes of the stored keys that this feed reports, in key order."""
-        self._least = "" if everywhere and not prefix else FIRST_PLAIN
+        self._first_key = "" if everywhere and not prefix else FIRST_PLAIN
         """The first key that an empty prefix matches.  It excludes the keys that only
         Redis clients can name, unless the feed has all databases."""
-        self._marked = tuple(filter(is_marked, self.prefixes))
+        self._database_prefixes = tuple(filter(is_marked, self.prefixes))
         self._since = since
         self._values = values
-        self._listed = has_any_value if hidden else visible
-        self._lists = lists
+        self._is_listed = has_any_value if hidden else visible
+        self._keeps_copy = lists
         self._bytes_max = bytes_max
         self._examined_max = examined_max
-        self._round: VersionVector | None = None
+        self._scan_end: VersionVector | None = None
 
     def lacks(self, vv: VersionVector) -> bool:
         """
@@ -175,14 +175,14 @@ class Feed:
         The feed's current cursor.  Feeds with equal cursors read equal results at the
         same moment, so their readers can share one result.
         """
-        return Place(self._since, self._round)
+        return Place(self._since, self._scan_end)
 
     def go_on(self, place: Place) -> None:
         """
         Take the new cursor of another feed, whose last result this feed's reader has
         shared.
         """
-        self._since, self._round = place
+        self._since, self._scan_end = place
 
     def is_live(self, vv: VersionVector) -> bool:
         """Return whether the reader has caught up with a node that has ``vv``."""
@@ -196,7 +196,7 @@ class Feed:
         """
         assert self._since is not None and self._since.after is None
         self._since = self._since._replace(done=vv, seen=vv)
-        self._round = None
+        self._scan_end = None
 
     def read(self, antichains: PendingSiblings, durable: Frontier) -> FeedPage:
         """
@@ -208,14 +208,14 @@ class Feed:
         if (
             since is None
             or self.lacks(vv)
-            or (self._lists and not leq(durable.horizon, since.done))
+            or (self._keeps_copy and not leq(durable.horizon, since.done))
         ):
-            reset, since = self._lists, Checkpoint(self.prefix, vv, vv)
+            reset, since = self._keeps_copy, Checkpoint(self.prefix, vv, vv)
             since = since._replace(after="") if reset else since
-            self._round = None
+            self._scan_end = None
         else:
             reset, since = False, since._replace(seen=vv)
-        page = _Page(self._bytes_max)
+        page = _PageBuilder(self._bytes_max)
         if since.after is None:
             since = since._replace(done=self._report(antichains, since.done, vv, page))
             upto = join_upto(page.keys.values())
@@ -230,30 +230,30 @@ class Feed:
         return FeedPage(reset, list(page.keys.items()), since, live, upto)
 
     def _list(
-        self, antichains: PendingSiblings, after: str, page: _Page
+        self, antichains: PendingSiblings, after: str, page: _PageBuilder
     ) -> tuple[str | None, VersionVector]:
         """
         Fill a page from the initial listing of all keys.  Return the last key, None at
         the end; and the version vector of what was read.
         """
-        antichains_read: list[Antichain] = []
+        examined: list[Antichain] = []
         for key, siblings in self._following(antichains, after):
-            if len(antichains_read) == self._examined_max or (
+            if len(examined) == self._examined_max or (
                 # The reader has no copy of a deleted key.
-                self._listed(siblings)
+                self._is_listed(siblings)
                 and not page.add(key, siblings, values=self._values)
             ):
-                return after, join_upto(antichains_read)
-            antichains_read.append(siblings)
+                return after, join_upto(examined)
+            examined.append(siblings)
             after = key
-        return None, join_upto(antichains_read)
+        return None, join_upto(examined)
 
     def _following(
         self, antichains: PendingSiblings, after: str
     ) -> Iterator[tuple[str, Antichain]]:
         listed = antichains.lister(values=self._values)
         for prefix in self.prefixes:
-            first = max(prefix or self._least, after + "\0")
+            first = max(prefix or self._first_key, after + "\0")
             for key, siblings in listed(outside(first)):
                 if not key.startswith(prefix):
                     break
@@ -264,33 +264,37 @@ class Feed:
         antichains: PendingSiblings,
         done: VersionVector,
         vv: VersionVector,
-        page: _Page,
+        page: _PageBuilder,
     ) -> VersionVector:
         """Fill a page with the keys of the next changes; return the new ``done``."""
-        if self._round is None:
-            self._round = vv
-        upto = self._round
-        for _ in range(FRUITLESS_MAX):
+        if self._scan_end is None:
+            self._scan_end = vv
+        upto = self._scan_end
+        for _ in range(SPARSE_FACTOR):
             changes, last = antichains.changed(
                 done, upto, examined_max=self._examined_max
             )
-            before: Dot | None = None
+            previous: Dot | None = None
             for dot, stored in changes:
                 key = head_of(stored) if stored.startswith(ROWS) else stored
-                prefixes = self.prefixes if key >= self._least else self._marked
+                prefixes = (
+                    self.prefixes if key >= self._first_key else self._database_prefixes
+                )
                 wanted = key.startswith(prefixes) and key not in page.keys
                 wanted = wanted and key != NO_KEY and not is_internal(key)
                 if wanted and key != stored:
                     wanted = self._is_changed_by(stored, dot, antichains.durable(key))
                 # Values count even if the reader does not want them: they are read.
                 if wanted and not page.add(key, antichains.durable(key), values=True):
-                    return done if before is None else join(done, until(upto, before))
-                before = dot
+                    return (
+                        done if previous is None else join(done, until(upto, previous))
+                    )
+                previous = dot
             if last is None:
-                self._round = None
+                self._scan_end = None
                 return join(done, upto)
             done = join(done, until(upto, last))
-            if len(page.keys) * FRUITLESS_MAX > self._examined_max:
+            if len(page.keys) * SPARSE_FACTOR > self._examined_max:
                 break
         return done
 
@@ -302,7 +306,7 @@ class Feed:
             return True
         # A new consumer, a claim or an acknowledgement may write only rows (R50).
         return (
-            self._lists
+            self._keeps_copy
             and row.startswith(rows_of(head_of(row)) + GROUP_ROW)
             and any(count_groups(head.value) for head in heads)
         )
@@ -329,11 +333,11 @@ def from_reader(checkpoint: Checkpoint, durable: Frontier) -> Checkpoint | None:
     if any(checkpoint.seen.get(actor, 0) > cut for actor, cut in cuts.items()):
         return None
 
-    def whole(vector: VersionVector) -> VersionVector:
+    def extend(vector: VersionVector) -> VersionVector:
         passed = [actor for actor, cut in cuts.items() if vector.get(actor, 0) >= cut]
         return join(vector, restrict(vv, passed))
 
-    return checkpoint.convert(whole)
+    return checkpoint.convert(extend)
 
 
 def until(vector: VersionVector, last: Dot) -> VersionVector:

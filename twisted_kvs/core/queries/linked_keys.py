@@ -44,12 +44,12 @@ class LinkedKeys:
 
     def refresh(self, antichains: PendingSiblings) -> None:
         """Read the rules of the shops from a replica's store, if they have changed."""
-        version = [one.dot for one in antichains.durable(SHOPS_VERSION)]
+        version = [entry.dot for entry in antichains.durable(SHOPS_VERSION)]
         if version != self._version:
             listed = antichains.lister(deleted=False)(SHOPS)
-            found = takewhile(lambda one: one[0].startswith(SHOPS), listed)
-            shown = filter(None, [visible(siblings) for _, siblings in found])
-            self.set_shops([one.value for one in shown])
+            stored = takewhile(lambda entry: entry[0].startswith(SHOPS), listed)
+            shown = filter(None, [visible(siblings) for _, siblings in stored])
+            self.set_shops([entry.value for entry in shown])
             self._version = version
 
     def set_shops(self, stored: Iterable[bytes | None]) -> None:
@@ -76,19 +76,19 @@ class LinkedKeys:
             if not rule.is_mirror:
                 self._lists.add((rule.db, name))
             elif rule.starts_at_shop and shop:
-                why = f"is pushed by the shop {shop}, so change it there"
-                self._add_prefix(rule.db, name, why)
+                reason = f"is pushed by the shop {shop}, so change it there"
+                self._add_prefix(rule.db, name, reason)
             else:
-                is_own = rule.starts_at_shop or shop
-                self._add_prefix(rule.db, name, "" if is_own else _PULLED)
+                is_source = rule.starts_at_shop or shop
+                self._add_prefix(rule.db, name, "" if is_source else _PULLED)
 
-    def _add_prefix(self, db: int, name: bytes, why: str) -> None:
+    def _add_prefix(self, db: int, name: bytes, reason: str) -> None:
         same_length = self._prefixes.setdefault(len(name), {})
-        same_length[db, name] = why or same_length.get((db, name), "")
+        same_length[db, name] = reason or same_length.get((db, name), "")
 
     def _reasons(self, db: int, name: bytes) -> list[str]:
         found = [one.get((db, name[:length])) for length, one in self._prefixes.items()]
-        return [why for why in found if why is not None]
+        return [reason for reason in found if reason is not None]
 
     def __contains__(self, key: str) -> bool:
         if not self.any:
@@ -98,5 +98,5 @@ class LinkedKeys:
 
     def refusal(self, key: str) -> OwnedByLink | None:
         """Return the error for a client that writes a key; None if it may."""
-        why = max(self._reasons(*database_and_name(key)), default="")
-        return OwnedByLink(f"{in_words(key)} {why}") if why else None
+        reason = max(self._reasons(*database_and_name(key)), default="")
+        return OwnedByLink(f"{in_words(key)} {reason}") if reason else None

@@ -31,24 +31,26 @@ def lost_versions(siblings: Antichain, won: Version) -> Iterator[Loss]:
     writes = [v for v in siblings if not (v.is_seal or v.evicted or v.is_freed)]
     last = winner(tuple([v for v in siblings if not merges(v.value)]))
     shown = kind_of(won.value or b"")
-    for one in writes:
-        kind = kind_of(one.value or b"")
+    for write in writes:
+        kind = kind_of(write.value or b"")
         # A counter and a string are joined; see ``lost_items``.
         fits = kind is shown or (kind.is_string and shown.is_string)
-        to: LostTo
-        if not (fits or one.is_over(0) or won.is_over(0)):
-            rival, to = won, "type"
-        elif last in writes and not merges(one.value) and one.value != last.value:
-            rival, to = last, "write" if last.value else "delete"
-        elif one is last and one.value and _has_replaced(won, one.value):
-            rival, to = won, "delete" if won.is_over(0) else "write"
+        lost_to: LostTo
+        if not (fits or write.is_over(0) or won.is_over(0)):
+            rival, lost_to = won, "type"
+        elif last in writes and not merges(write.value) and write.value != last.value:
+            rival, lost_to = last, "write" if last.value else "delete"
+        elif write is last and write.value and _has_replaced(won, write.value):
+            rival, lost_to = won, "delete" if won.is_over(0) else "write"
         else:
             continue
-        has_expired = one.value and one.is_over(rival.ts)
+        has_expired = write.value and write.is_over(rival.ts)
         # A restore writes the hidden siblings of a backup under one actor (R21).
-        if not (has_expired or one.actor == rival.actor):
-            what: What = "write" if one.value else "delete"
-            yield Loss(one.ts, one.key, what, "", to, one.origin, rival.origin)
+        if not (has_expired or write.actor == rival.actor):
+            what: What = "write" if write.value else "delete"
+            yield Loss(
+                write.ts, write.key, what, "", lost_to, write.origin, rival.origin
+            )
 
 
 def _has_replaced(won: Version, plain: bytes) -> bool:
@@ -73,15 +75,17 @@ def lost_items(
     for name in filter(joined.has_cell, joined.items):
         cell = joined.cell(name)
         won, *others = cell.entries or [b""]
-        hidden = [one for one in others if _differ(one[TAG_BYTES:], won[TAG_BYTES:])]
+        hidden = [
+            entry for entry in others if _differ(entry[TAG_BYTES:], won[TAG_BYTES:])
+        ]
         if cell.base(joined.kind) is None:
             # Increments cannot be added to a text.
             shares = cell.shares.items()
             hidden += [make_tag(s.last, by) for by, s in shares if s.last > s.spent_at]
         field = name[:length].decode(errors="backslashreplace")
-        for one in hidden:
-            ts = int.from_bytes(one[:STAMP_BYTES])
-            yield Loss(ts, key, what, field, "write", origin(one), origin(won))
+        for entry in hidden:
+            ts = int.from_bytes(entry[:STAMP_BYTES])
+            yield Loss(ts, key, what, field, "write", origin(entry), origin(won))
 
 
 def _differ(one: bytes, other: bytes) -> bool:

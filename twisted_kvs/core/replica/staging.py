@@ -49,11 +49,14 @@ class Staging:
     """The stages of one replica that are not visible yet."""
 
     def __init__(
-        self, commits: CommitCollector, views: list[OpenSnapshot], rng: random.Random
+        self,
+        commits: CommitCollector,
+        snapshots: list[OpenSnapshot],
+        rng: random.Random,
     ) -> None:
         """:param rng: draws the number of the first stage."""
-        self._commits, self._views = commits, views
-        self._last = rng.getrandbits(STAGE_BITS)
+        self._commits, self._snapshots = commits, snapshots
+        self._last_number = rng.getrandbits(STAGE_BITS)
         self._receiving: set[int] = set()
         self._finished: set[int] = set()
         """The stages in ``_receiving`` that a pending commit makes visible."""
@@ -62,21 +65,21 @@ class Staging:
         stages."""
         self.parts_stored = 0
         """Counts the stored parts of all stages, as a sign of progress."""
-        self._forgotten = 0
+        self._void_upto = 0
         """Stages up to this number were dropped with all other data, and are void."""
 
     def begin(self, delta: Delta) -> Stage:
         """
         Begin a stage; it stays invisible until ``Replica.finish_stage``.
 
-        :raises BadPeerMessage: if the delta could hide deletes (``refuse_floor``).
+        :raises BadPeerMessage: if the delta could hide deletes (``check_floor``).
         """
         assert delta.session, "a whole delta is applied at once"
-        refuse_floor(delta)
-        self._last += 1
-        self._receiving.add(self._last)
+        check_floor(delta)
+        self._last_number += 1
+        self._receiving.add(self._last_number)
         return Stage(
-            self._last,
+            self._last_number,
             delta.base,
             delta.claim,
             delta.lamport,
@@ -92,9 +95,9 @@ class Staging:
         """
         Begin a stage for the batch of a long step, which ends with ``last`` (R52).
         """
-        self._last += 1
-        self._receiving.add(self._last)
-        return Stage(self._last, EMPTY, dict([last]), 0, EMPTY, cuts=cuts)
+        self._last_number += 1
+        self._receiving.add(self._last_number)
+        return Stage(self._last_number, EMPTY, dict([last]), 0, EMPTY, cuts=cuts)
 
     def resume(self, stage: Stage, delta: Delta) -> None:
         """
@@ -107,7 +110,7 @@ class Staging:
         :raises BadPeerMessage: if the delta could hide deletes, or the sender's vector
             or floor has gone back.  The caller must then ``drop`` the stage.
         """
-        refuse_floor(delta)
+        check_floor(delta)
         if not (leq(stage.claim, delta.claim) and leq(stage.floor, delta.floor)):
             # The floor must not go back: only it records that staged versions lack
             # their pasts.
@@ -132,29 +135,29 @@ class Staging:
         versions: list[Version],
         live: LiveDots | None = None,
         *,
-        unseen_by: OpenSnapshot | None = None,
+        except_for: OpenSnapshot | None = None,
     ) -> int:
         """
         Store one part of a stage, and return the commit that makes it durable.
 
         :param live: in a full join, more dots that are live at the sender (R10).
-        :param unseen_by: the snapshot of the long step that has made the versions.
+        :param except_for: the snapshot of the long step that has made the versions.
         :raises BadPeerMessage: if the claim does not cover a version, or ``live`` is
             unexpected or out of order.  The caller must then ``drop`` the stage.
         """
-        refuse_early(versions, stage.claim)
+        check_claim(versions, stage.claim)
         if live:
-            _spare(stage, live)
+            _add_live_dots(stage, live)
             # The list comes after all versions.
             stage.staged = dict(stage.claim)
         if self._commits.filling:
             self._commits.close()
         part = StagePart(stage.number, tuple(versions), live or {}, stage.relists)
         self._commits.stage(part)
-        for view in self._views:
-            if view is not unseen_by:
+        for snapshot in self._snapshots:
+            if snapshot is not except_for:
                 keys = [version.key for version in versions]
-                view.staging(stage.number, keys, is_first=not stage.versions)
+                snapshot.staging(stage.number, keys, is_first=not stage.versions)
         stage.relists = False
         for version in versions:
             stage.upto = join(stage.upto, version.upto)
@@ -171,14 +174,14 @@ class Staging:
         Return whether a stage must be discarded: this node has lost writes that the
         delta's base assumes (hole H5), or has dropped all its data meanwhile.
         """
-        return stage.number <= self._forgotten or not leq(stage.base, vv)
+        return stage.number <= self._void_upto or not leq(stage.base, vv)
 
     def drop(self, stage: Stage) -> None:
         """Abandon a stage, and free its disk space."""
         self._drop(stage.number)
         self._receiving.discard(stage.number)
-        for view in self._views:
-            view.end_stage(stage.number, is_valid=False)
+        for snapshot in self._snapshots:
+            snapshot.end_stage(stage.number, is_valid=False)
 
     def finish(self, stage: Stage) -> None:
         """Record that a pending commit makes a stage visible."""
@@ -211,18 +214,18 @@ class Staging:
         """
         value = bytes(max(value_bytes, 1))
         version = Version(actor, COUNTER_PROBE, "space", value, 0, {})
-        self._last += 1
+        self._last_number += 1
         # A pending drop is committed first, since it may make the room.
         if self._commits.staging:
             self._commits.close()
-        self._commits.stage(StagePart(self._last, (version,)))
+        self._commits.stage(StagePart(self._last_number, (version,)))
         self._commits.close()
-        self._commits.drop_stage(self._last)
+        self._commits.drop_stage(self._last_number)
         return self._commits.close()
 
     def forget_all(self) -> None:
         """Record that all stages are dropped with all other data, and so are void."""
-        self._forgotten = self._last
+        self._void_upto = self._last_number
 
     def committed(self, commit: Commit) -> None:
         if commit.stage is not None:
@@ -237,7 +240,7 @@ class Staging:
             self._stored.clear()
 
 
-def refuse_early(versions: list[Version], claim: VersionVector) -> None:
+def check_claim(versions: list[Version], claim: VersionVector) -> None:
     """
     Raise ``BadPeerMessage`` unless a delta's claim covers all its versions: a replica
     must store no version that its vector does not cover (R6).
@@ -249,7 +252,7 @@ def refuse_early(versions: list[Version], claim: VersionVector) -> None:
             )
 
 
-def refuse_floor(delta: Delta) -> None:
+def check_floor(delta: Delta) -> None:
     """
     Raise ``BadPeerMessage`` if a delta could make this node miss deletes.
 
@@ -262,7 +265,7 @@ def refuse_floor(delta: Delta) -> None:
         )
 
 
-def _spare(stage: Stage, live: LiveDots) -> None:
+def _add_live_dots(stage: Stage, live: LiveDots) -> None:
     if stage.fence is None:
         raise BadPeerMessage("delta lists live versions but is not a full join")
     try:

@@ -54,11 +54,11 @@ def evict(
     :param shown: the winners of different keys in the applied state.
     :param stable: the writes that every member has (R12).
     """
-    whole = [one for one in shown if not _may_tear(replica, one)]
-    return _remove(replica, [_eviction(replica, one, stable) for one in whole])
+    safe = [won for won in shown if not _may_return_in_part(replica, won)]
+    return _remove(replica, [_eviction(replica, won, stable) for won in safe])
 
 
-def _may_tear(replica: Replica, shown: Version) -> bool:
+def _may_return_in_part(replica: Replica, shown: Version) -> bool:
     """
     Return whether a concurrent write could bring back only a part of a value.  That can
     happen while its pages are moving from one tree of pages to another (R47).
@@ -82,7 +82,7 @@ def free_expired(replica: Replica, keys: list[str], passed_us: int) -> list[Vers
         won = visible(siblings) if count_siblings(siblings) == 1 else None
         if won and won.value and won.is_over(passed_us) and may_free(won.value):
             freed = won.key, pack_freed(won.value, won.expires), EMPTIED
-            removals.append((freed, won.ts, _names(siblings)))
+            removals.append((freed, won.ts, _evicted_versions(siblings)))
     return _remove(replica, removals)
 
 
@@ -104,13 +104,13 @@ def seal(replica: Replica, keys: list[str]) -> list[Version]:
 def _remove(replica: Replica, removals: list[_Removal]) -> list[Version]:
     if removals and replica.may_seal:
         return replica.put_dated(removals)
-    made = []
+    versions = []
     for write, ts, evicted in removals:
         past, vv = replica.replaced([write[0]]), replica.applied.vv
         # A write of the second actor comes after all that this actor has named (R3).
         if leq(past, vv) or leq(replica.writers.second.upto, join(past, vv)):
-            made += replica.put_dated([(write, ts, evicted)])
-    return made
+            versions += replica.put_dated([(write, ts, evicted)])
+    return versions
 
 
 def _eviction(replica: Replica, shown: Version, stable: VersionVector) -> _Removal:
@@ -122,10 +122,10 @@ def _eviction(replica: Replica, shown: Version, stable: VersionVector) -> _Remov
     # No older write can follow a stable value, so the first phase of R9 is not needed.
     if len(siblings) == 1 and leq(shown.upto, stable):
         return (key, None, EMPTIED), SEAL_TS, ()
-    return (key, None, 0), below, _names(siblings)
+    return (key, None, 0), below, _evicted_versions(siblings)
 
 
-def _names(siblings: Antichain) -> Evicted:
+def _evicted_versions(siblings: Antichain) -> Evicted:
     return tuple(sorted({one for v in siblings for one in stands_for(v, siblings)}))
 
 

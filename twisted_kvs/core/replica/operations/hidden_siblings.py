@@ -38,7 +38,7 @@ def hidden_versions(siblings: Antichain) -> tuple[list[Version], int]:
         return [], 0
     # Versions that differ only in their TTL (R31), or are copies of one write (R28),
     # count as one: the one that expires last.
-    alike = {
+    distinct = {
         (version.ts, version.value): version
         for version in sorted(siblings, key=lambda one: (not one.expires, one.expires))
         if not (version.is_seal or version.is_freed)
@@ -46,32 +46,32 @@ def hidden_versions(siblings: Antichain) -> tuple[list[Version], int]:
     if merges(won.value):
         # Only values of another type have lost; the others are part of the join (R32).
         shown = kind_of(won.value or b"").type
-        alike = {
+        distinct = {
             same: version
-            for same, version in alike.items()
+            for same, version in distinct.items()
             if not (won.is_over(0) or version.is_over(0))
             and kind_of(version.value or b"").type != shown
         }
     else:
-        alike.pop((won.ts, won.value), None)
+        distinct.pop((won.ts, won.value), None)
     kept: list[Version] = []
-    room = VALUE_BYTES_MAX - shown_bytes(won.value)
-    for version in sorted(alike.values(), key=rank, reverse=True):
+    free_bytes = VALUE_BYTES_MAX - shown_bytes(won.value)
+    for version in sorted(distinct.values(), key=rank, reverse=True):
         size = shown_bytes(version.value)
-        if size <= room and len(kept) < HIDDEN_MAX:
+        if size <= free_bytes and len(kept) < HIDDEN_MAX:
             kept.append(version)
-            room -= size
-    return kept, len(alike) - len(kept)
+            free_bytes -= size
+    return kept, len(distinct) - len(kept)
 
 
-def _loses(one: Hidden, won: Version) -> bool:
+def _loses(sibling: Hidden, won: Version) -> bool:
     """
     Return whether a restored sibling would lose against ``won`` and stay hidden, rather
     than be merged with it as a CRDT (R32).
     """
-    if not (merges(one.value) or merges(won.value)):
+    if not (merges(sibling.value) or merges(won.value)):
         return True
-    types = {kind_of(value or b"").type for value in (one.value, won.value)}
+    types = {kind_of(value or b"").type for value in (sibling.value, won.value)}
     return len(types) > 1 and not won.is_over(0)
 
 
@@ -92,10 +92,10 @@ def put_hidden(
     minted = []
     for won in winners:
         key = won.version.key
-        losing = [one for one in hidden.get(key, ()) if _loses(one, won.version)]
-        for place, one in enumerate(losing, start=1):
-            ts = max(won.version.ts - place, 0)
-            version = writer.mint((key, one.value, one.expires), ts=ts, past=past)
+        losing = [loser for loser in hidden.get(key, ()) if _loses(loser, won.version)]
+        for rank_offset, loser in enumerate(losing, start=1):
+            ts = max(won.version.ts - rank_offset, 0)
+            version = writer.mint((key, loser.value, loser.expires), ts=ts, past=past)
             replica.add_concurrent(version)
             payload = won.payload._replace(vector=writer.upto)
             minted.append(replace(won, version=version, created=False, payload=payload))

@@ -31,14 +31,14 @@ class LongBatch:
     def __init__(
         self,
         replica: Replica,
-        view: StepSnapshot,
+        snapshot: StepSnapshot,
         writer: Writer,
         editor: CrdtEditor,
         payload: Payload,
     ) -> None:
         """Freeze the snapshot: it no longer advances to the present."""
-        view.is_fixed = True
-        self._replica, self.view, self._editor = replica, view, editor
+        snapshot.is_fixed = True
+        self._replica, self.view, self._editor = replica, snapshot, editor
         self._writer, self._lamport = writer, payload.lamport
         self._minter = replace(writer)
         """A copy of the writer, whose own counter advances only when versions are
@@ -48,8 +48,10 @@ class LongBatch:
         """The minted versions that are not stored yet."""
         self.size = 0
         """The bytes of their values."""
-        vv = view.frontier.vv
-        self._past = vv if view.had_all else join(view.frontier.floor, writer.upto)
+        vv = snapshot.frontier.vv
+        self._past = (
+            vv if snapshot.had_all else join(snapshot.frontier.floor, writer.upto)
+        )
         self._follow(payload.vector)
 
     def _follow(self, vector: VersionVector) -> None:
@@ -93,7 +95,7 @@ class LongBatch:
             siblings,
             editor=None if key in edited else self._editor,
             ts=self.ts,
-            stamp=renewed.get(key, self.ts),
+            version_ts=renewed.get(key, self.ts),
             past=self._past,
         )
         if staying := [old for old in siblings if not covers(self._past, old.dot)]:
@@ -105,7 +107,7 @@ class LongBatch:
         """Move ``versions`` to the stage; return the commit that stores them."""
         assert self._stage is not None
         versions, self.versions, self.size = self.versions, [], 0
-        return self._replica.staging.add(self._stage, versions, unseen_by=self.view)
+        return self._replica.staging.add(self._stage, versions, except_for=self.view)
 
     def apply(self) -> Minted:
         """Make all writes visible; staged writes must be durable first."""

@@ -58,13 +58,13 @@ class ReturnedWrites:
             return copies
         # Keys whose past names missing writes get separate actors.  Otherwise all later
         # copies would replace these missing writes (R3).
-        whole = leq(past, replica.applied.vv)
-        for place, version in enumerate(siblings):
+        has_past = leq(past, replica.applied.vv)
+        for index, version in enumerate(siblings):
             # The writes of an actor come after each other, so each sibling gets an
             # actor of its own.
-            if (whole, place) not in self._writers:
-                self._writers[whole, place] = self._draw()
-            writer = self._writers[whole, place]
+            if (has_past, index) not in self._writers:
+                self._writers[has_past, index] = self._new_writer()
+            writer = self._writers[has_past, index]
             upto = join(past, writer.upto)
             # All copies come after the evicted versions, so no copy names them in
             # ``evicted`` (R45).
@@ -82,7 +82,7 @@ class ReturnedWrites:
         that replaces nothing, and raises the floor over it.  The other nodes then need
         a full join (R10).
         """
-        replica, writer = self._replica, self._draw()
+        replica, writer = self._replica, self._new_writer()
         # Skip a counter: a peer then refuses a push of the seal, and pulls it together
         # with everything else that is here (R8).
         writer.counter = 1
@@ -91,5 +91,5 @@ class ReturnedWrites:
         replica.add_concurrent(seal)
         replica.raise_floor(seal.upto)
 
-    def _draw(self) -> Writer:
+    def _new_writer(self) -> Writer:
         return Writers(self._replica.name, self._rng).first

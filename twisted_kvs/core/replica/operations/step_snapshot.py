@@ -37,13 +37,13 @@ class StepSnapshot:
 
     def __init__(self, replica: Replica, *, locks: bool) -> None:
         self._replica, self.locks = replica, locks
-        self._live: PendingSiblings = replica.antichains
+        self._present: PendingSiblings = replica.antichains
         self.rows = RowIndex(self._row_names)
         self._locked: dict[str, bool] = {}
         """For each key, whether it is known to have no versions."""
         self._patterns: dict[object, Callable[[str], bool]] = {}
         self._former: SortedDict[str, Antichain] = SortedDict()
-        self._ordered: set[str] = set()
+        self._written_by_steps: set[str] = set()
         """The keys that other steps have written since the snapshot's moment.  Unlike
         other writes, their writes must not be concurrent with this step."""
         self.restart()
@@ -55,25 +55,25 @@ class StepSnapshot:
         """The unfinished stages that the snapshot has seen from their first part on
         (R7)."""
         self.is_behind = self.is_void = self.is_fixed = False
-        self._move_on()
+        self._advance()
         if not self.locks:
             # A read shows the durable state.
             self.frontier = self._replica.durable
-            for key in self._live.pending_keys():
-                self._keep(key, self._live.durable(key))
+            for key in self._present.pending_keys():
+                self._keep_former(key, self._present.durable(key))
 
     def resume(self) -> None:
         """
         Advance to the present if possible; call this before each slice of the step.
         """
         if self.locks and not (self.is_behind or self.is_fixed or self._stages):
-            self._move_on()
+            self._advance()
 
-    def _move_on(self) -> None:
+    def _advance(self) -> None:
         self.frontier, self.had_all = self._replica.applied, self._replica.has_all()
         self._former.clear()
         self._former_bytes = 0
-        self._ordered.clear()
+        self._written_by_steps.clear()
 
     # Reads.
 
@@ -81,8 +81,8 @@ class StepSnapshot:
         """Return the siblings of a key, without locking it."""
         if self._locked.get(key):
             return ()
-        found = self._former.get(key)
-        return self._live.applied(key) if found is None else found
+        former = self._former.get(key)
+        return self._present.applied(key) if former is None else former
 
     def has_changed_rows(self, key: str) -> bool:
         """Return whether the rows of a key differ from the present ones."""
@@ -90,12 +90,14 @@ class StepSnapshot:
         return bool(next(self._former.irange(prefix), "").startswith(prefix))
 
     def _row_names(self, first: str, count: int) -> list[str]:
-        return self._merged(self._live.durable_rows.stored(first, count), first, count)
+        return self._merged(
+            self._present.durable_rows.stored(first, count), first, count
+        )
 
     def _merged(self, stored: list[str], first: str, count: int) -> list[str]:
         # No cursor of the store may stay open over a pause, so each batch of keys is a
         # query.
-        pending = [key for key in self._live.pending_keys() if key >= first]
+        pending = [key for key in self._present.pending_keys() if key >= first]
         former = islice(self._former.irange(first), count)
         return sorted({*stored, *pending, *former})[:count]
 
@@ -105,58 +107,58 @@ class StepSnapshot:
         """Yield the chosen keys with a prefix, as ``PendingSiblings.search`` does."""
         first = prefix or FIRST_PLAIN
         while first.startswith(prefix):
-            stored = self._live.names(first, wall_us)
-            if not (page := self._merged(stored, first, len(stored) or 500)):
+            stored = self._present.names(first, wall_us)
+            if not (batch := self._merged(stored, first, len(stored) or 500)):
                 return
-            keys = choose([key for key in page if key.startswith(prefix)])
-            self._live.prepare(keys)
+            keys = choose([key for key in batch if key.startswith(prefix)])
+            self._present.prepare(keys)
             yield from ((key, self.siblings(key)) for key in keys)
-            first = page[-1] + "\0"
+            first = batch[-1] + "\0"
 
     # Locks.
 
     def lock(self, key: str) -> Antichain:
         """Return the siblings of a key, and lock it; its rows share the lock."""
-        found = self.siblings(key)
+        siblings = self.siblings(key)
         # The key may have changed while a stage kept the snapshot from advancing.
         self.is_behind |= self.locks and key in self._former
         if self.locks and key[0] != ROWS:
-            self._locked[key] = not found
-        return found
+            self._locked[key] = not siblings
+        return siblings
 
     def lock_pattern(self, name: object, matches: Callable[[str], bool]) -> None:
         """Lock all keys that KEYS or SCAN would find, also future ones."""
         if self.locks:
             self._patterns[name] = matches
-            self.is_void |= any(map(matches, self._ordered))
+            self.is_void |= any(map(matches, self._written_by_steps))
             self.is_behind = self.is_behind or any(map(self.holds, self._former))
 
     def holds(self, key: str) -> bool:
         if is_internal(key):
             return (head_of(key) if key[0] == ROWS else key) in self._locked
-        return key in self._locked or any(one(key) for one in self._patterns.values())
+        return key in self._locked or any(fits(key) for fits in self._patterns.values())
 
     def unlock(self) -> None:
         self._locked, self._patterns = {}, {}
 
     def is_overtaken(self, key: str) -> bool:
         """Return whether another step has written a key since the snapshot's moment."""
-        return key in self._ordered
+        return key in self._written_by_steps
 
     # What happens to the replica meanwhile.
 
     def ordering(self, keys: Iterable[str]) -> None:
         """Record that another step writes these keys, which are not locked."""
         if self.locks:
-            self._ordered.update([key for key in keys if not is_internal(key)])
+            self._written_by_steps.update([key for key in keys if not is_internal(key)])
 
     def changing(self, key: str, before: Antichain, after: Antichain) -> None:
         """Keep the former siblings of a key that changes."""
         new = [one for one in after if all(one.dot != old.dot for old in before)]
         if valued(before) != valued(after) or not all(one.is_seal for one in new):
-            self._keep(key, before)
+            self._keep_former(key, before)
 
-    def _keep(self, key: str, before: Antichain) -> None:
+    def _keep_former(self, key: str, before: Antichain) -> None:
         if not self.is_void and key not in self._former:
             self._former[key] = before
             self._former_bytes += size_of(key, before)
@@ -168,9 +170,9 @@ class StepSnapshot:
         if is_first:
             self._stages.add(stage)
         if stage in self._stages:
-            self._live.prepare(keys)
+            self._present.prepare(keys)
             for key in keys:
-                self._keep(key, self._live.applied(key))
+                self._keep_former(key, self._present.applied(key))
 
     def end_stage(self, stage: int, *, is_valid: bool) -> None:
         """Record that a stage has become visible, or was dropped."""

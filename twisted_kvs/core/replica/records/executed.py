@@ -80,10 +80,10 @@ class ExecutedRequests:
         self._by_id: dict[str, Executed] = {}
         self._indexed: dict[Actor, dict[int, Executed]] = {}
         """The indexed requests by actor and first counter, in ascending order."""
-        self._ends: tuple[deque[tuple[float, Executed]], ...] = deque(), deque()
+        self._deadlines: tuple[deque[tuple[float, Executed]], ...] = deque(), deque()
         """Two queues of (time to forget, request): one for ids of clients, one for ids
         of forwarding nodes."""
-        self._long: deque[tuple[int, list[bytes]]] = deque()
+        self._long_replies: deque[tuple[int, list[bytes]]] = deque()
         """The size and the replies of each request with a reply above
         ``KEPT_BYTES_MAX``; the oldest first."""
         self._long_bytes = 0
@@ -99,7 +99,7 @@ class ExecutedRequests:
 
     def forwarded(self, prefix: str) -> list[Executed]:
         """Search all executions for those whose forwarding id has a prefix."""
-        return [one for _, one in self._ends[True] if one.id.startswith(prefix)]
+        return [one for _, one in self._deadlines[True] if one.id.startswith(prefix)]
 
     def add_forwarded(self, request: Executed, vector: VersionVector) -> None:
         """
@@ -122,27 +122,27 @@ class ExecutedRequests:
         known = self._by_id.get(request.id)
         if known is None:
             known = self._by_id[request.id] = request
-            self._keep_for_a_while(request)
+            self._schedule_removal(request)
         actor, counter = request.first
         if indexed and counter > next(reversed(self._indexed.get(actor, {})), 0):
             if known.first != request.first:
                 known = request
-                self._keep_for_a_while(request)
+                self._schedule_removal(request)
             self._indexed.setdefault(actor, {})[counter] = known
 
-    def _keep_for_a_while(self, request: Executed) -> None:
+    def _schedule_removal(self, request: Executed) -> None:
         forwarded = is_forwarding_id(request.id)
         keep_s = FORWARDED_S if forwarded else CLIENTS_S
-        self._ends[forwarded].append((self._now + keep_s, request))
+        self._deadlines[forwarded].append((self._now + keep_s, request))
         if request.replies and max(map(len, request.replies)) > KEPT_BYTES_MAX:
-            self._keep_long(request.replies)
+            self._track_long_replies(request.replies)
 
-    def _keep_long(self, replies: list[bytes]) -> None:
+    def _track_long_replies(self, replies: list[bytes]) -> None:
         size = sum(map(len, replies))
-        self._long.append((size, replies))
+        self._long_replies.append((size, replies))
         self._long_bytes += size
         while self._long_bytes > ALL_LONG_BYTES_MAX:
-            size, oldest = self._long.popleft()
+            size, oldest = self._long_replies.popleft()
             self._long_bytes -= size
             oldest[:] = shortened(oldest)
 
@@ -156,12 +156,12 @@ class ExecutedRequests:
         """
         Return the records of the requests that made ``versions``, to push with them.
         """
-        found = []
+        requests = []
         for version in versions if self._indexed else ():
             request = self._indexed.get(version.actor, {}).get(version.counter)
             if request is not None:
-                found.append(request)
-        return found
+                requests.append(request)
+        return requests
 
     def between(self, base: VersionVector, claim: VersionVector) -> list[Executed]:
         """
@@ -171,7 +171,7 @@ class ExecutedRequests:
         Requests whose versions were overwritten since are included: executing one again
         would undo the later write.
         """
-        found: list[Executed] = []
+        requests: list[Executed] = []
         writes = 0
         for actor, of_actor in self._indexed.items():
             known, upto = base.get(actor, 0), claim.get(actor, 0)
@@ -181,9 +181,11 @@ class ExecutedRequests:
                 if counter <= known or writes >= SENT_MAX:
                     break
                 if counter <= upto:
-                    found.append(of_actor[counter])
-                    writes += len(found[-1].statuses) + len(found[-1].list_reads or ())
-        return found
+                    requests.append(of_actor[counter])
+                    writes += len(requests[-1].statuses) + len(
+                        requests[-1].list_reads or ()
+                    )
+        return requests
 
     def keep(self, vv: VersionVector) -> None:
         """
@@ -193,14 +195,14 @@ class ExecutedRequests:
         Without the versions of a request, the node cannot return a payload that covers
         them.
         """
-        for ends in self._ends:
-            for _ in range(len(ends)):
-                end = ends.popleft()
-                if covers(vv, end[1].first):
-                    ends.append(end)
-                    self._by_id.setdefault(end[1].id, end[1])
+        for queue in self._deadlines:
+            for _ in range(len(queue)):
+                deadline, request = queue.popleft()
+                if covers(vv, request.first):
+                    queue.append((deadline, request))
+                    self._by_id.setdefault(request.id, request)
                 else:
-                    self._drop(end[1])
+                    self._drop(request)
 
     def forget(self, now: float) -> None:
         """
@@ -209,9 +211,9 @@ class ExecutedRequests:
         :param now: monotonic seconds; new requests are kept from now on.
         """
         self._now = now
-        for ends in self._ends:
-            while ends and (ends[0][0] <= now or len(ends) > REQUESTS_MAX):
-                self._drop(ends.popleft()[1])
+        for queue in self._deadlines:
+            while queue and (queue[0][0] <= now or len(queue) > REQUESTS_MAX):
+                self._drop(queue.popleft()[1])
 
     def _drop(self, request: Executed) -> None:
         if self._by_id.get(request.id) is request:

@@ -29,7 +29,7 @@ from twisted_kvs.core.replica.reader import Change, VersionReader
 from twisted_kvs.core.replica.state import GraveyardChanges, ReplicaState
 from twisted_kvs.core.versions import Version
 
-GRAVES_SHARE = 10
+VERSIONS_PER_GRAVE = 10
 """Graves are discarded when they outnumber both ``Settings.graves_min`` and the visible
 versions divided by this number; that bounds their disk space."""
 
@@ -53,9 +53,9 @@ class Graveyard:
         self._clear(0)
 
     def _clear(self, graves: int) -> None:
-        self._graves = graves
+        self._grave_count = graves
         self._new: list[Change] = []
-        self._traceless = self._outdated = False
+        self._lacks_graves = self._horizon_rose = False
 
     def load(self, stored: ReplicaState, horizon: VersionVector) -> None:
         """
@@ -85,7 +85,7 @@ class Graveyard:
         Record that the open commit removes keys without graves, so that readers that
         are behind must start over.
         """
-        self._traceless = True
+        self._lacks_graves = True
 
     def close(self, floor: VersionVector, retired: Retired) -> GraveyardChanges | None:
         """
@@ -96,16 +96,16 @@ class Graveyard:
         :param floor: the floor after this commit; covers every seal that was dropped.
         :param retired: to pack the stored horizon.
         """
-        if not (self._new or self._traceless or self._outdated):
+        if not (self._new or self._lacks_graves or self._horizon_rose):
             return None
-        new, emptied = self._new, self._outdated
-        graves = len(new) if emptied else self._graves + len(new)
-        limit = max(self._graves_min, self._reader.count() // GRAVES_SHARE)
-        rises = self._traceless or graves > limit
+        new, emptied = self._new, self._horizon_rose
+        graves = len(new) if emptied else self._grave_count + len(new)
+        limit = max(self._graves_min, self._reader.count() // VERSIONS_PER_GRAVE)
+        rises = self._lacks_graves or graves > limit
         self._clear(graves)
         if rises:
             self.horizon = floor
             self.packed_horizon = retired.shortest(floor)
-            self._outdated = True
+            self._horizon_rose = True
             new = []
         return GraveyardChanges(emptied=emptied, graves=tuple(new))

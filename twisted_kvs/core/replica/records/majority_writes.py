@@ -25,7 +25,7 @@ class MajorityWrites(NamedTuple):
     keys: Container[str]
     patterns_mark: int
 
-    def noted(self, state: ReplicaState) -> WireVector:
+    def _covering(self, state: ReplicaState) -> WireVector:
         """
         Return a vector that covers the writes of majority keys in a state record; its
         whole VV if the record was stored with other key patterns.
@@ -37,7 +37,7 @@ class MajorityWrites(NamedTuple):
         """
         Return a vector that covers these writes, except those that are only staged.
         """
-        return meet(self.noted(state), state.vv)
+        return meet(self._covering(state), state.vv)
 
     def after(
         self, state: ReplicaState, stored: Iterable[Version]
@@ -45,8 +45,11 @@ class MajorityWrites(NamedTuple):
         """
         Return ``majority_writes`` for the next state, whose commit adds ``stored``.
         """
-        vector = self.noted(state)
-        for one in stored:
-            if one.counter > vector.get(one.actor, 0) and head_of(one.key) in self.keys:
-                vector = including(vector, one.dot)
+        vector = self._covering(state)
+        for stored_version in stored:
+            if (
+                stored_version.counter > vector.get(stored_version.actor, 0)
+                and head_of(stored_version.key) in self.keys
+            ):
+                vector = including(vector, stored_version.dot)
         return self.patterns_mark, vector

@@ -47,7 +47,7 @@ class RecentReads:
 
     def __init__(self) -> None:
         self.known = ReadTimes(READS_MAX)
-        self._own: dict[int, int] = {}
+        self._local_reads: dict[int, int] = {}
         self.keys: dict[str, None] | None = None
         """Unless None, collects the keys that are read at this node."""
 
@@ -57,19 +57,19 @@ class RecentReads:
 
     def note(self, key: str, wall_us: int) -> None:
         """Record that a client of this node has read a key."""
-        self._own[crc32(key.encode())] = wall_us
+        self._local_reads[crc32(key.encode())] = wall_us
         if self.keys is not None and len(self.keys) < KEYS_MAX:
             self.keys[key] = None
 
     def last_us(self, key: str) -> int:
         """Return the wall-clock time of the last known read of a key; 0 if none."""
         hashed = crc32(key.encode())
-        return self._own.get(hashed) or self.known.times.get(hashed, 0)
+        return self._local_reads.get(hashed) or self.known.times.get(hashed, 0)
 
     def take_own(self) -> dict[int, int]:
         """
         Return the reads at this node since the last call; they pile up until then.
         """
-        own, self._own = self._own, {}
+        own, self._local_reads = self._local_reads, {}
         self.known.add(own)
         return own

@@ -29,7 +29,7 @@ from twisted_kvs.core.causality import (
 )
 from twisted_kvs.core.versions import Evicted, Version
 
-DELETE_KEPT_US = 90 * 86_400 * 1_000_000
+TOMBSTONE_KEPT_US = 90 * 86_400 * 1_000_000
 """How long a tombstone that replaced missing writes is kept.  It must still hide these
 writes if they are given up as lost and then return (R28).  A node may be away for
 weeks; the limit frees the space if it never returns."""
@@ -64,7 +64,7 @@ class Writer:
         """
         key, value, expires = write
         if value is None and self.after_missing:
-            expires = min(ts + DELETE_KEPT_US, COUNTER_MAX)
+            expires = min(ts + TOMBSTONE_KEPT_US, COUNTER_MAX)
         actor, counter = self.actor, self.counter + 1
         self.counter = counter
         self.upto = including(past, (actor, counter))
