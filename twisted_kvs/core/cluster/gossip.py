@@ -45,14 +45,8 @@ def digest(
 
     :param retired: the hash of the known retired actors, ``Retired.log``.
     """
-    compared = [
-        as_dict(vv),
-        view.entries,
-        replica_count,
-        retired,
-        *([cuts] if cuts else []),
-    ]
-    packed = _encoder.encode(compared)
+    compared = [as_dict(vv), view.entries, replica_count, retired]
+    packed = _encoder.encode([*compared, cuts] if cuts else compared)
     return hashlib.blake2b(packed, digest_size=DIGEST_BYTES).digest()
 
 

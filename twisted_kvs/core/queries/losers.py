@@ -75,17 +75,15 @@ def lost_items(
     for name in filter(joined.has_cell, joined.items):
         cell = joined.cell(name)
         won, *others = cell.entries or [b""]
-        hidden = [
-            entry for entry in others if _differ(entry[TAG_BYTES:], won[TAG_BYTES:])
-        ]
+        hidden = [e for e in others if _differ(e[TAG_BYTES:], won[TAG_BYTES:])]
         if cell.base(joined.kind) is None:
             # Increments cannot be added to a text.
             shares = cell.shares.items()
             hidden += [make_tag(s.last, by) for by, s in shares if s.last > s.spent_at]
         field = name[:length].decode(errors="backslashreplace")
-        for entry in hidden:
-            ts = int.from_bytes(entry[:STAMP_BYTES])
-            yield Loss(ts, key, what, field, "write", origin(entry), origin(won))
+        for e in hidden:
+            ts = int.from_bytes(e[:STAMP_BYTES])
+            yield Loss(ts, key, what, field, "write", origin(e), origin(won))
 
 
 def _differ(one: bytes, other: bytes) -> bool:

@@ -46,10 +46,7 @@ class MajorityWrites(NamedTuple):
         Return ``majority_writes`` for the next state, whose commit adds ``stored``.
         """
         vector = self._covering(state)
-        for stored_version in stored:
-            if (
-                stored_version.counter > vector.get(stored_version.actor, 0)
-                and head_of(stored_version.key) in self.keys
-            ):
-                vector = including(vector, stored_version.dot)
+        for new in stored:
+            if new.counter > vector.get(new.actor, 0) and head_of(new.key) in self.keys:
+                vector = including(vector, new.dot)
         return self.patterns_mark, vector
