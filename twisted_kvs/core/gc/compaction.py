@@ -80,15 +80,19 @@ def forget_stable(
     floor: VersionVector = EMPTY
     # CRDT siblings whose merge is empty keep their pasts: compaction finds the key only
     # by these, and still has to seal it (R32).
-    keeps = len(siblings) > 1 and _is_emptied(winner(siblings))
+    keeps_pasts = len(siblings) > 1 and _is_emptied(winner(siblings))
     # They need not keep them if a sibling is a tombstone: compaction finds the key by
     # the tombstone, which may stay for months (R28).
-    keeps = keeps and all(v.value is not None or v.is_seal for v in siblings)
+    keeps_pasts = keeps_pasts and all(
+        v.value is not None or v.is_seal for v in siblings
+    )
     # If a sibling is an eviction, the pasts decide the winner, so they stay (R45).
-    keeps = keeps or has_eviction(siblings)
+    keeps_pasts = keeps_pasts or has_eviction(siblings)
     for version in siblings:
         upto = version.upto
-        if ((version.past and not keeps) or version.is_seal) and leq(upto, stable):
+        if ((version.past and not keeps_pasts) or version.is_seal) and leq(
+            upto, stable
+        ):
             floor = join(upto, floor) if floor else upto
             if version.is_seal:
                 continue

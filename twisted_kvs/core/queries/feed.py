@@ -236,17 +236,17 @@ class Feed:
         Fill a page from the initial listing of all keys.  Return the last key, None at
         the end; and the version vector of what was read.
         """
-        examined: list[Antichain] = []
+        all_read: list[Antichain] = []
         for key, siblings in self._following(antichains, after):
-            if len(examined) == self._examined_max or (
+            if len(all_read) == self._examined_max or (
                 # The reader has no copy of a deleted key.
                 self._is_listed(siblings)
                 and not page.add(key, siblings, values=self._values)
             ):
-                return after, join_upto(examined)
-            examined.append(siblings)
+                return after, join_upto(all_read)
+            all_read.append(siblings)
             after = key
-        return None, join_upto(examined)
+        return None, join_upto(all_read)
 
     def _following(
         self, antichains: PendingSiblings, after: str
