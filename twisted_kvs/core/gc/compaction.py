@@ -90,9 +90,8 @@ def forget_stable(
     keeps_pasts = keeps_pasts or has_eviction(siblings)
     for version in siblings:
         upto = version.upto
-        if ((version.past and not keeps_pasts) or version.is_seal) and leq(
-            upto, stable
-        ):
+        has_garbage = (version.past and not keeps_pasts) or version.is_seal
+        if has_garbage and leq(upto, stable):
             floor = join(upto, floor) if floor else upto
             if version.is_seal:
                 continue
