@@ -2,7 +2,7 @@
 Names of nodes: ``ip:port`` in one canonical form, and their order; web origins.
 
 Invariants: an address has exactly one canonical form, so names are compared and hashed
-as plain text.  The order covers *all* texts, so nodes agree on it even if a peer has
+as plain text.  The order covers all texts, so nodes agree on it even if a peer has
 sent an invalid name.
 
 IPv6 addresses are written as RFC 5952 recommends.

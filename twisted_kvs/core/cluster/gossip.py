@@ -5,7 +5,7 @@ An exchange starts with one hash of the version vector, the view, the replicatio
 K and the retired actors.  If it is equal on both sides there is nothing to exchange,
 and it costs the same for ten keys and for a million.
 
-The next member is drawn from a shuffled deck of *all* members.  Each member is drawn
+The next member is drawn from a shuffled deck of all members.  Each member is drawn
 once per deck.  In small clusters, random choice would leave some members out for a long
 time.  Members believed dead are included: after a partition both sides believe the
 other dead, and would never talk again (hole H13).

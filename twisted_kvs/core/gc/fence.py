@@ -3,7 +3,7 @@ Decides which versions survive a full join, the resynchronisation of a node that
 missed deletes whose tombstones are already compacted (R10).
 
 Replicas forget history: no replica can tell a node that was away which versions it has
-to remove.  So a full join lists the dots of *all* versions that are live at the sender,
+to remove.  So a full join lists the dots of all versions that are live at the sender,
 together with its ``claim`` (the sender's version vector).  The receiver decides for
 each of its own versions::
 
