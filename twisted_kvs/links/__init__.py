@@ -2,10 +2,10 @@
 Links: a *shop*, which is a cluster of its own, dials its *head office*.
 
 The shop's primary runs the link.  It mirrors prefixes (``mirrors.py``) and moves lists
-(``queues.py``) from a *source* to a *target*.  Either may be the shop or head office:
-both are an ``End`` that answers the calls of ``calls.py``.
+(``queues.py``) from a source to a target.  Either may be the shop or head office: each
+is an ``End`` that answers the calls of ``calls.py``.
 
-The link has no state of its own.  Each write at a target also changes a *record* there,
-on the condition that the record is unchanged.  That stores the progress with the data,
-and fences a second link and late requests.
+The link has no state of its own.  Each write at a target also replaces a progress
+record (``Record``) there, on the condition that the record is unchanged.  This stores
+the progress with the data, and fences a second link and late requests.
 """

@@ -35,23 +35,23 @@ class Change(Message, frozen=True):
     name: str
     """What follows the prefix, percent-encoded."""
     write: Raw = Raw()
-    """The fields of its value, as in a line of a bulk load.  Empty: it is deleted."""
+    """The value's fields, as in a line of a bulk load; empty for a deleted key."""
     is_large: bool = False
     """Whether ``write`` lacks the items, which ``ReadPart`` then returns."""
 
 
 class Page(Message, frozen=True, eq=False, weakref=True):
-    """A page of the source's change feed."""
+    """The changes in the source's change feed up to one checkpoint."""
 
     changes: list[Change]
     checkpoint: str
     live: bool
     reset: bool = False
-    """Whether a full copy begins: keys that it does not list are gone."""
+    """Whether the feed starts over with all keys; the keys that it omits are gone."""
 
 
 class Progress(Message, frozen=True):
-    """The record of a mirror at its target."""
+    """The progress record of a mirror, stored at its target."""
 
     id: str = ""
     """Random, so that the records of two sides of a partition differ."""
@@ -60,7 +60,8 @@ class Progress(Message, frozen=True):
     large: dict[str, Change] = {}
     """The large values that are still to be copied, by name."""
     sweep: str | None = None
-    """After a full copy: from where the target's keys are still to be compared."""
+    """After a reset of the feed: the cursor from which the target's keys must still be
+    checked for existence at the source.  None if no such check is pending."""
 
 
 class Stored(Message, frozen=True):
@@ -79,18 +80,18 @@ class Part(Message, frozen=True):
     offset: int
     """How many items this part and the earlier ones have."""
     etag: str = ""
-    """That of the key; empty if it has changed while this part was read."""
+    """The key's ETag; empty if the key has changed while this part was read."""
 
 
 class Names(Message, frozen=True):
-    """A page of names, and the cursor of the next page."""
+    """Some names of a listing, and the cursor at which the listing continues."""
 
     names: list[str]
     next: str | None = None
 
 
 class Batch(Message, frozen=True):
-    """The record of some elements of a queue that move together."""
+    """Describes some elements of a queue that move together."""
 
     id: Text = ""
     number: Count = 0
@@ -99,7 +100,7 @@ class Batch(Message, frozen=True):
     parent: Text = ""
     """The id of the batch before."""
     digests: Annotated[list[bytes], Meta(max_length=ELEMENTS_MAX)] = []
-    """At the source, until the elements are removed: a hash of each."""
+    """At the source, until the elements are removed: a hash of each element."""
 
 
 class Offered(Message, frozen=True):
@@ -112,7 +113,7 @@ class Offered(Message, frozen=True):
     is_repeat: bool = False
     """Whether the elements were offered before, so that a node may have them."""
     conflict: Batch | None = None
-    """The source's last batch, if that is not the target's last one."""
+    """The source's last batch, if it differs from the target's last batch."""
 
 
 class Hold(Message, frozen=True):
@@ -134,7 +135,7 @@ class Hold(Message, frozen=True):
 
 
 class RuleStatus(Message, frozen=True):
-    """How far one rule is."""
+    """The state and the backlog of one rule."""
 
     rule: Rule
     state: State
@@ -145,14 +146,14 @@ class RuleStatus(Message, frozen=True):
 
 
 class Reported(Message, frozen=True):
-    """The answer to a report."""
+    """The answer to ``Report``."""
 
     choices: dict[str, Choice] = {}
     """What operators have chosen, by the id of the hold."""
     token: str = ""
     """A renewed token for the shop."""
     wait_s: float = 0.0
-    """How long the rules must wait after a cut, because many shops return at once."""
+    """How long the rules must wait after an outage, as many shops reconnect at once."""
 
 
 class Call(Message, Generic[Answer], frozen=True, tag_field="call", tag=str.lower):
@@ -164,12 +165,12 @@ class Report(Call[Reported], frozen=True):
 
     release: Text
     every_s: Annotated[float, Meta(gt=0, le=3600)]
-    """The longest time until the next report."""
+    """The longest time until the next ``Report``."""
     contact: float
     """When the shop has last reached head office, by the shop's clock; 0: never."""
     rules: Annotated[list[RuleStatus], Meta(max_length=RULES_MAX)]
     is_back: bool = False
-    """Whether this is the first report after a cut."""
+    """Whether this is the first ``Report`` after an outage of the line."""
 
 
 class RuleCall(Call[Answer], frozen=True):
@@ -177,7 +178,7 @@ class RuleCall(Call[Answer], frozen=True):
 
     rule: Rule
     allowed: ClassVar[tuple[RuleKind, ...]] = ("push",)
-    """The rules for which head office answers it."""
+    """The kinds of rule for which head office answers this call."""
 
 
 class Follow(RuleCall[Page], frozen=True):
@@ -206,7 +207,7 @@ class FindMissing(RuleCall[Names], frozen=True):
 
 
 class ListNames(RuleCall[Names], frozen=True):
-    """Return a page of the names at the target."""
+    """Return the next names at the target."""
 
     after: str = ""
 
@@ -216,7 +217,7 @@ class Load(RuleCall[Stored], frozen=True):
 
 
 class Apply(RuleCall[Stored], frozen=True):
-    """Write changes, and then replace the record; fail if that is not ``stored``."""
+    """Write changes and replace the record; fail unless the record is ``stored``."""
 
     stored: Stored
     record: Progress
@@ -241,7 +242,7 @@ class Offer(RuleCall[Offered], frozen=True):
     received: list[Batch]
     """The target's last batch; a partition may leave several."""
     id: Text
-    """For a new batch."""
+    """The id to use if the source begins a new batch."""
     count_max: Annotated[int, Meta(ge=1, le=ELEMENTS_MAX)] = ELEMENTS_MAX
     overrides: str | None = None
     """The id of a ``conflict`` that an operator has chosen to go on from."""
@@ -255,7 +256,7 @@ class LastReceived(RuleCall[list[Batch]], frozen=True):
 
 
 class Accept(RuleCall[list[Batch]], frozen=True):
-    """Add the elements of a batch if it is the next one; return the last batch."""
+    """Add the elements of a batch that is next in order; return the last batch."""
 
     batch: Batch
     elements: Annotated[list[bytes], Meta(min_length=1, max_length=ELEMENTS_MAX)]
@@ -287,10 +288,10 @@ class Closed(KVSError):
 
 
 class Feed(Protocol):
-    """The pages that answer ``Follow``."""
+    """The stream of ``Page`` messages that answers ``Follow``."""
 
     async def next(self, wait_s: float | None = None) -> Page | None:
-        """Return the next page, or None after ``wait_s``; the end is an error."""
+        """Return the next changes, or None after ``wait_s``; raise if the feed ends."""
 
     def close(self) -> None:
         """Stop following; ``next`` then raises ``Closed``."""

@@ -48,11 +48,11 @@ from .ends.store import shielded
 from .link_file import LinkFile
 
 CONNECT_S, ANSWER_S = 10.0, 20.0
-"""The limits for a connection, and for the beginning and each piece of an answer."""
+"""The timeouts for connecting, and for the beginning and each piece of an answer."""
 BYTES_PER_S_MIN = 2000
-"""A request gets the time that it needs on such a slow line."""
+"""The slowest supported line; a request's timeout allows for an upload at this rate."""
 _ERROR_BYTES_MAX = 64 * 1024
-_ASK_ANOTHER = {410, 500, 503, 504, 507}
+_FAILOVER_STATUSES = {410, 500, 503, 504, 507}
 _UNKNOWN_SCOPE = "but invalid: Expected `str` matching regex"
 """How an earlier release refuses the token of a link, before it looks at the path."""
 
@@ -62,8 +62,8 @@ class _Connections:
     """Connects to head office, and remembers the connections so as to abort them."""
 
     def __init__(self, file: LinkFile, reactor: Any) -> None:
-        found, self._reactor = file.certificates(), reactor
-        self._root = trustRootFromCertificates(found) if found else None
+        certificates, self._reactor = file.certificates(), reactor
+        self._root = trustRootFromCertificates(certificates) if certificates else None
         self._open: WeakSet[Any] = WeakSet()
 
     def endpointForURI(self, uri: URI) -> IStreamClientEndpoint:
@@ -71,8 +71,10 @@ class _Connections:
         endpoint: Any = HostnameEndpoint(self._reactor, host, uri.port, CONNECT_S)
         endpoint = _Endpoint(endpoint, self._open)
         if uri.scheme == b"https":
-            offered = [b"http/1.1", PATIENT]
-            options = optionsForClientTLS(host, self._root, acceptableProtocols=offered)
+            protocols = [b"http/1.1", PATIENT]
+            options = optionsForClientTLS(
+                host, self._root, acceptableProtocols=protocols
+            )
             endpoint = wrapClientTLS(options, endpoint)
         return cast(IStreamClientEndpoint, endpoint)
 
@@ -90,7 +92,7 @@ class _Endpoint:
         self._inner, self._opened = inner, opened
 
     def connect(self, protocolFactory: Any) -> Deferred[IProtocol]:
-        # Else Twisted logs each connection.
+        # Keep Twisted from logging each connection.
         getattr(protocolFactory, "wrappedFactory", protocolFactory).noisy = False
         return self._inner.connect(protocolFactory).addCallback(self._remember)
 
@@ -106,18 +108,18 @@ class _Body(Protocol):
 
     def __init__(self, clock: Any) -> None:
         self._clock, self._pieces = clock, deque[bytes]()
-        self._end: Failure | None = None
+        self._end_reason: Failure | None = None
         self._arrived: Deferred[None] = Deferred()
 
     def dataReceived(self, data: bytes) -> None:
-        if self._end is None:
+        if self._end_reason is None:
             self._pieces.append(data)
         if len(self._pieces) > 1:
             self.transport.pauseProducing()
         self._wake()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        self._end = reason
+        self._end_reason = reason
         self._wake()
 
     def _wake(self) -> None:
@@ -126,21 +128,21 @@ class _Body(Protocol):
 
     async def read(self, limit_s: float) -> bytes:
         """Return the next bytes; empty at the end."""
-        if not (self._pieces or self._end):
+        if not (self._pieces or self._end_reason):
             self._arrived = Deferred()
             self.transport.resumeProducing()
             await self._arrived.addTimeout(limit_s, self._clock)
         if self._pieces:
             return self._pieces.popleft()
-        assert self._end is not None
-        if not self._end.check(ResponseDone):
-            self._end.raiseException()
+        assert self._end_reason is not None
+        if not self._end_reason.check(ResponseDone):
+            self._end_reason.raiseException()
         return b""
 
     def close(self) -> None:
-        if self._end is None:
+        if self._end_reason is None:
             self._pieces.clear()
-            self._end = Failure(ResponseDone())
+            self._end_reason = Failure(ResponseDone())
             # TLS closes only when it has read the other end's last record.
             self.transport.resumeProducing()
             self.transport.loseConnection()
@@ -161,8 +163,8 @@ class RemoteOffice:
         # Shops spread over the nodes of head office.
         self._urls = deque(rng.sample(file.office, len(file.office)))
         self._tokens = deque([file.token])
-        """The file's token and its renewal; a refused one goes last."""
-        self._issued = file.token
+        """The file's token and its renewal; a refused token goes last."""
+        self._file_token = file.token
         self._why_refused = ""
         """Why head office refuses the renewal; the file's token may be long invalid."""
         self._pool = HTTPConnectionPool(reactor)
@@ -173,7 +175,7 @@ class RemoteOffice:
         )
 
     def use_token(self, renewed: str) -> None:
-        self._tokens = deque([renewed, self._issued])
+        self._tokens = deque([renewed, self._file_token])
 
     def close(self) -> None:
         """Close all connections; the calls under way fail."""
@@ -184,7 +186,7 @@ class RemoteOffice:
         reply = await self._send(call)
         try:
             answer = await reply.next(ANSWERS[type(call)], ANSWER_S)
-            await reply.read(ANSWER_S)  # Its end frees the connection.
+            await reply.read(ANSWER_S)  # Reading to the end frees the connection.
             return cast(Answer, answer)
         finally:
             reply.body.close()
@@ -211,7 +213,7 @@ class RemoteOffice:
             unbuffered=True,
             reactor=self._reactor,
         )
-        # Twisted would wrap a cancellation, and so a timeout, in errors of its own.
+        # Shielded, or Twisted would wrap a cancellation or timeout in its own errors.
         answered = shielded(sending)
         try:
             response = await answered.addTimeout(limit_s, self._reactor)
@@ -222,7 +224,9 @@ class RemoteOffice:
         response.deliverBody(reply.body)
         if response.code == 200:
             self._why_refused = ""
-            with suppress(ValueError, IndexError):  # A proxy may send no date, or any.
+            with suppress(
+                ValueError, IndexError
+            ):  # A proxy may send a bad date or none.
                 [date] = response.headers.getRawHeaders(b"date", [])
                 self._on_date(stringToDatetime(date))
             return reply
@@ -233,10 +237,10 @@ class RemoteOffice:
         if isinstance(refusal, Unauthorized):
             if self._tokens[0] == token:
                 self._tokens.rotate()
-            if token != self._issued:
+            if token != self._file_token:
                 self._why_refused = str(refusal)
             refusal = Unauthorized(self._why_refused or str(refusal))
-        if response.code in _ASK_ANOTHER and self._urls[0] == url:
+        if response.code in _FAILOVER_STATUSES and self._urls[0] == url:
             self._urls.rotate()
         raise refusal
 
@@ -247,11 +251,11 @@ class RemoteOffice:
         if self._urls[0] == url:
             self._urls.rotate()
             self.close()
-        why = _in_words(error)
+        why = _describe(error)
         return PeerUnreachable(f"head office is unreachable at {url}: {why:.300}")
 
 
-def _in_words(error: BaseException | str) -> str:
+def _describe(error: BaseException | str) -> str:
     while reasons := getattr(error, "reasons", None):
         error = reasons[0].value
     if type(error).__name__ == "TimeoutError":

@@ -31,7 +31,7 @@ class LinkFile(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """The URLs of head office's nodes, or of its load balancer."""
     token: Annotated[str, msgspec.Meta(pattern=r"^[A-Za-z0-9._-]+\Z")]
     ca: str = ""
-    """The certificates that sign those of head office; empty: the system's."""
+    """The CA certificates to trust for head office; if empty, the system's."""
     report_s: Annotated[float, msgspec.Meta(ge=0.5, le=3600)] = REPORT_S
     """How often the shop reports to head office."""
 
@@ -39,14 +39,14 @@ class LinkFile(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
         return msgspec.json.format(msgspec.json.encode(self)).decode()
 
     def certificates(self) -> list[Certificate]:
-        """Return those of ``ca``, or raise ``BadConfiguration``."""
+        """Return the certificates in ``ca``, or raise ``BadConfiguration``."""
         try:
-            found = [*map(Certificate.loadPEM, _CERTIFICATE.findall(self.ca))]
+            parsed = [*map(Certificate.loadPEM, _CERTIFICATE.findall(self.ca))]
         except Exception:  # pyOpenSSL and cryptography have errors of their own.
-            found = []
-        if self.ca and not found:
+            parsed = []
+        if self.ca and not parsed:
             raise BadConfiguration("got a CA without a valid certificate, expected PEM")
-        return found
+        return parsed
 
 
 def parse_link_file(text: str) -> LinkFile:

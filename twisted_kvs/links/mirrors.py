@@ -1,13 +1,15 @@
 """
 Keeps the keys of a prefix at the target equal to those at the source, without I/O.
 
-The source's change feed has small values whole.  A *large* value is copied in parts
-between the pages of the feed, so that it holds up no other key.  A *full copy* writes
-over the old keys, and a *sweep* then deletes those that the source no longer has.
+The source's change feed has small values whole.  A large value is copied in parts
+between the reads of the feed, so that it delays no other key.  If the feed resets, the
+mirror writes all keys over the old keys, and then deletes the keys that the source no
+longer has.
 
 Invariants: the target has each change up to the checkpoint in its record, except for
-the large values and the sweep that the record names.  Nothing is written or deleted
-unless the source has all writes of that checkpoint, or an operator has chosen to go on.
+the large values and the deletes that the record marks as pending.  Nothing is written
+or deleted unless the source has all writes of that checkpoint, or an operator has
+chosen to go on.
 """
 
 from __future__ import annotations
@@ -44,19 +46,21 @@ from .calls import (
 from .transfer import Transfer
 
 KEYS_MAX, BYTES_MAX, PAGES_MAX = 499, 2**20, 16
-"""Changes are applied together when the feed is live, or when they reach one of these.
-A batch has room for the keys and the record."""
+"""Changes are applied together when the feed is live, or at one of these limits.
+``KEYS_MAX`` leaves room for the record in one batch of writes."""
 LARGE_MAX = 100
-"""The feed waits while more large values are to be copied; that limits the record."""
+"""The feed pauses while more large values than this wait; this bounds the record."""
 SEEN_MAX = 100_000
-"""Limit for the names of a full copy that spare the sweep a question to the source."""
-REST_FACTOR, REFUSED_S = 3, 60.0
-"""A large value that changes again waits for so many times the duration of its last
-copy, or for so long if the target has refused it."""
+"""How many names a mirror remembers after a reset of the feed.  The search for obsolete
+keys need not ask the source about these names."""
+RECOPY_DELAY_FACTOR, REFUSED_RETRY_S = 3, 60.0
+"""The delay before a large value is copied again: this multiple of the duration of its
+last copy, or this time if the target has refused the value."""
 IDLE_S = {"pull": 5.0, "push": 300.0}
 """An idle mirror checks or writes its record this often, to notice a restore or a merge
-at the target.  Head office does that for all of its shops."""
-EXAMPLES = 5
+at the target.  A push checks seldom, since head office is the target of all its
+shops."""
+EXAMPLES_MAX = 5
 
 
 @dataclass
@@ -68,7 +72,7 @@ class _Copy:
     cursor: str = "0"
     offset: int = 0
     etags: set[str] = field(default_factory=set)
-    """Those of its parts."""
+    """The ETag that the value had when each part was read."""
 
     @property
     def is_mixed(self) -> bool:
@@ -81,48 +85,50 @@ class Mirror(Transfer):
     """Carries out ``--pull`` or ``--push``."""
 
     fills: bool = False
-    """Whether it only adds the keys that the target lacks, and then ends."""
+    """Whether the mirror only adds the keys that the target lacks, and then ends."""
 
     def __post_init__(self) -> None:
         super().__post_init__()
         self._stored, self._record = Stored([], ""), Progress()
         self._stored_at = self._checked_at = 0.0
         self._is_live = False
-        self._seen: set[str] = set()
+        self._seen_at_source: set[str] = set()
         self._copy: _Copy | None = None
-        self._rests: dict[str, float] = {}
-        """Until when each large value waits."""
+        self._recopy_at: dict[str, float] = {}
+        """The earliest time for the next copy of each large value."""
         self._discarded: set[str] = set()
-        """The large values whose last copy was mixed.  The next one is published in any
-        case, or a busy value would never arrive."""
-        self._fill: Mirror | None = None
+        """The large values that changed during their last copy.  The next copy is
+        published in any case, or a busy value would never arrive."""
+        self._reverse_mirror: Mirror | None = None
 
     async def run(self, choices: Mapping[str, Choice]) -> None:
         self._stored = await self.target.ask(Load(self.rule))
         self._copy, self._is_live, self._checked_at = None, False, self.world.now()
         if not self.fills:
-            self._record, self._seen = await self._begin(choices), set()
+            self._record = await self._starting_record(choices)
+            self._seen_at_source = set()
         with closing(feed := await self._follow(self._record.since)):
             while not (self.fills and self.busy_since is None):
-                await self._step(feed)
+                await self._copy_next(feed)
                 record = self._record
                 has_more = bool(record.large) or record.sweep is not None
                 self.waiting = len(record.large)
                 self._advance(is_done=self._is_live and not has_more)
 
-    async def _begin(self, choices: Mapping[str, Choice]) -> Progress:
-        """Return from where to go on; an empty record begins a full copy."""
+    async def _starting_record(self, choices: Mapping[str, Choice]) -> Progress:
+        """Return the record to continue from; an empty record copies all keys."""
         records = self._stored.records
-        self._name_hold(one.id for one in records)
+        self._set_hold_id(record.id for record in records)
         if choice := choices.get(self.hold_id):
             if choice == "fill" and self.rule.starts_at_shop:
                 await self._fill_source()
         elif len(records) == 1:
             return records[0]
         elif records:
-            # Both sides of a partition have written the keys, and CRDTs have added up.
-            for one in records:
-                await self.source.ask(FindMissing(self.rule, one.since, []))
+            # Copy all keys again: both sides of a partition have written them, and
+            # CRDTs have added up.
+            for record in records:
+                await self.source.ask(FindMissing(self.rule, record.since, []))
         else:
             async for _ in self._names():
                 raise WritesMissing(
@@ -132,16 +138,16 @@ class Mirror(Transfer):
         return Progress()
 
     async def _fill_source(self) -> None:
-        # The object keeps the progress, so that a cut does not begin the fill anew.
-        self._fill = self._fill or Mirror(
+        # The object keeps the progress, so that an outage does not restart the fill.
+        self._reverse_mirror = self._reverse_mirror or Mirror(
             self.rule, self.target, self.source, self.world, fills=True
         )
         try:
-            await self._fill.run({})
+            await self._reverse_mirror.run({})
         except WritesMissing:
-            self._fill = None
+            self._reverse_mirror = None
             raise
-        self._fill = None
+        self._reverse_mirror = None
 
     async def _names(self) -> AsyncIterator[list[str]]:
         after: str | None = ""
@@ -156,22 +162,22 @@ class Mirror(Transfer):
         async for names in self._names():
             missing = (await self.source.ask(FindMissing(self.rule, "", names))).names
             count, deletes = count + len(names), deletes + len(missing)
-            examples += [self.rule.name + one[:200] for one in missing[:EXAMPLES]]
+            examples += [self.rule.name + name[:200] for name in missing[:EXAMPLES_MAX]]
         return Hold(
             self.hold_id,
             deletes=deletes,
             replaces=count - deletes,
-            examples=examples[:EXAMPLES],
+            examples=examples[:EXAMPLES_MAX],
         )
 
-    async def _step(self, feed: Feed) -> None:
-        """Apply the next changes; then copy a part of a large value, and sweep."""
+    async def _copy_next(self, feed: Feed) -> None:
+        """Apply new changes, copy a part of a large value, and delete obsolete keys."""
         large, now = self._record.large, self.world.now()
-        self._rests = {name: at for name, at in self._rests.items() if at > now}
+        self._recopy_at = {name: at for name, at in self._recopy_at.items() if at > now}
         idle_s = self._checked_at + IDLE_S[self.rule.kind] - now
         waits_s = [
             max(idle_s, 0),
-            *(self._rests.get(name, now) - now for name in large),
+            *(self._recopy_at.get(name, now) - now for name in large),
         ]
         if self._copy or (self._is_live and self._record.sweep is not None):
             waits_s.append(0)
@@ -182,35 +188,35 @@ class Mirror(Transfer):
             if (await self.target.ask(Load(self.rule))).etag != self._stored.etag:
                 raise ConditionFailed("the record of the mirror has changed")
             self._checked_at = now
-        await self._copy_part()  # It also drops the copy of a value that is gone.
+        await self._copy_large_value()  # Also drops the copy of a deleted value.
         if self._is_live and self._record.sweep is not None:
-            await self._sweep(self._record.sweep)
+            await self._delete_obsolete_keys(self._record.sweep)
 
     async def _receive(self, first: Page, feed: Feed) -> None:
-        """Apply pages up to a live one, since only that ends with whole batches."""
+        """Apply changes up to a live checkpoint; any other may split a batch."""
         changes, size, record = dict[str, Change](), 0, self._record
-        large, is_due = dict(record.large), not self._stored.records
+        large, must_write = dict(record.large), not self._stored.records
         page: Page | None = first
-        for left in reversed(range(PAGES_MAX)):
+        for pages_left in reversed(range(PAGES_MAX)):
             if page is None:
                 break
             if page.reset:
-                changes, large, is_due, self._seen = {}, {}, True, set()
+                changes, large, must_write, self._seen_at_source = {}, {}, True, set()
                 record = Progress(sweep=None if self.fills else "")
             for change in page.changes:
                 changes.pop(change.name, None)
                 (large if change.is_large else changes)[change.name] = change
                 if not change.is_large:
                     large.pop(change.name, None)
-                if record.sweep is not None and len(self._seen) < SEEN_MAX:
-                    self._seen.add(change.name)
-                size, is_due = size + len(change.name) + len(change.write), True
+                if record.sweep is not None and len(self._seen_at_source) < SEEN_MAX:
+                    self._seen_at_source.add(change.name)
+                size, must_write = size + len(change.name) + len(change.write), True
             record, self._is_live = replace(record, since=page.checkpoint), page.live
             is_full = len(changes) >= KEYS_MAX or size >= BYTES_MAX
-            if is_full or len(large) > LARGE_MAX or not left:
+            if is_full or len(large) > LARGE_MAX or not pages_left:
                 break
             page = await feed.next(0 if page.live else None)
-        if is_due or self.world.now() - self._stored_at >= IDLE_S[self.rule.kind]:
+        if must_write or self.world.now() - self._stored_at >= IDLE_S[self.rule.kind]:
             await self._apply([*changes.values()], replace(record, large=large))
 
     async def _apply(
@@ -222,31 +228,32 @@ class Mirror(Transfer):
         )
         self._record = record
         self._stored_at = self._checked_at = self.world.now()
-        self._name_hold([record.id])
+        self._set_hold_id([record.id])
 
-    async def _copy_part(self) -> None:
+    async def _copy_large_value(self) -> None:
         large, now = self._record.large, self.world.now()
         self._discarded.intersection_update(large)
         if self._copy is None or self._copy.change.name not in large:
-            due = (one for one in large.values() if self._rests.get(one.name, 0) <= now)
-            change = next(due, None)
+            ready = (name for name in large if self._recopy_at.get(name, 0) <= now)
+            change = next(map(large.get, ready), None)
             self._copy = _Copy(change, now) if change else None
         if not large:
-            self.trouble = ""
+            self.stuck_reason = ""
         if (copy := self._copy) is None:
             return
         try:
-            if not await self._continue(copy):
+            if not await self._transfer_part(copy):
                 return
-            rest_s, self.trouble = REST_FACTOR * (self.world.now() - copy.began), ""
+            delay_s = RECOPY_DELAY_FACTOR * (self.world.now() - copy.began)
+            self.stuck_reason = ""
         except (BadRequest, CapReached, TooLarge) as error:
-            # Its parts must not keep the target at its cap.
+            # Delete the parts, so that they do not keep the target at its cap.
             await self._apply([Change(copy.change.name)], self._record, is_part=True)
-            rest_s = REFUSED_S
-            self.trouble = f"{self.rule.name}{copy.change.name:.200}: {error}"
-        self._copy, self._rests[copy.change.name] = None, self.world.now() + rest_s
+            delay_s = REFUSED_RETRY_S
+            self.stuck_reason = f"{self.rule.name}{copy.change.name:.200}: {error}"
+        self._copy, self._recopy_at[copy.change.name] = None, self.world.now() + delay_s
 
-    async def _continue(self, copy: _Copy) -> bool:
+    async def _transfer_part(self, copy: _Copy) -> bool:
         """Copy one part of a large value; return whether that was the last."""
         record, change = self._record, copy.change
         part = await self.source.ask(
@@ -274,12 +281,12 @@ class Mirror(Transfer):
         await self._apply(whole, replace(record, large=large))
         return True
 
-    async def _sweep(self, after: str) -> None:
+    async def _delete_obsolete_keys(self, after: str) -> None:
         record = self._record
         page = await self.target.ask(ListNames(self.rule, after))
-        if unseen := [name for name in page.names if name not in self._seen]:
-            asked = FindMissing(self.rule, record.since, unseen)
-            unseen = (await self.source.ask(asked)).names
+        if unseen := [name for name in page.names if name not in self._seen_at_source]:
+            call = FindMissing(self.rule, record.since, unseen)
+            unseen = (await self.source.ask(call)).names
         await self._apply([*map(Change, unseen)], replace(record, sweep=page.next))
         if page.next is None:
-            self._seen = set()
+            self._seen_at_source = set()

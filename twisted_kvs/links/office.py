@@ -36,9 +36,10 @@ from .ends.store import Store, record_key
 CALLS_MAX = 256
 """Limit for the calls of all shops at once, so that other clients keep most of the
 node's limit for requests."""
-RETURN_S, RETURNS_AT_ONCE = 0.04, 10
-"""After a cut, some shops may start their rules at once, and then one in this time.  If
-all did, their calls would time out, and they would dial again and again."""
+RECONNECT_INTERVAL_S, RECONNECTS_AT_ONCE = 0.04, 10
+"""After an outage, this many shops may start their rules at once, and then one shop per
+interval.  If all started at once, their calls would time out, and they would dial again
+and again."""
 _CALLS = reduce(or_, ANSWERS)
 
 
@@ -46,7 +47,7 @@ class Shop(LinkRules, frozen=True):
     """The rules of a shop, as head office stores them."""
 
     issued: float = 0.0
-    """When its token was issued; that of an older file is refused."""
+    """When the shop's token was issued; the token of an older file is refused."""
 
 
 class Office:
@@ -55,10 +56,10 @@ class Office:
     def __init__(self, store: Store, auth_file: AuthFile | None) -> None:
         self._store, self._auth_file = store, auth_file
         self._calls = BoundedCounter(CALLS_MAX, "requests of shops at once")
-        self._next_return = -math.inf
-        self._streams: dict[str, list[_Frames]] = {}
+        self._next_reconnect_at = -math.inf
+        self._streams: dict[str, list[_FeedBody]] = {}
         self._pages: WeakKeyDictionary[Watched, Page] = WeakKeyDictionary()
-        self._frames: WeakKeyDictionary[Page, bytes] = WeakKeyDictionary()
+        self._encoded_pages: WeakKeyDictionary[Page, bytes] = WeakKeyDictionary()
 
     async def answer(
         self, token: LinkToken, text: bytes, body: bytes
@@ -81,23 +82,25 @@ class Office:
             if renewed.encode() != text:
                 answer = Reported(answer.choices, renewed)
         if isinstance(call, Report) and call.is_back:
-            answer = replace(answer, wait_s=self._take_turn())
+            answer = replace(answer, wait_s=self._reserve_reconnect())
         return Answer(200, frames.encode(answer), content_type=GZIP)
 
-    def _take_turn(self) -> float:
-        """Return how long a shop that returns now must wait."""
+    def _reserve_reconnect(self) -> float:
+        """Return how long a shop that reconnects now must wait."""
         now = self._store.node.runtime.now()
-        earliest = now - RETURNS_AT_ONCE * RETURN_S
-        self._next_return = max(self._next_return, earliest) + RETURN_S
-        return max(self._next_return - now, 0.0)
+        earliest = now - RECONNECTS_AT_ONCE * RECONNECT_INTERVAL_S
+        self._next_reconnect_at = (
+            max(self._next_reconnect_at, earliest) + RECONNECT_INTERVAL_S
+        )
+        return max(self._next_reconnect_at - now, 0.0)
 
     async def _register(self, token: LinkToken) -> None:
         """Store the rules of a new shop, which keeps its keys from being evicted."""
         key = SHOPS + token.sub
-        known = await Reports(self._store).value(key, Shop)
-        if known and known.issued > token.iat:
+        stored = await Reports(self._store).value(key, Shop)
+        if stored and stored.issued > token.iat:
             raise Unauthorized(f"a newer file of {token.sub} has replaced this one")
-        if known is None or known.issued < token.iat:
+        if stored is None or stored.issued < token.iat:
             shop = Shop(**msgspec.structs.asdict(token.rules), issued=token.iat)
             await self._write_shop(Write(key, msgspec.json.encode(shop)))
 
@@ -110,10 +113,10 @@ class Office:
 
     def _stream(self, link: LinkRules, pages: Pages) -> Stream:
         streams = self._streams.setdefault(link.name, [])
-        # After a change of its address, the old connections of a shop seem open.
+        # Close the oldest streams: they still seem open if the shop's address changed.
         for old in streams[: -2 * len(link.rules())]:
             old.close()
-        streams.append(_Frames(pages, self._frames, streams))
+        streams.append(_FeedBody(pages, self._encoded_pages, streams))
         return Stream(streams[-1], GZIP)
 
 
@@ -133,30 +136,30 @@ def _parse(body: bytes, link: LinkRules) -> Call[Any]:
     return call
 
 
-class _Frames:
+class _FeedBody:
     """The body of the answer to ``Follow``, as ``Chunks``."""
 
     def __init__(
         self,
         pages: Pages,
         encoded: WeakKeyDictionary[Page, bytes],
-        among: list[_Frames],
+        shop_streams: list[_FeedBody],
     ) -> None:
-        self._pages, self._encoded, self._among = pages, encoded, among
+        self._pages, self._encoded, self._shop_streams = pages, encoded, shop_streams
 
     async def next(self) -> bytes | None:
-        if self not in self._among:
+        if self not in self._shop_streams:
             return None
         try:
             page = await self._pages.read()
         except KVSError as error:
             self.close()
             return frames.encode(frames.Refusal(error.code, str(error)))
-        if (frame := self._encoded.get(page)) is None:
-            frame = self._encoded[page] = frames.encode(page)
-        return frame
+        if (encoded := self._encoded.get(page)) is None:
+            encoded = self._encoded[page] = frames.encode(page)
+        return encoded
 
     def close(self) -> None:
         self._pages.close()
-        if self in self._among:
-            self._among.remove(self)
+        if self in self._shop_streams:
+            self._shop_streams.remove(self)

@@ -30,20 +30,20 @@ class Pages:
     def __init__(
         self, end: MirrorEnd, watch: Watch, converted: WeakKeyDictionary[Watched, Page]
     ) -> None:
-        """:param converted: shared by all shops, since most get the same pages."""
+        """:param converted: a cache for all shops, since most get the same changes."""
         self._end, self._watch, self._converted = end, watch, converted
         self.close = watch.close
 
     async def read(self) -> Page:
-        if (found := await self._watch.next()) is None:
+        if (watched := await self._watch.next()) is None:
             raise NotServing("the change feed has ended")
-        if (page := self._converted.get(found)) is None:
-            page = self._converted[found] = self._end.page_of(found)
+        if (page := self._converted.get(watched)) is None:
+            page = self._converted[watched] = self._end.page_of(watched)
         return page
 
 
 class ReadAhead:
-    """A ``Feed`` that reads one page ahead, so that ``next`` can have a time limit."""
+    """A ``Feed`` that reads one ``Page`` ahead, so that ``next`` can have a timeout."""
 
     def __init__(
         self,
@@ -97,14 +97,14 @@ class LocalEnd:
     converted: WeakKeyDictionary[Watched, Page]
 
     async def ask(self, call: Call[Answer]) -> Answer:
-        # Without a data directory, no call would ever let the event loop go on.
+        # Yield to the event loop: without a data directory, no call ever waits.
         await deferLater(self.store.node.runtime.clock, 0)
         self.store.check_members()
         return cast(Answer, await shielded(self._answer(call)))
 
     def _answer(self, call: Call[Any]) -> Awaitable[object]:
         if isinstance(call, calls.Report):
-            return Reports(self.store).take(self.shop, call)
+            return Reports(self.store).save(self.shop, call)
         assert isinstance(call, calls.RuleCall), call
         mirror = MirrorEnd(self.store, self.shop, call.rule)
         queue = QueueEnd(self.store, self.shop, call.rule)
@@ -137,12 +137,12 @@ class LocalEnd:
     async def follow(self, call: Follow) -> ReadAhead:
         opening = ensureDeferred(self.pages(call))
         opened: Deferred[Pages] = Deferred()
-        opening.addBoth(_pass_on, opened)
+        opening.addBoth(_deliver_or_close, opened)
         pages = await opened
         return ReadAhead(pages.read, pages.close, self.store.node.runtime.clock)
 
 
-def _pass_on(pages: Pages | Failure, opened: Deferred[Any]) -> None:
+def _deliver_or_close(pages: Pages | Failure, opened: Deferred[Any]) -> None:
     """Pass on a feed, or close it if the link has been stopped meanwhile."""
     if not opened.called:
         opened.callback(pages)

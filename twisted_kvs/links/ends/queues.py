@@ -2,8 +2,9 @@
 Answers the calls of a queue at its source or its target.
 
 Elements enter a list on the left and leave it on the right, as with Celery.  The
-source's record has its last batch, and the *open* ones after it: those that it has
-offered, and whose elements it still has.  The target's record has its last batch.
+source's record has its last confirmed batch, and the unconfirmed batches after it: the
+source has offered these, and still has their elements.  The target's record has its
+last batch.
 """
 
 from __future__ import annotations
@@ -24,8 +25,9 @@ from .store import Command, Record, Store, fields_of, record_key
 
 BYTES_MAX = 256 * 1024
 """A batch with more than one element has at most this many bytes."""
-OPEN_MAX = 8
-"""Limit for the open batches.  If an older one still arrives, the queue holds."""
+UNCONFIRMED_MAX = 8
+"""Limit for the unconfirmed batches.  If an older batch still arrives, the queue
+holds."""
 
 
 @dataclass(frozen=True)
@@ -63,31 +65,31 @@ class QueueEnd:
         while True:
             record = await self._load()
             sent = _latest([one for one in record.values if not one.digests])
-            opened = [one for one in record.values if one.number > sent[0].number]
-            if arrived := next((one for one in opened if one.id in ids), None):
+            unconfirmed = [one for one in record.values if one.number > sent[0].number]
+            if arrived := next((one for one in unconfirmed if one.id in ids), None):
                 removals = [
                     self._on_list(b"LREM", b"-1", element)
                     for element in await self._find(record, arrived)
                 ]
                 await self._save(record, [replace(arrived, digests=[])], *removals)
             elif last := next((one for one in sent if one.id in ids), None):
-                return await self._open(record, last, opened, call)
+                return await self._offer_oldest(record, last, unconfirmed, call)
             elif call.overrides == sent[0].id:
                 await self._save(record, [replace(received[0], digests=[])])
             else:
                 waiting, _ = await self._peek(record, 0, 1)
                 return Offered(waiting, conflict=sent[0])
 
-    async def _open(
-        self, record: Record[Batch], last: Batch, opened: list[Batch], call: Offer
+    async def _offer_oldest(
+        self, record: Record[Batch], last: Batch, unconfirmed: list[Batch], call: Offer
     ) -> Offered:
-        """Offer the oldest elements: as an open batch if one has them, or a new one."""
+        """Offer the oldest elements, in their unconfirmed batch or in a new batch."""
         waiting, elements = await self._peek(record, 0, call.count_max)
         if not elements:
             return Offered(0)
         fitting = sum(size <= BYTES_MAX for size in accumulate(map(len, elements)))
         digests = [*map(_digest, elements[: fitting or 1])]
-        for batch in opened:
+        for batch in unconfirmed:
             count = len(batch.digests)
             if batch.parent == last.id and batch.digests == digests[:count]:
                 break
@@ -96,19 +98,19 @@ class QueueEnd:
             batch = Batch(
                 call.id, last.number + 1, last.total + count, last.id, digests
             )
-            await self._save(record, [last, *opened[1 - OPEN_MAX :], batch])
+            await self._save(record, [last, *unconfirmed[1 - UNCONFIRMED_MAX :], batch])
         batch = replace(batch, digests=[])
-        return Offered(waiting, batch, elements[:count], is_repeat=bool(opened))
+        return Offered(waiting, batch, elements[:count], is_repeat=bool(unconfirmed))
 
     async def _peek(
         self, record: Record[Batch], skip: int, count: int
     ) -> tuple[int, list[bytes]]:
         """Return the length of the list, and some elements from its right end."""
-        places = b"%d" % -(skip + count), b"%d" % -(skip + 1)
+        indexes = b"%d" % -(skip + count), b"%d" % -(skip + 1)
         try:
             length, elements = await self.store.run(
                 self._on_list(b"LLEN"),
-                self._on_list(b"LRANGE", *places),
+                self._on_list(b"LRANGE", *indexes),
                 only_if=(record.unchanged,),
             )
         except TooLarge:
@@ -152,9 +154,9 @@ class QueueEnd:
 
 
 def _latest(batches: list[Batch]) -> list[Batch]:
-    """Return the batches with the highest number; before the first, an empty one."""
-    number = max((one.number for one in batches), default=0)
-    return [one for one in batches if one.number == number] or [Batch()]
+    """Return the batches with the highest number; an empty batch if there is none."""
+    number = max((batch.number for batch in batches), default=0)
+    return [batch for batch in batches if batch.number == number] or [Batch()]
 
 
 def _digest(element: bytes) -> bytes:

@@ -1,5 +1,5 @@
 """
-What each end of a link keeps for operators: the shop's last report, and their choices.
+What each end of a link keeps for operators: the last ``Report``, and their choices.
 
 Both are stored as keys, so every node of the cluster can show them.
 """
@@ -26,7 +26,7 @@ from .store import Command, Store, record_key
 SILENT_REPORTS = 2.5
 """A link counts as cut if no report has come for so many of its intervals."""
 LENGTHS_MAX = 100
-"""The lengths of so many lists are read in one turn."""
+"""How many lists have their length read in one turn."""
 _T = TypeVar("_T")
 _STATES = get_args(State)
 
@@ -56,9 +56,9 @@ class LinkStatus(msgspec.Struct, frozen=True):
     last_contact: float | None
     """In seconds since the epoch, by this cluster's clock."""
     release: str
-    """That of the shop."""
+    """The release that the shop runs."""
     waiting: int
-    """The sum for its rules."""
+    """The sum of ``RuleStatus.waiting`` over its rules."""
     rules: list[RuleStatus]
 
 
@@ -83,8 +83,8 @@ class Reports:
         kind = list[tuple[Rule, tuple[str, Choice]]]
         return dict(await self.value(record_key("resume", shop), kind) or ())
 
-    async def take(self, shop: str, report: Report) -> Reported:
-        """Store a report; return the choices, and forget those that have been used."""
+    async def save(self, shop: str, report: Report) -> Reported:
+        """Store a report; return the choices, and forget the used choices."""
         now = self.store.node.runtime.wall_us() / 1e6
         writes = [_write(record_key("report", shop), StoredReport(now, report))]
         choices = await self._choices(shop)
@@ -92,7 +92,7 @@ class Reports:
         if live & choices.keys():
             choices = {rule: one for rule, one in choices.items() if rule not in live}
             writes.append(_write(record_key("resume", shop), [*choices.items()]))
-        # A cluster that refuses writes must still hear of choices and renew its token.
+        # Answer even if writes are refused: the shop needs the choices and its token.
         with suppress(KVSError):
             await self.store.write(*writes)
         return Reported(dict(choices.values()))
@@ -112,7 +112,7 @@ class Reports:
         return {one.name: one.issued for one in shops if one}
 
     async def survey(self) -> list[LinkStatus]:
-        """Return this cluster's own link, if it is a shop, and those of its shops."""
+        """Return this cluster's own link, if it is a shop, and its shops' links."""
         store, links = self.store, dict[str, LinkRules]()
         if own := store.node.linked_keys.own:
             links[""] = own
@@ -139,12 +139,14 @@ class Reports:
             if rule.kind == ("receive" if shop else "send")
         ]
         lengths: dict[tuple[str, Rule], int] = {}
-        for at in range(0, len(lists), LENGTHS_MAX):
-            some = lists[at : at + LENGTHS_MAX]
-            commands: list[Command] = [(r.db, [b"LLEN", r.name_at(n)]) for n, r in some]
+        for start in range(0, len(lists), LENGTHS_MAX):
+            chunk = lists[start : start + LENGTHS_MAX]
+            commands: list[Command] = [
+                (r.db, [b"LLEN", r.name_at(n)]) for n, r in chunk
+            ]
             await self.store.node.runtime.turn.keep()
             with suppress(KVSError):  # The rule reports a key of another type.
-                lengths.update(zip(some, await self.store.run(*commands), strict=True))
+                lengths.update(zip(chunk, await self.store.run(*commands), strict=True))
         return lengths
 
 
@@ -166,20 +168,20 @@ def _status(
         if shop
         else "the primary does not run the link, or cannot write"
     )
-    reported, rules = {one.rule: one for one in report.rules}, []
+    reported, rules = {status.rule: status for status in report.rules}, []
     for rule in link.rules():
-        one = reported.get(rule) or RuleStatus(
+        status = reported.get(rule) or RuleStatus(
             rule, "behind", "the shop does not run it"
         )
         if is_silent:
-            one = replace(one, state="cut", reason=reason)
-        rules.append(replace(one, waiting=lengths.get((shop, rule), one.waiting)))
+            status = replace(status, state="cut", reason=reason)
+        rules.append(replace(status, waiting=lengths.get((shop, rule), status.waiting)))
     return LinkStatus(
         name=link.name,
         end="office" if shop else "shop",
-        state=max((one.state for one in rules), key=_STATES.index, default="cut"),
+        state=max((status.state for status in rules), key=_STATES.index, default="cut"),
         last_contact=(stored.at if shop and stored else report.contact) or None,
         release=report.release,
-        waiting=sum(one.waiting for one in rules),
+        waiting=sum(status.waiting for status in rules),
         rules=rules,
     )

@@ -1,8 +1,8 @@
 """
 The reads and writes of one end of a link, as ordinary requests to a node.
 
-A *record* is a hash with one JSON value in each field.  If both sides of a partition
-replace it, the merged hash has the fields of both, so that neither side's are lost.
+A link stores each ``Record`` as a hash with one JSON value in each field.  If both
+sides of a partition replace a record, the merged hash keeps the fields of both sides.
 """
 
 from __future__ import annotations
@@ -57,13 +57,13 @@ _OWNER = RequestOptions(is_owner=True)
 
 
 class Record(NamedTuple, Generic[_T]):
-    """The values in a record, and its ETag."""
+    """The stored progress of a rule: its values, and the ETag that guards writes."""
 
     key: str
     values: list[_T]
     etag: str
     is_complete: bool = True
-    """Whether all members have answered, so that none has a newer one."""
+    """Whether all members have answered, so that none has a newer record."""
 
     @property
     def unchanged(self) -> Write:
@@ -121,11 +121,11 @@ class Store:
 
     async def read(self, key: str, *, asks_all: bool = False) -> Read:
         options = RequestOptions(max_staleness_s=0 if asks_all else None)
-        found = self.node.reads.get(key, EMPTY_PAYLOAD, options)
-        return _checked(found if isinstance(found, Read) else await found, Read)
+        result = self.node.reads.get(key, EMPTY_PAYLOAD, options)
+        return _checked(result if isinstance(result, Read) else await result, Read)
 
     async def load(self, key: str, kind: type[_T]) -> Record[_T]:
-        """Return a record as new as any member that answers has it."""
+        """Return a record, with the writes of all members that answer."""
         read = await self.read(key, asks_all=True)
         part = part_of(read.version.value if read.version else None)
         texts = part.items.values() if isinstance(part, Portion) else ()
@@ -163,7 +163,7 @@ class Store:
         )
         result, _ = await self.node.steps.run_one(planned, only_if, after, _OWNER)
         done = result if isinstance(result, Replied) else _checked(result, WriteOutcome)
-        # A repeated request may have forgotten its replies; only those of reads count.
+        # A repeated request may have forgotten its replies; only reads need them.
         replies: Reply = unpack_reply(done.replies[0]) if done.replies[0] else []
         for reply in replies if isinstance(replies, list) else [replies]:
             if isinstance(reply, KVSError):
@@ -173,37 +173,39 @@ class Store:
             _check_fresh(done)
         return cast(list[Any], replies)
 
-    async def page(self, prefix: str, after: str, *, values: bool = False) -> Listed:
-        """Return a page of the keys with a stored prefix; its ``next`` is a cursor."""
+    async def list_keys(
+        self, prefix: str, after: str, *, values: bool = False
+    ) -> Listed:
+        """List some keys with a stored prefix; the result's ``next`` is a cursor."""
         selection = Selection(
             prefix=prefix, after=after_cursor(after), limit=LISTED_MAX, values=values
         )
         look = partial(self.node.reads.look, Operation.KEYS, "")
         options = RequestOptions(selection=selection)
-        found = await list_database(look, EMPTY_PAYLOAD, options)
-        listed = _checked(found, Listed)
+        result = await list_database(look, EMPTY_PAYLOAD, options)
+        listed = _checked(result, Listed)
         return listed if values else _check_fresh(listed)
 
     async def entries(self, prefix: str) -> list[Entry]:
         """Return all keys with a stored prefix, with values; they may be stale."""
-        found, after = list[Entry](), cast(str | None, "")
+        entries, after = list[Entry](), cast(str | None, "")
         while after is not None:
-            page = await self.page(prefix, after, values=True)
-            found, after = found + page.entries, page.next
-        return found
+            listed = await self.list_keys(prefix, after, values=True)
+            entries, after = entries + listed.entries, listed.next
+        return entries
 
     async def etags(
         self, keys: list[str], after: Payload = EMPTY_PAYLOAD
     ) -> dict[str, str]:
         """Return the ETags of those keys that have a value."""
-        found: dict[str, str] = {}
+        etags: dict[str, str] = {}
         for at in range(0, len(keys), KEYS_MAX):
             selection = Selection(keys=tuple(keys[at : at + KEYS_MAX]), values=False)
             options = RequestOptions(selection=selection)
-            page = await self.node.reads.look(Operation.KEYS, "", after, options)
-            listed = _check_fresh(_checked(page, Listed))
-            found |= {one.key: one.etag for one in listed.entries if one.etag}
-        return found
+            result = await self.node.reads.look(Operation.KEYS, "", after, options)
+            listed = _check_fresh(_checked(result, Listed))
+            etags |= {one.key: one.etag for one in listed.entries if one.etag}
+        return etags
 
 
 def _check_fresh(result: _Kind) -> _Kind:
