@@ -1,9 +1,9 @@
 """
 Drawn histories of a shop and its head office: writes, faults and restores.
 
-A *history* is a text such as ``"push shop 2; lose 0 2; wait 0.1; kill shop all"``: each
-step names a method of ``Play``.  To *settle* is to end all faults, to choose for the
-holds that a restore has caused, and to wait until everything has arrived.
+A history is a text such as ``"push end=shop elements=2; cut_line"``.  Each
+operation names a method of ``Play``, and each argument a parameter of that method.
+Every history ends with ``Play.settle``.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class Flow:
     prefixes: tuple[str, str]
     lists: tuple[str, str]
     kinds: tuple[str, str]
-    """Those of the two rules."""
+    """The kinds of the two rules."""
     deleted: set[str] = field(default_factory=set)
     """The keys that a client has deleted, or given a TTL."""
     shown: dict[Name, set[str]] = field(default_factory=dict)
@@ -71,10 +71,11 @@ class Flow:
     gone: set[str] = field(default_factory=set)
     """The keys that the mirror has lost, although no client has deleted them."""
     pushed: list[bytes] = field(default_factory=list)
-    unsure: list[bytes] = field(default_factory=list)
-    """Those of them that were not acknowledged, or that a restored source has lost."""
-    saved: int = 0
-    """How many of them are older than the source's snapshot."""
+    may_be_lost: list[bytes] = field(default_factory=list)
+    """The pushed elements that were not acknowledged, or that a restored source has
+    lost."""
+    pushed_before_snapshot: int = 0
+    """How many pushed elements are older than the source's snapshot."""
     origins: dict[bytes, Name] = field(default_factory=dict)
     """The node at which each unique element was pushed."""
     has_diverged: bool = False
@@ -87,7 +88,7 @@ class Flow:
     def counted(self, what: str) -> int:
         return sum(getattr(one, what) for one in self.chosen.values())
 
-    def look_at(self, node: Node) -> None:
+    def check_node(self, node: Node) -> None:
         """Check what a node of the target shows."""
         names = set()
         for name in NAMES:
@@ -111,26 +112,30 @@ class Flow:
     def check_queue(self) -> None:
         """Check the elements that have arrived, and go on from these."""
         found = self.target.queue(self.lists[1])
-        told = f"{self.lists[1]} has {found}, of {self.pushed}; {self.chosen}"
+        details = f"{self.lists[1]} has {found}, of {self.pushed}; {self.chosen}"
         repeats = (Counter(found) - Counter(self.pushed)).total()
-        lost = (Counter(self.pushed) - Counter(self.unsure) - Counter(found)).total()
-        assert self.may_repeat or repeats <= self.counted("repeats"), f"repeats: {told}"
-        assert lost <= self.counted("lost"), f"lost: {told}"
+        lost = (
+            Counter(self.pushed) - Counter(self.may_be_lost) - Counter(found)
+        ).total()
+        assert self.may_repeat or repeats <= self.counted("repeats"), (
+            f"repeats: {details}"
+        )
+        assert lost <= self.counted("lost"), f"lost: {details}"
         orders = [found]
         if self.has_diverged:  # Concurrent pushes have no order in the source itself.
             names = self.source.names
             orders = [[e for e in found if self.origins.get(e) == n] for n in names]
         for order in orders:
-            rest = iter(self.pushed)
+            remaining = iter(self.pushed)
             firsts = [one for one in dict.fromkeys(order) if one in self.origins]
             checked = firsts if self.may_repeat or self.counted("repeats") else order
-            assert all(one in rest for one in checked), f"out of order: {told}"
+            assert all(one in remaining for one in checked), f"out of order: {details}"
         self.has_diverged = False
-        self.pushed, self.unsure, self.gone, self.chosen = found, [], set(), {}
+        self.pushed, self.may_be_lost, self.gone, self.chosen = found, [], set(), {}
 
 
 class Play:
-    """Runs the steps of a history, and checks the link's promises."""
+    """Runs the operations of a history, and checks the link's promises."""
 
     def __init__(self, shops: int, offices: int, seed: int) -> None:
         forgetful = Settings(graves_min=1)
@@ -150,30 +155,30 @@ class Play:
         }
         """By their source."""
         self._numbers = count(1)
-        self._asked = shop.names[0]
+        self._last_node = shop.names[0]
         """The node of the last transaction."""
-        self._looked: dict[Node, object] = {}
+        self._checked_vv: dict[Node, object] = {}
         self._whole_at = {shop: 0.0, office: 0.0}
         """When each end last had all of its nodes."""
-        self._is_split = False
+        self._is_partitioned = False
         self._choice: Choice | None = None
         """What the operator chooses; None unless an end has been restored."""
         chain.reach("live")
-        chain.on_step = self._look
+        chain.on_step = self._check_targets
         self._disks = {end: end.snapshot() for end in (shop, office)}
 
-    def _look(self) -> None:
+    def _check_targets(self) -> None:
         now = self.chain.machines.clock.seconds()
         for flow in self._flows.values():
             end, nodes = flow.target, flow.target.nodes()
-            is_split = self._is_split and end is self.chain.shop
-            if len(nodes) in (0, len(end.names)) and not is_split:
+            is_partitioned = self._is_partitioned and end is self.chain.shop
+            if len(nodes) in (0, len(end.names)) and not is_partitioned:
                 self._whole_at[end] = now
             flow.may_repeat |= now - self._whole_at[end] > queues.AWAY_S
             for node in nodes:
-                if self._looked.get(node) != (vv := node.replica.durable.vv):
-                    self._looked[node] = vv
-                    flow.look_at(node)
+                if self._checked_vv.get(node) != (vv := node.replica.durable.vv):
+                    self._checked_vv[node] = vv
+                    flow.check_node(node)
 
     def _run(self, end: str, *commands: tuple[Any, ...]) -> bool:
         """Run a transaction, at each primary in turn; return whether it succeeded."""
@@ -182,7 +187,7 @@ class Play:
         if not (nodes := cluster.primaries()):
             return False
         node = nodes[next(self._numbers) % len(nodes)]
-        client, self._asked = cluster.client(node), node.me
+        client, self._last_node = cluster.client(node), node.me
         for words in ("MULTI",), *commands:
             client.ask(*words)
         replies = client.ask("EXEC", limit_s=70)
@@ -190,14 +195,14 @@ class Play:
             isinstance(one, RefusedCommand) for one in replies
         )
 
-    # The steps.
+    # The operations.
 
     def wait(self, seconds: float) -> None:
         self.chain.advance(seconds)
 
-    def write(self, end: str, name: str, kind: str, how: str = "anew") -> None:
+    def write(self, end: str, key: str, kind: str, how: str = "anew") -> None:
         """Write a key ``anew``, or add ``more`` to it."""
-        key, number = self._flows[end].prefixes[0] + name, next(self._numbers)
+        key, number = self._flows[end].prefixes[0] + key, next(self._numbers)
         items = [f"{number}.{n}" for n in range(ITEMS)]
         pairs = [word for one in items for word in (one, one)]
         commands: dict[str, list[tuple[Any, ...]]] = {
@@ -215,11 +220,14 @@ class Play:
         prefix, number = self._flows[end].prefixes[0], next(self._numbers)
         self._run(end, *[("SET", prefix + name, number) for name in NAMES])
 
-    def expire(self, end: str, name: str, after_ms: int) -> None:
+    def delete(self, end: str, key: str) -> None:
+        self.expire(end, key, after_ms=0)
+
+    def expire(self, end: str, key: str, after_ms: int) -> None:
         """Give a key a TTL; 0 deletes it."""
         flow = self._flows[end]
-        flow.deleted.add(name)
-        self._run(end, ("PEXPIRE", flow.prefixes[0] + name, after_ms))
+        flow.deleted.add(key)
+        self._run(end, ("PEXPIRE", flow.prefixes[0] + key, after_ms))
 
     def push(self, end: str, elements: int, how: str = "new") -> None:
         """Push ``new`` elements, or ones that are all the ``same``."""
@@ -228,25 +236,27 @@ class Play:
         new = new if how == "new" else [b"same"] * elements
         flow.pushed += new
         if not self._run(end, ("LPUSH", flow.lists[0], *new)):
-            flow.unsure += new
+            flow.may_be_lost += new
         if how == "new":
-            flow.origins |= dict.fromkeys(new, self._asked)
+            flow.origins |= dict.fromkeys(new, self._last_node)
 
-    def cut(self) -> None:
+    def cut_line(self) -> None:
         self.chain.cut_line()
 
-    def heal(self) -> None:
+    def heal_line(self) -> None:
         self.chain.heal()
 
     def delay(self, seconds: float) -> None:
         self.chain.delay_s = seconds
 
-    def lose(self, skip: int, late_s: float) -> None:
-        """Lose the answer of a call after some others; its request arrives late."""
+    def lose_answer(self, after_calls: int, late_s: float) -> None:
+        """
+        Lose the answer of the call after ``after_calls``; its request arrives late.
+        """
         numbers = count()
 
         def loses(call: Call[Any]) -> float | None:
-            is_lost = not isinstance(call, Report) and next(numbers) == skip
+            is_lost = not isinstance(call, Report) and next(numbers) == after_calls
             return late_s if is_lost else None
 
         self.chain.loses = loses
@@ -269,37 +279,37 @@ class Play:
         self.kill(end, which)
         self._flows[end].source.start()
 
-    def split(self) -> None:
+    def partition_shop(self) -> None:
         """Partition the shop's nodes, and wait until both are primaries."""
         if len((shop := self.chain.shop).names) > 1:
-            self._is_split = self._flows["shop"].has_diverged = True
+            self._is_partitioned = self._flows["shop"].has_diverged = True
             self.chain.machines.network.cut(*shop.names)
             self.chain.advance(5, until=lambda: len(shop.primaries()) > 1)
 
-    def join(self) -> None:
-        self._is_split = False
+    def heal_shop(self) -> None:
+        self._is_partitioned = False
         self.chain.machines.network.heal()
 
     def second_link(self) -> None:
         self.chain.everywhere = True
 
-    def dial(self, node: int) -> None:
+    def dial_office(self, node: int) -> None:
         self.chain.dials = node
 
-    def forget(self, end: str, name: str) -> None:
-        """Delete a key during a cut, and so many others that the source forgets it."""
-        self.cut()
-        self.expire(end, name, 0)
+    def forget(self, end: str, key: str) -> None:
+        """Delete a key in an outage, and so many more that the source forgets it."""
+        self.cut_line()
+        self.delete(end, key)
         self._run(end, *[("SET", f"other:{n}", 1) for n in range(9)])
         self._run(end, *[("DEL", f"other:{n}") for n in range(9)])
         self.wait(5)
-        self.heal()
+        self.heal_line()
 
     def snapshot(self, end: str) -> None:
         flow = self._flows[end]
         if self._choice is None:
             self._disks[flow.source] = flow.source.snapshot()
-            flow.saved = len(flow.pushed)
+            flow.pushed_before_snapshot = len(flow.pushed)
 
     def restore(self, end: str, what: str, choice: Choice) -> None:
         """Replace an end by its ``snapshot``, or by an ``empty`` one."""
@@ -307,7 +317,9 @@ class Play:
             self.settle()
         flow, is_empty = self._flows[end], what == "empty"
         flow.source.restore(None if is_empty else self._disks[flow.source])
-        flow.unsure += flow.pushed[0 if is_empty else flow.saved :]
+        flow.may_be_lost += flow.pushed[
+            0 if is_empty else flow.pushed_before_snapshot :
+        ]
         self._flows["office" if end == "shop" else "shop"].shown.clear()
         self._choice = choice
 
@@ -324,8 +336,8 @@ class Play:
         chain = self.chain
         chain.loses, chain.everywhere = lambda _: None, False
         self.delay(0.005)
-        self.heal()
-        self.join()
+        self.heal_line()
+        self.heal_shop()
         for end in chain.shop, chain.office:
             end.start()
         is_calm = chain.advance(
@@ -349,6 +361,7 @@ class Play:
         return True
 
     def settle(self) -> None:
+        """End all faults, choose for a restore's holds, and wait for all data."""
         self._end_faults()
         chain, flows, lacking = self.chain, self._flows.values(), ""
         for _ in range(SETTLE_S):
@@ -367,71 +380,90 @@ class Play:
         self.snapshot("office")
 
 
-def step(name: str, *choices: str) -> st.SearchStrategy[str]:
-    """Draw a step; each argument is one of some words."""
-    words = [st.sampled_from(one.split()) for one in (name, *choices)]
-    return st.tuples(*words).map(" ".join)
+def operation(names: str, **choices: str) -> st.SearchStrategy[str]:
+    """Draw one of some operations, and each of its arguments from some words."""
+    arguments = [
+        st.sampled_from([f"{parameter}={word}" for word in words.split()])
+        for parameter, words in choices.items()
+    ]
+    return st.tuples(st.sampled_from(names.split()), *arguments).map(" ".join)
 
 
 END, KEY, NODE = "shop office", "a b c", "primary other all"
+KINDS = "text counter hash set zset list stream"
 WRITES = st.one_of(
-    step("write", END, KEY, "text counter hash set zset list stream", "anew more"),
-    step("write", END, KEY, "list stream", "anew more"),
-    step("write_all", END),
-    step("expire", END, KEY, "0 500 900000"),
-    step("push", END, "1 2 5", "new"),
-    step("push", END, "1 2 5", "new same"),
+    operation("write", end=END, key=KEY, kind=KINDS, how="anew more"),
+    operation("write", end=END, key=KEY, kind="list stream", how="anew more"),
+    operation("write_all", end=END),
+    operation("expire", end=END, key=KEY, after_ms="0 500 900000"),
+    operation("push", end=END, elements="1 2 5", how="new"),
+    operation("push", end=END, elements="1 2 5", how="new same"),
 )
 FAULTS = st.one_of(
-    step("cut heal"),
-    step("lose", "0 1 2 3", "0 0.3 2"),
-    step("lose", "0 1", "0 0.3 2"),
-    step("kill", END, NODE),
-    step("start", END, "all first last"),
-    step("crash", END, NODE),
-    step("split join second_link"),
-    step("dial", "0 1"),
-    step("delay", "0.005 0.05"),
-    step("forget", END, KEY),
+    operation("cut_line heal_line"),
+    operation("lose_answer", after_calls="0 1 2 3", late_s="0 0.3 2"),
+    operation("lose_answer", after_calls="0 1", late_s="0 0.3 2"),
+    operation("kill", end=END, which=NODE),
+    operation("start", end=END, which="all first last"),
+    operation("crash", end=END, which=NODE),
+    operation("partition_shop heal_shop second_link"),
+    operation("dial_office", node="0 1"),
+    operation("delay", seconds="0.005 0.05"),
+    operation("forget", end=END, key=KEY),
 )
 RESTORES = st.one_of(
-    step("snapshot", END),
-    step("restore", END, "snapshot empty", "continue fill"),
-    step("resume"),
+    operation("snapshot", end=END),
+    operation("restore", end=END, what="snapshot empty", choice="continue fill"),
+    operation("resume"),
 )
-WAITS = step("wait", "0 0.005 0.01 0.02 0.04 0.1 0.6 2")
+WAITS = operation("wait", seconds="0 0.005 0.01 0.02 0.04 0.1 0.6 2")
 BLANKS = {
     "end": END,
     "key": KEY,
     "kind": "list hash set zset stream",
     "soon": "0.1 0.15 0.2",
-    "skip": "0 1",
+    "calls": "0 1",
     "what": "snapshot empty",
     "choice": "continue fill",
 }
 
 
-def scenes(*texts: str) -> st.SearchStrategy[str]:
-    """Draw steps that chance would seldom put together, and fill in their blanks."""
+def scenarios(*texts: str) -> st.SearchStrategy[str]:
+    """
+    Draw operations that chance would seldom put together, and fill in their blanks.
+    """
     blanks = {name: st.sampled_from(words.split()) for name, words in BLANKS.items()}
     return st.builds(
         str.format_map, st.sampled_from(texts), st.fixed_dictionaries(blanks)
     )
 
 
-FAULT_SCENES = scenes(
-    "lose 0 2; write_all {end}; wait 0.6; write_all {end}; wait 2",
-    "lose {skip} 2; push {end} 2 new; wait 0.6; push {end} 2 new; wait 2",
-    "write_all {end}; wait 0.6; forget {end} {key}; wait 2",
-    "delay 0.05; write {end} {key} {kind}; wait {soon}; expire {end} {key} 0; wait 0.6",
-    "delay 0.05; write {end} {key} {kind}; wait {soon}; write {end} {key} {kind}",
-    "split; wait 2; write office {key} list; push {end} 2 new; wait 2; join",
+FAULT_SCENARIOS = scenarios(
+    # A late request of a mirror arrives after newer writes.
+    "lose_answer after_calls=0 late_s=2; write_all end={end}; wait seconds=0.6; "
+    "write_all end={end}; wait seconds=2",
+    # A late request of a queue arrives after newer pushes.
+    "lose_answer after_calls={calls} late_s=2; push end={end} elements=2; "
+    "wait seconds=0.6; push end={end} elements=2; wait seconds=2",
+    # The source forgets a delete that the target has not seen.
+    "write_all end={end}; wait seconds=0.6; forget end={end} key={key}; wait seconds=2",
+    # A large value is deleted during its copy.
+    "delay seconds=0.05; write end={end} key={key} kind={kind}; wait seconds={soon}; "
+    "delete end={end} key={key}; wait seconds=0.6",
+    # A large value is replaced during its copy.
+    "delay seconds=0.05; write end={end} key={key} kind={kind}; wait seconds={soon}; "
+    "write end={end} key={key} kind={kind}",
+    # Both sides of a partition in the shop run the link.
+    "partition_shop; wait seconds=2; write end=office key={key} kind=list; "
+    "push end={end} elements=2; wait seconds=2; heal_shop",
 )
-RESTORE_SCENES = scenes(
-    "snapshot {end}; write_all {end}; push {end} 2 new; wait 2; "
-    "restore {end} {what} {choice}; wait 2",
-    "cut; push {end} 2 new; snapshot {end}; heal; wait 6; "
-    "restore {end} snapshot {choice}; wait 2",
+RESTORE_SCENARIOS = scenarios(
+    # An end loses writes that it has already sent.
+    "snapshot end={end}; write_all end={end}; push end={end} elements=2; "
+    "wait seconds=2; restore end={end} what={what} choice={choice}; wait seconds=2",
+    # An end gets back elements that it has already sent.
+    "cut_line; push end={end} elements=2; snapshot end={end}; heal_line; "
+    "wait seconds=6; restore end={end} what=snapshot choice={choice}; wait seconds=2",
 )
 
 
@@ -461,7 +493,8 @@ class HistoryCase(SynchronousTestCase):
         play = Play(shops, offices, seed)
         try:
             for name, *words in map(str.split, history.split(";")):
-                getattr(play, name)(*map(_parsed, words))
+                pairs = (word.split("=") for word in words)
+                getattr(play, name)(**{key: _parsed(text) for key, text in pairs})
             play.settle()
         except AssertionError as error:  # For trial, only ``FailTest`` is a failure.
             raise FailTest(error) from error
@@ -474,16 +507,35 @@ class WrittenTests(HistoryCase):
     def test_a_delete_during_a_copy(self) -> None:
         """The link goes on if a large value is deleted between two of its parts."""
         rounds = [
-            f"delay 0.05; write {end} a list; wait {wait_s}; expire {end} a 0; wait 2"
+            f"""
+            delay seconds=0.05;
+            write end={end} key=a kind=list;
+            wait seconds={during_the_copy_s};
+            delete end={end} key=a;
+            wait seconds=2
+            """
             for end in ("shop", "office")
-            for wait_s in (0.1, 0.15, 0.2)
+            for during_the_copy_s in (0.1, 0.15, 0.2)
         ]
         self.play("; ".join(rounds))
 
     def test_a_delete_after_a_mixed_copy(self) -> None:
         """The next value of that key does not count as busy, and appears whole."""
-        mixed = "write shop a list; wait 0.15; write shop a list"
-        self.play(f"delay 0.05; {mixed}; wait 0.4; expire shop a 0; wait 2; {mixed}")
+        replace_during_the_copy = """
+            write end=shop key=a kind=list;
+            wait seconds=0.15;
+            write end=shop key=a kind=list
+        """
+        self.play(
+            f"""
+            delay seconds=0.05;
+            {replace_during_the_copy};
+            wait seconds=0.4;
+            delete end=shop key=a;
+            wait seconds=2;
+            {replace_during_the_copy}
+            """
+        )
 
 
 NODES, SEEDS = st.sampled_from([1, 2]), st.integers(0, 99)
@@ -496,14 +548,17 @@ class DrawnTests(HistoryCase):
     """Mirrors end equal and never lose a key; elements arrive once and in order."""
 
     @few
-    @given(histories(FAULTS, FAULT_SCENES), NODES, NODES, SEEDS)
+    @given(histories(FAULTS, FAULT_SCENARIOS), NODES, NODES, SEEDS)
     def test_faults(self, history: str, shops: int, offices: int, seed: int) -> None:
         """No cut, crash, partition or second link needs an operator."""
         self.play(history, shops, offices, seed)
 
     @few
     @given(
-        histories(FAULTS, FAULT_SCENES, RESTORES, RESTORE_SCENES), NODES, NODES, SEEDS
+        histories(FAULTS, FAULT_SCENARIOS, RESTORES, RESTORE_SCENARIOS),
+        NODES,
+        NODES,
+        SEEDS,
     )
     def test_restores(self, history: str, shops: int, offices: int, seed: int) -> None:
         """Only a choice deletes, repeats or loses, and no more than its hold counts."""
