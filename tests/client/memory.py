@@ -204,8 +204,8 @@ class MemoryClient(Client):
         self._world.connect(node.address, node.port, end)
         return end
 
-    def _resolve(self, step: Resolve) -> list[str]:
-        return self._world.hosts.get(step.host, [])
+    def _resolve(self, action: Resolve) -> list[str]:
+        return self._world.hosts.get(action.host, [])
 
     def _in_background(self, work: Callable[[], None]) -> None:
         """Let the test decide when this runs."""

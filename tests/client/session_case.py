@@ -11,15 +11,15 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_kvs.client.connections.http1 import Response
 from twisted_kvs.client.connections.nodes import Nodes, parse_nodes
 from twisted_kvs.client.protocol.session import (
+    Action,
     Outcome,
     Pause,
     Send,
     Session,
-    Step,
 )
 from twisted_kvs.core.errors import KVSError
 
-Call = Generator[Step, Outcome, Any]
+Call = Generator[Action, Outcome, Any]
 
 
 def response(status: int, fields: object, *headers: str) -> Response:
@@ -49,10 +49,10 @@ class SessionCase(SynchronousTestCase):
         """Begin a call; return it with the text of its request."""
         return call, self.sent(next(call))
 
-    def sent(self, step: Step) -> str:
+    def sent(self, action: Action) -> str:
         """Return the text of a request."""
-        assert isinstance(step, Send), step
-        return step.request.decode()
+        assert isinstance(action, Send), action
+        return action.request.decode()
 
     def end(self, call: Call, outcome: Outcome) -> Any:
         """Give a call its last outcome; return its result."""
@@ -63,10 +63,10 @@ class SessionCase(SynchronousTestCase):
     def fail_until_the_end(self, call: Call, outcome: Outcome) -> KVSError:
         """Give a call the same outcome until it raises an error; return the error."""
         try:
-            step = next(call)
+            action = next(call)
             while True:
-                pause_s = step.seconds if isinstance(step, Pause) else None
+                pause_s = action.seconds if isinstance(action, Pause) else None
                 self.now += pause_s or 0.01
-                step = call.send(outcome if pause_s is None else None)
+                action = call.send(outcome if pause_s is None else None)
         except KVSError as error:
             return error

@@ -36,7 +36,7 @@ class ResponseTests(SynchronousTestCase):
         self.assertEqual(complete, [False] * (len(pieces) - 1) + [True])
         self.assertEqual((response.status, response.body), (200, b"hello"))
         self.assertEqual(response.headers["etag"], '"e"')
-        self.assertEqual(response.keeps, WHOLE[whole])
+        self.assertEqual(response.keep_alive, WHOLE[whole])
 
     def test_until_the_connection_ends(self) -> None:
         """Only a response without a length may end with the connection."""
@@ -44,7 +44,7 @@ class ResponseTests(SynchronousTestCase):
         self.assertFalse(response.feed(HEAD + b"\r\nhel"))
         self.assertFalse(response.feed(b"lo"))
         self.assertTrue(response.end())
-        self.assertEqual((response.body, response.keeps), (b"hello", False))
+        self.assertEqual((response.body, response.keep_alive), (b"hello", False))
         for cut in (b"", HEAD, *(whole[:-1] for whole in WHOLE)):
             response = Response()
             response.feed(cut)

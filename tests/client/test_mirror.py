@@ -11,7 +11,7 @@ from twisted_kvs.client.protocol.watching import (
     ChangeFeed,
     Listen,
     Receive,
-    StreamSteps,
+    StreamActions,
 )
 from twisted_kvs.core.errors import KVSError
 
@@ -39,22 +39,22 @@ def lines(*each: dict[str, object]) -> bytes:
 
 
 class _Carried(SessionCase):
-    def carry_out(self, steps: StreamSteps[Any], *outcomes: object) -> Any:
+    def perform(self, actions: StreamActions[Any], *outcomes: object) -> Any:
         """
-        Give the outcomes of all steps but pauses; return the result.
+        Give the outcomes of all actions but pauses; return the result.
 
-        If there is none yet, return the step after the last outcome.
+        If there is none yet, return the action after the last outcome.
         """
         left = list(outcomes)
         try:
-            step = next(steps)
-            while isinstance(step, Pause) or left:
-                outcome: Any = None if isinstance(step, Pause) else left.pop(0)
-                step = steps.send(outcome)
+            action = next(actions)
+            while isinstance(action, Pause) or left:
+                outcome: Any = None if isinstance(action, Pause) else left.pop(0)
+                action = actions.send(outcome)
         except StopIteration as end:
             self.assertEqual(left, [])
             return end.value
-        return step
+        return action
 
 
 class FeedTests(_Carried):
@@ -69,7 +69,7 @@ class FeedTests(_Carried):
         """It does not matter in which pieces a stream arrives."""
         text = HEAD + lines(RESET, key("ü", "\n"), {"type": "new"}, checkpoint("1"))
         pieces = [text[at : at + 1] for at in range(len(text))]
-        changes = self.carry_out(self.feed.next(), None, *pieces)
+        changes = self.perform(self.feed.next(), None, *pieces)
         self.assertEqual((changes.reset, changes.keys["ü"].value), (True, "\n"))
 
     def test_answers_that_are_no_stream(self) -> None:
@@ -85,33 +85,33 @@ class FeedTests(_Carried):
             b"SSH-2.0-OpenSSH\r\n\r\n",
         ):
             feed = ChangeFeed(self.session, "", since=None, values=True)
-            step = self.carry_out(feed.next(), None, answer)
-            self.assertIsInstance(step, Listen)
+            action = self.perform(feed.next(), None, answer)
+            self.assertIsInstance(action, Listen)
 
     def test_a_value_that_python_refuses(self) -> None:
         """The feed raises an error, and then reads again from the last checkpoint."""
         good = HEAD + lines(RESET, checkpoint("0"), checkpoint("1"))
-        self.carry_out(self.feed.next(), None, good)
-        self.carry_out(self.feed.next())
+        self.perform(self.feed.next(), None, good)
+        self.perform(self.feed.next())
         bad = b'{"type":"key","key":"k","value":' + b"9" * 5000 + b"}\n"
         with self.assertRaisesRegex(KVSError, "Python refuses"):
-            self.carry_out(self.feed.next(), bad + lines(checkpoint("2")))
-        step = self.carry_out(self.feed.next())
-        self.assertIn(b"since=c1%2E1 ", step.request)
+            self.perform(self.feed.next(), bad + lines(checkpoint("2")))
+        action = self.perform(self.feed.next())
+        self.assertIn(b"since=c1%2E1 ", action.request)
 
     def test_payloads(self) -> None:
         """The session keeps its own payload and only that of the last checkpoint."""
         self.session = self.make(payload="v1.a,v1.b")
         self.feed = ChangeFeed(self.session, "x/", since=None, values=True)
         joined = response(200, {"result": "success", "causal_payload": "v1.ab"})
-        step = self.carry_out(self.feed.next(), joined)
-        self.assertIn(b"KVS-Causal-Payload: v1.ab\r\n", step.request)
+        action = self.perform(self.feed.next(), joined)
+        self.assertIn(b"KVS-Causal-Payload: v1.ab\r\n", action.request)
         stream = HEAD + lines(RESET, checkpoint("1"), checkpoint("2", stale=True))
-        self.carry_out(self.feed.next(), None, stream)
+        self.perform(self.feed.next(), None, stream)
         self.assertEqual(
             (self.session.payload, self.session.stale), ("v1.ab,v1.1", False)
         )
-        self.assertTrue(self.carry_out(self.feed.next()).stale)
+        self.assertTrue(self.perform(self.feed.next()).stale)
         self.assertEqual(
             (self.session.payload, self.session.stale), ("v1.ab,v1.2", True)
         )
@@ -136,23 +136,23 @@ class MirrorTests(_Carried):
         """A mirror changes only at a live checkpoint."""
         one, two = key("a/1", 1), key("a/2", 1)
         first = lines(RESET, one, checkpoint("1", live=False), two, checkpoint("2"))
-        self.carry_out(self.mirror.update(), None, HEAD + first)
+        self.perform(self.mirror.update(), None, HEAD + first)
         self.assertEqual(self.mirror.copy(), {"1": 1, "2": 1})
-        steps = self.mirror.update()
+        actions = self.mirror.update()
         part = lines(RESET, key("a/1", 2), checkpoint("3", live=False))
-        self.assertIsInstance(self.carry_out(steps, part), Receive)
+        self.assertIsInstance(self.perform(actions, part), Receive)
         self.assertEqual(self.mirror.copy(), {"1": 1, "2": 1})
         self.now += 7
         self.assertEqual(self.mirror.age_s, 7)
         with self.assertRaises(StopIteration):
-            steps.send(lines(checkpoint("4", stale=True)))
+            actions.send(lines(checkpoint("4", stale=True)))
         self.assertEqual(dict(self.mirror.items()), {"1": 2})
         self.assertEqual((self.mirror.age_s, self.mirror.stale), (0, True))
 
     def test_expiry(self) -> None:
         """A value disappears when it expires, even before its deletion arrives."""
         content = lines(RESET, key("a/1", 1, expires="101.000000"), checkpoint("1"))
-        self.carry_out(self.mirror.update(), None, HEAD + content)
+        self.perform(self.mirror.update(), None, HEAD + content)
         self.assertEqual((self.mirror["1"], len(self.mirror)), (1, 1))
         self.wall_s += 1
         self.assertNotIn("1", self.mirror)
@@ -160,7 +160,7 @@ class MirrorTests(_Carried):
 
     def test_another_cluster(self) -> None:
         """If a node refuses the checkpoint, the mirror begins again without one."""
-        self.carry_out(
+        self.perform(
             self.mirror.update(),
             None,
             HEAD + lines(RESET, key("a/1", 1), checkpoint("1")),
@@ -169,8 +169,8 @@ class MirrorTests(_Carried):
         text = json.dumps(refusal).encode()
         refused = b"HTTP/1.1 400 -\r\nContent-Length: %d\r\n\r\n%b" % (len(text), text)
         lost = NoResponse("connection lost")
-        step = self.carry_out(self.mirror.update(), lost, None, refused)
-        self.assertNotIn(b"since", step.request)
+        action = self.perform(self.mirror.update(), lost, None, refused)
+        self.assertNotIn(b"since", action.request)
         self.assertEqual(
             (self.mirror["1"], str(self.mirror.error)), (1, "of another one")
         )

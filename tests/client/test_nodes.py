@@ -82,7 +82,7 @@ class OrderTests(SynchronousTestCase):
         name, other = parse_nodes("kvs:1,10.0.0.9:1", tls=False)
         nodes = Nodes((name, other))
         for _ in range(3):
-            first = nodes.found(name, ["10.0.0.1", "10.0.0.2"])
+            first = nodes.set_addresses(name, ["10.0.0.1", "10.0.0.2"])
         self.assertEqual(len(nodes), 3)
         nodes.failed(first)
         self.assertEqual(nodes.first.address, "10.0.0.2")

@@ -18,7 +18,7 @@ from twisted_kvs.client.protocol import calls
 from twisted_kvs.client.protocol.session import (
     ANSWER_S,
     CALLS_MAX,
-    LOST_S,
+    SKIP_TIMED_OUT_S,
     NoResponse,
     Send,
 )
@@ -294,7 +294,7 @@ class StaleTests(SessionCase):
         call, request = self.begin(calls.read(self.session, "k"))
         self.assertIn("Host: 10.0.0.2", request)
         self.assertEqual(self.end(call, self.old(5)).value, 5)
-        self.now += LOST_S + 1
+        self.now += SKIP_TIMED_OUT_S + 1
         call, _ = self.begin(calls.read(self.session, "k"))
         self.assertNotIn("Host: 10.0.0.2", self.sent(call.send(self.old(5))))
 

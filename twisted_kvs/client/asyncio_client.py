@@ -9,14 +9,22 @@ from typing import Any, AnyStr, TypeVar, cast
 
 from .arguments import Text
 from .asynchronous.awaiting import AsyncWatchStream, PendingResponse, run
-from .asynchronous.methods import StepsMethod, _AsyncMethods
+from .asynchronous.methods import ActionsMethod, _AsyncMethods
 from .connections.http1 import Response
 from .connections.nodes import NodeAddress
 from .connections.pool import addresses
 from .connections.tls import trust
 from .mirror import Mirror
 from .protocol import listing
-from .protocol.session import CALLS_MAX, NoResponse, Outcome, Resolve, Send, Step, Steps
+from .protocol.session import (
+    CALLS_MAX,
+    Action,
+    Actions,
+    NoResponse,
+    Outcome,
+    Resolve,
+    Send,
+)
 from .results import Value
 
 PIECE_BYTES = 2**17
@@ -24,9 +32,11 @@ _T = TypeVar("_T")
 _P = TypeVar("_P", bound=asyncio.BaseProtocol)
 
 
-def _as_coroutine(steps: StepsMethod, result: Any) -> tuple[Callable[..., Any], Any]:
+def _as_coroutine(
+    actions: ActionsMethod, result: Any
+) -> tuple[Callable[..., Any], Any]:
     async def method(self: AsyncClient, /, *args: Any, **kwargs: Any) -> Any:
-        return await self._run(steps(self, *args, **kwargs))
+        return await self._run(actions(self, *args, **kwargs))
 
     return method, result
 
@@ -49,35 +59,30 @@ class AsyncClient(
 
     async def mirror(self, prefix: Text = "") -> Mirror:
         """Return a self-updating local copy of a prefix; see ``Client.mirror``."""
-        stream = AsyncWatchStream(self._carry_out, self._listen)
+        stream = AsyncWatchStream(self._perform, self._listen)
         loop = asyncio.get_running_loop()
         mirror = Mirror(self._session, prefix, now=self._now, close=stream.stop)
         return await stream.fill(mirror, loop.create_task)
 
-    async def __aenter__(self) -> AsyncClient:
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        self.close()
-
-    async def _run(self, steps: Steps[_T]) -> _T:
+    async def _run(self, actions: Actions[_T]) -> _T:
         loop = asyncio.get_running_loop()
         if self._loop is not loop:
-            # A semaphore works in one event loop only, and ``asyncio.run`` makes one.
+            # A semaphore works in one event loop only; ``asyncio.run`` makes a new
+            # loop.
             self._loop, self._calls = loop, asyncio.Semaphore(CALLS_MAX)
-        return await run(steps, self._carry_out, self._calls)
+        return await run(actions, self._perform, self._calls)
 
-    async def _carry_out(self, step: Step) -> Outcome:
-        if isinstance(step, Send):
-            return await self._exchange(step)
-        if isinstance(step, Resolve):
+    async def _perform(self, action: Action) -> Outcome:
+        if isinstance(action, Send):
+            return await self._exchange(action)
+        if isinstance(action, Resolve):
             loop = asyncio.get_running_loop()
-            looking = loop.getaddrinfo(step.host, step.port, type=SOCK_STREAM)
+            lookup = loop.getaddrinfo(action.host, action.port, type=SOCK_STREAM)
             try:
-                return addresses(await asyncio.wait_for(looking, step.limit_s))
+                return addresses(await asyncio.wait_for(lookup, action.limit_s))
             except OSError:
                 return []
-        await asyncio.sleep(step.seconds)
+        await asyncio.sleep(action.seconds)
         return None
 
     async def _open(self, node: NodeAddress, limit_s: float) -> AsyncioConnection:
@@ -110,7 +115,7 @@ class AsyncioConnection(asyncio.Protocol):
         self._pending: PendingResponse | None = None
         self._open = True
 
-    async def exchange(self, step: Send) -> Response | NoResponse:
+    async def exchange(self, action: Send) -> Response | NoResponse:
         """
         Send an HTTP request to the node; return its response, or why there is none.
         """
@@ -121,10 +126,10 @@ class AsyncioConnection(asyncio.Protocol):
                 answered.set_result(outcome)
 
         self._pending = PendingResponse(
-            step, now=self._loop.time, later=self._loop.call_later, done=done
+            action, now=self._loop.time, later=self._loop.call_later, done=done
         )
         try:
-            self._transport.write(step.request)
+            self._transport.write(action.request)
             return await answered
         finally:
             self._pending.cancel()
@@ -168,11 +173,11 @@ class AsyncioStream(asyncio.StreamReaderProtocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Keep the transport of the new connection."""
         super().connection_made(transport)
-        self._connected = cast(asyncio.Transport, transport)
+        self._feed_transport = cast(asyncio.Transport, transport)
 
     def send(self, request: bytes) -> None:
         """Send the request that starts the feed."""
-        self._connected.write(request)
+        self._feed_transport.write(request)
 
     async def receive(self, limit_s: float) -> bytes:
         """Wait for the next bytes of the change feed; empty at its end."""
@@ -181,4 +186,4 @@ class AsyncioStream(asyncio.StreamReaderProtocol):
 
     def close(self) -> None:
         """Abort the connection."""
-        self._connected.abort()
+        self._feed_transport.abort()

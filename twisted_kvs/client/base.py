@@ -41,11 +41,12 @@ class _BaseClient(Generic[_Connection, _Semaphore]):
         Configure a client; it connects at the first call.
 
         :param nodes: ``host:port`` or URLs, as a list or separated by commas.  They are
-            tried in this order, and one that answers is kept.  None: the nodes that the
-            ``kvs`` command asks, those in the variable ``KVS_NODE`` or on this machine.
-        :param token: access token.  None: that in ``KVS_TOKEN``, if any; empty: none.
+            tried in this order, and the client stays with a node that answers.  By
+            default, the nodes in the variable ``KVS_NODE`` or on this machine, as for
+            ``kvs``.
+        :param token: access token.  By default ``KVS_TOKEN``; empty sends no token.
         :param ca: file with the certificates to trust, instead of the system's; nodes
-            are then asked over TLS.  None: that in ``KVS_CA``, if any; empty: none.
+            are then asked over TLS.  By default ``KVS_CA``; empty uses no file.
         :param payload: continue after this causal payload.
         :param timeout_s: time limit for a call with all its retries.
         :param parse_number: returns the number that a text in an answer stands for;
@@ -95,7 +96,7 @@ class _BaseClient(Generic[_Connection, _Semaphore]):
         Whether any answer in this session was stale, that is, may have lacked writes
         that the session should see.  Values, "not found" and lists of keys all count.
 
-        It stays true.  To learn it about some calls only, make them in a session of
+        It stays true.  To check only some calls, make them in a session of
         their own: ``session(kvs.payload)``.
         """
         return self._session.stale
@@ -108,5 +109,5 @@ class _BaseClient(Generic[_Connection, _Semaphore]):
         return other
 
     def close(self) -> None:
-        """Close the idle connections, those of other sessions, too."""
+        """Close the idle connections, which all sessions of this client share."""
         self._pool.close()

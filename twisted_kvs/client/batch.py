@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from types import TracebackType
 from typing import Generic, TypeVar
 
 from .arguments import Duration, Text
@@ -72,12 +71,7 @@ class Batch(_Writes[Results]):
     def __enter__(self) -> Batch:
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind is None:
             self.written = self._commit(self._writes)
 
@@ -91,11 +85,6 @@ class AsyncBatch(_Writes[Awaitable[Results]]):
     async def __aenter__(self) -> AsyncBatch:
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind is None:
             self.written = await self._commit(self._writes)

@@ -23,22 +23,22 @@ from .protocol import calls, listing, merging
 from .protocol.merging import Word, Words
 from .protocol.session import (
     ANSWER_S,
+    Action,
+    Actions,
     NoResponse,
     Outcome,
     Resolve,
     Send,
-    Step,
-    Steps,
-    listed,
+    describe_failures,
 )
 from .protocol.updating import Merge, update
 from .protocol.watching import (
     ChangeFeed,
     Listen,
     Receive,
+    StreamAction,
+    StreamActions,
     StreamOutcome,
-    StreamStep,
-    StreamSteps,
 )
 from .results import Changes, Found, Value, Versions, Written
 
@@ -46,7 +46,7 @@ PIECE_BYTES = 2**17
 WAIT_MAX_S = 86400.0
 """Longest socket timeout: sockets refuse infinite or very long ones."""
 _T = TypeVar("_T")
-_Step = TypeVar("_Step")
+_Action = TypeVar("_Action")
 _Outcome = TypeVar("_Outcome")
 
 
@@ -119,13 +119,13 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
         If another client writes in between, this begins again.  If clients have written
         on both sides of a partition, the function gets the values of both.
 
-        :param function: called with a list of all concurrent values, the shown one
-            first; empty if there is none.  Returns the new value.
+        :param function: called with a list of all concurrent values, the winner first;
+            the list is empty if the key has no value.  Returns the new value.
         :raises ConditionFailed: if other clients write all the time.
         :raises BadRequest: if the key has a counter, a hash, a set or a sorted set.
         """
-        steps = update(self._session, key, function, ttl_s=ttl_s, acks=acks)
-        return self._run(steps)
+        actions = update(self._session, key, function, ttl_s=ttl_s, acks=acks)
+        return self._run(actions)
 
     def batch(self, *, acks: int = 1) -> writes.Batch:
         """
@@ -150,17 +150,17 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
         :param ttl_s: the value expires after this time, unless it expires already.
         :raises BadRequest: if the key has a value of another kind.
         """
-        steps = merging.incr(self._session, key, (), by, ttl_s=ttl_s, acks=acks)
-        return self._run(steps)
+        actions = merging.incr(self._session, key, (), by, ttl_s=ttl_s, acks=acks)
+        return self._run(actions)
 
     def add_members(
         self, key: Text, *members: Word, ttl_s: Duration | None = None, acks: int = 1
     ) -> int:
         """Add members to a set; return how many are new."""
-        steps = merging.change(
+        actions = merging.change(
             self._session, "SADD", key, members, ttl_s=ttl_s, acks=acks
         )
-        return self._run(steps)
+        return self._run(actions)
 
     def remove_members(self, key: Text, *members: Word, acks: int = 1) -> int:
         """Remove members from a set; return how many were there."""
@@ -179,10 +179,10 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
         acks: int = 1,
     ) -> int:
         """Write fields of a hash; return how many are new."""
-        steps = merging.change(
+        actions = merging.change(
             self._session, "HSET", key, fields, ttl_s=ttl_s, acks=acks
         )
-        return self._run(steps)
+        return self._run(actions)
 
     def get_field(self, key: Text, field: Word, default: Value = None) -> Value:
         """Return one field of a hash, or ``default``; ``get`` returns all fields."""
@@ -202,8 +202,8 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
         acks: int = 1,
     ) -> Value:
         """Add to a field of a hash, and return the sum."""
-        steps = merging.incr(self._session, key, (field,), by, ttl_s=ttl_s, acks=acks)
-        return self._run(steps)
+        actions = merging.incr(self._session, key, (field,), by, ttl_s=ttl_s, acks=acks)
+        return self._run(actions)
 
     def set_scores(
         self,
@@ -214,10 +214,10 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
         acks: int = 1,
     ) -> int:
         """Write members of a sorted set; return how many are new."""
-        steps = merging.change(
+        actions = merging.change(
             self._session, "ZADD", key, scores, ttl_s=ttl_s, acks=acks
         )
-        return self._run(steps)
+        return self._run(actions)
 
     def incr_score(
         self, key: Text, member: Word, by: float = 1, *, acks: int = 1
@@ -279,14 +279,14 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
         Yield all keys with a prefix, then their changes in batches, for ever.
 
         It continues on another node if one fails, also after a long outage.  A key that
-        changes often is reported with its present state, not with each one it had.
+        changes often is reported with its present state, not with each earlier state.
 
         :param since: continue after this checkpoint; ``now``: only future changes.
         :param values: False: yield None in place of each value.
         :raises NoNodeReached: if no node answers at the beginning.
         """
         feed = ChangeFeed(self._session, prefix, since=since, values=values)
-        with closing(WatchStream(self._carry_out, self._open)) as stream:
+        with closing(WatchStream(self._perform, self._open)) as stream:
             while True:
                 yield stream.run(feed.next())
 
@@ -298,7 +298,7 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
 
         :raises NoNodeReached: if no node answers.
         """
-        stream = WatchStream(self._carry_out, self._open)
+        stream = WatchStream(self._perform, self._open)
         mirror = Mirror(self._session, prefix, now=self._now, close=stream.stop)
         try:
             stream.run(mirror.update())
@@ -336,57 +336,58 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
             page, after = self._run(read(after))
             yield from page
 
-    def _run(self, steps: Steps[_T]) -> _T:
+    def _run(self, actions: Actions[_T]) -> _T:
         with self._calls:
-            return run(steps, self._carry_out)
+            return run(actions, self._perform)
 
-    def _carry_out(self, step: Step) -> Outcome:
-        if isinstance(step, Send):
-            return self._exchange(step)
-        if isinstance(step, Resolve):
-            return self._resolve(step)
-        self._pause(step.seconds)
+    def _perform(self, action: Action) -> Outcome:
+        if isinstance(action, Send):
+            return self._exchange(action)
+        if isinstance(action, Resolve):
+            return self._resolve(action)
+        self._pause(action.seconds)
         return None
 
-    def _exchange(self, step: Send) -> Response | NoResponse:
-        connection = self._pool.take(step.node, self._now())
+    def _exchange(self, action: Send) -> Response | NoResponse:
+        connection = self._pool.take(action.node, self._now())
         if connection is None:
             try:
-                connection = self._open(step.node, step.answer_s)
+                connection = self._open(action.node, action.answer_s)
             except OSError as error:
                 return NoResponse(reason(error), sent=False)
         try:
-            response = connection.exchange(step)
+            response = connection.exchange(action)
         except (OSError, BadResponse) as error:
             connection.close()
             return NoResponse(reason(error))
         except BaseException:
             connection.close()
             raise
-        if response.keeps:
-            self._pool.give(step.node, connection, self._now())
+        if response.keep_alive:
+            self._pool.give(action.node, connection, self._now())
         else:
             connection.close()
         return response
 
-    def _reach(self) -> tuple[NodeAddress, BlockingConnection]:
+    def _connect_to_any(self) -> tuple[NodeAddress, BlockingConnection]:
         """Connect to the first node that can be reached, outside the pool."""
-        troubles: dict[str, str] = {}
+        failures: dict[str, str] = {}
         for _ in range(len(self._session.nodes)):
             node = self._run(self._session.choose(self._session.timeout_s))
             try:
                 return node, self._open(node, ANSWER_S)
             except OSError as error:
-                troubles[node.url] = reason(error)
+                failures[node.url] = reason(error)
                 self._session.nodes.failed(node)
-        raise NoNodeReached(f"no node answers: {listed(troubles)}")
+        raise NoNodeReached(f"no node answers: {describe_failures(failures)}")
 
     def _open(self, node: NodeAddress, timeout_s: float) -> BlockingConnection:
         return BlockingConnection(self._connect(node, timeout_s), self._now)
 
     def _connect(self, node: NodeAddress, timeout_s: float) -> socket.socket:
         plain = socket.create_connection((node.address, node.port), timeout_s)
-        # Else the second part of a long request waits for an acknowledgement.
+        # Disable Nagle's algorithm, or the second part of a long request waits for an
+        # acknowledgement.
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if not node.tls:
             return plain
@@ -398,20 +399,22 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
             plain.close()
             raise
 
-    def _resolve(self, step: Resolve) -> list[str]:
-        found: list[str] = []
+    def _resolve(self, action: Resolve) -> list[str]:
+        resolved: list[str] = []
         options = {"type": socket.SOCK_STREAM}
 
         def look_up() -> None:
             with suppress(OSError):
-                found.extend(addresses(self._look_up(step.host, step.port, **options)))
+                resolved.extend(
+                    addresses(self._look_up(action.host, action.port, **options))
+                )
 
         # The system's resolver has no time limit, and cannot be stopped.  As a daemon,
         # the thread does not keep the program from ending.
         thread = Thread(target=look_up, daemon=True)
         thread.start()
-        thread.join(step.limit_s)
-        return found.copy()
+        thread.join(action.limit_s)
+        return resolved.copy()
 
     def _in_background(self, work: Callable[[], None]) -> None:
         # As a daemon, it does not keep the program from ending.
@@ -427,28 +430,31 @@ class BlockingConnection:
     def __init__(self, connected: socket.socket, now: Callable[[], float]) -> None:
         self._socket = connected
         self._now = now
-        self._process = os.getpid()
-        self._early = b""
+        self._pid = os.getpid()
+        self._early_bytes = b""
         """The start of a response that arrived before the request was fully sent, as
         when the node refuses a line of a bulk load."""
 
-    def exchange(self, step: Send) -> Response:
+    def exchange(self, action: Send) -> Response:
         """
         Send a request and return the response.
 
         :raises OSError: if there is none in time.
         :raises BadResponse: if it is not HTTP.
         """
-        until = self._now() + step.total_s
-        self._socket.settimeout(step.answer_s)
-        self._socket.sendall(step.request)
+        until = self._now() + action.total_s
+        self._socket.settimeout(action.answer_s)
+        self._socket.sendall(action.request)
         return self.response(until)
 
     def response(self, until: float) -> Response:
         """Wait for the rest of a response."""
         response = Response()
         while True:
-            piece, self._early = self._early or self._socket.recv(PIECE_BYTES), b""
+            piece, self._early_bytes = (
+                self._early_bytes or self._socket.recv(PIECE_BYTES),
+                b"",
+            )
             if not piece:
                 if response.end():
                     return response
@@ -470,9 +476,9 @@ class BlockingConnection:
 
     def is_open(self) -> bool:
         """
-        Whether this process, not its parent, opened it, and no input or EOF waits.
+        Whether this process opened the connection, and no input or EOF waits.
         """
-        if self._process != os.getpid():
+        if self._pid != os.getpid():
             # A child has the same connection; together they would mix up answers.
             return False
         if not hasattr(select, "poll"):
@@ -489,7 +495,7 @@ class BlockingConnection:
         from .connections.tls import receive_at_once
 
         early = receive_at_once(self._socket, PIECE_BYTES)
-        self._early = early or b""
+        self._early_bytes = early or b""
         return early is not None
 
     def close(self) -> None:
@@ -506,26 +512,26 @@ class WatchStream:
 
     def __init__(
         self,
-        carry_out: Callable[[Step], Outcome],
+        perform: Callable[[Action], Outcome],
         connect: Callable[[NodeAddress, float], BlockingConnection],
     ) -> None:
         """
-        Begin without a connection; the feed's first ``Listen`` step opens one.
+        Begin without a connection; the feed's first ``Listen`` action opens one.
 
-        :param carry_out: performs all steps other than ``Listen`` and ``Receive``.
+        :param perform: performs all actions other than ``Listen`` and ``Receive``.
         """
-        self._carry_out_other = carry_out
+        self._perform_other = perform
         self._connect = connect
         self._connection: BlockingConnection | None = None
         self._stopped = False
 
-    def run(self, steps: StreamSteps[_T]) -> _T:
+    def run(self, actions: StreamActions[_T]) -> _T:
         """
-        Perform the I/O steps that a change feed yields, and return their result.
+        Perform the I/O actions that a change feed yields, and return their result.
 
         :raises Stopped: if another thread has called ``stop``.
         """
-        return run(steps, self._carry_out)
+        return run(actions, self._perform)
 
     def stop(self) -> None:
         """Make ``run``, in another thread, raise ``Stopped`` within 10 s."""
@@ -537,31 +543,31 @@ class WatchStream:
             self._connection.close()
             self._connection = None
 
-    def _carry_out(self, step: StreamStep) -> StreamOutcome:
+    def _perform(self, action: StreamAction) -> StreamOutcome:
         if self._stopped:
             raise Stopped
-        if not isinstance(step, Listen | Receive):
-            return self._carry_out_other(step)
+        if not isinstance(action, Listen | Receive):
+            return self._perform_other(action)
         try:
-            if isinstance(step, Receive):
+            if isinstance(action, Receive):
                 assert self._connection is not None
-                return self._connection.receive(step.limit_s)
+                return self._connection.receive(action.limit_s)
             self.close()
-            self._connection = self._connect(step.node, step.limit_s)
-            self._connection.send(step.request)
+            self._connection = self._connect(action.node, action.limit_s)
+            self._connection.send(action.request)
         except OSError as error:
             return NoResponse(reason(error))
         return None
 
 
 def run(
-    steps: Generator[_Step, _Outcome, _T], carry_out: Callable[[_Step], _Outcome]
+    actions: Generator[_Action, _Outcome, _T], perform: Callable[[_Action], _Outcome]
 ) -> _T:
-    """Perform the I/O steps that a generator yields, and return its result."""
+    """Perform the I/O actions that a generator yields, and return its result."""
     try:
-        step = next(steps)
+        action = next(actions)
         while True:
-            step = steps.send(carry_out(step))
+            action = actions.send(perform(action))
     except StopIteration as end:
         result: _T = end.value
         return result

@@ -10,7 +10,7 @@ from twisted_kvs.core.errors import BadCheckpoint, KVSError
 
 from .arguments import Text
 from .protocol.session import Pause, Session
-from .protocol.watching import PAUSE_MAX_S, ChangeFeed, StreamSteps
+from .protocol.watching import PAUSE_MAX_S, ChangeFeed, StreamActions
 from .results import Found, Value
 
 
@@ -18,9 +18,9 @@ class Mirror(Mapping[str, Value]):
     """
     A read-only local copy of a prefix, which the change feed keeps up to date.
 
-    It maps keys, without the prefix, to values.  Reading it asks no node.  It is what
-    one node showed ``age_s`` ago, never a part of a batch.  During an outage it stays
-    as it is and grows old; then it continues.
+    It maps keys, without the prefix, to values.  Reading it asks no node.  It has what
+    one node showed ``age_s`` ago, and never only a part of a batch.  During an outage
+    it stays as it is and grows old; then it continues.
 
     Threads may share it.  To see several keys at one moment, use ``copy``.  Do not
     change the values: each read returns the same object.
@@ -39,7 +39,7 @@ class Mirror(Mapping[str, Value]):
         Begin empty; a client fills it.
 
         :param now: returns monotonic seconds.
-        :param close: stops the client from carrying out the steps of ``update``.
+        :param close: stops the client from performing the actions of ``update``.
         :param wall: returns seconds since the epoch; decides when a value has expired.
         """
         self._now = now
@@ -47,10 +47,10 @@ class Mirror(Mapping[str, Value]):
         self._prefix = session.prefix(prefix)
         self._close = close
         self._wall = wall
-        self._feed = self._begin()
+        self._feed = self._new_feed()
         self._lock = Lock()
-        self._found: dict[str, Found] = {}
-        self._confirmed: float | None = None
+        self._entries: dict[str, Found] = {}
+        self._confirmed_at: float | None = None
         """When a node last confirmed the content; None until the first time."""
         self.stale = False
         """Whether the node may lack writes that the session should see."""
@@ -65,14 +65,14 @@ class Mirror(Mapping[str, Value]):
 
         Nodes do so after each change, and at least every 10 s.
         """
-        assert self._confirmed is not None
-        return self._now() - self._confirmed
+        assert self._confirmed_at is not None
+        return self._now() - self._confirmed_at
 
     def copy(self) -> dict[str, Value]:
         """Return a snapshot of the mirror: the values of all its keys at one moment."""
         with self._lock:
-            found = list(self._found.items())
-        return {key: one.value for key, one in found if self._is_shown(one)}
+            found = list(self._entries.items())
+        return {key: one.value for key, one in found if self._is_unexpired(one)}
 
     def close(self) -> None:
         """Stop following the change feed; the mirror keeps its last content."""
@@ -87,8 +87,8 @@ class Mirror(Mapping[str, Value]):
     def __getitem__(self, key: str) -> Value:
         # With the lock, a reader that sees one write of a batch sees all of them.
         with self._lock:
-            found = self._found[key]
-        if self._is_shown(found):
+            found = self._entries[key]
+        if self._is_unexpired(found):
             return found.value
         raise KeyError(key)
 
@@ -109,7 +109,7 @@ class Mirror(Mapping[str, Value]):
     def __repr__(self) -> str:
         return f"<Mirror of {self._prefix!r}: {len(self)} keys, {self.age_s:.1f} s old>"
 
-    def update(self) -> StreamSteps[None]:
+    def update(self) -> StreamActions[None]:
         """
         Wait until the feed confirms the content or has complete changes; apply them.
 
@@ -122,12 +122,12 @@ class Mirror(Mapping[str, Value]):
             try:
                 changes = yield from self._feed.next()
             except KVSError as error:
-                if self._confirmed is None:
+                if self._confirmed_at is None:
                     raise
                 self.error = error
                 if isinstance(error, BadCheckpoint):
                     # The checkpoint is from a cluster that no longer exists.
-                    self._feed = self._begin()
+                    self._feed = self._new_feed()
                 yield Pause(PAUSE_MAX_S)
                 continue
             if changes.reset:
@@ -141,17 +141,17 @@ class Mirror(Mapping[str, Value]):
         start = len(self._prefix)
         with self._lock:
             if reset:
-                self._found = {}
+                self._entries = {}
             for key, found in keys.items():
                 if found is None:
-                    self._found.pop(key[start:], None)
+                    self._entries.pop(key[start:], None)
                 else:
-                    self._found[key[start:]] = found
-            self._confirmed = self._now()
+                    self._entries[key[start:]] = found
+            self._confirmed_at = self._now()
 
-    def _is_shown(self, found: Found) -> bool:
+    def _is_unexpired(self, found: Found) -> bool:
         # The feed reports the deletion of an expired value much later.
         return found.expires is None or float(found.expires) > self._wall()
 
-    def _begin(self) -> ChangeFeed:
+    def _new_feed(self) -> ChangeFeed:
         return ChangeFeed(self._session, self._prefix, since=None, values=True)

@@ -34,23 +34,31 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from .arguments import Duration, Text
-from .asynchronous.awaiting import AsyncWatchStream, PendingResponse, raise_late, run
-from .asynchronous.methods import StepsMethod, _AsyncMethods
+from .asynchronous.awaiting import AsyncWatchStream, PendingResponse, raise_timeout, run
+from .asynchronous.methods import ActionsMethod, _AsyncMethods
 from .connections.http1 import Response
 from .connections.nodes import NodeAddress
 from .connections.pool import reason
 from .mirror import Mirror
 from .protocol import listing
-from .protocol.session import TIMEOUT_S, NoResponse, Outcome, Resolve, Send, Step, Steps
+from .protocol.session import (
+    TIMEOUT_S,
+    Action,
+    Actions,
+    NoResponse,
+    Outcome,
+    Resolve,
+    Send,
+)
 from .results import Value
 
 _T = TypeVar("_T")
 _C = TypeVar("_C", bound="TwistedConnection")
 
 
-def _as_deferred(steps: StepsMethod, result: Any) -> tuple[Callable[..., Any], Any]:
+def _as_deferred(actions: ActionsMethod, result: Any) -> tuple[Callable[..., Any], Any]:
     def method(self: TwistedClient, /, *args: Any, **kwargs: Any) -> Deferred[Any]:
-        return self._run(steps(self, *args, **kwargs))
+        return self._run(actions(self, *args, **kwargs))
 
     return method, Deferred[result]
 
@@ -104,35 +112,29 @@ class TwistedClient(
 
     def mirror(self, prefix: Text = "") -> Deferred[Mirror]:
         """Return a self-updating local copy of a prefix; see ``Client.mirror``."""
-        stream = AsyncWatchStream(self._carry_out, self._listen)
+        stream = AsyncWatchStream(self._perform, self._listen)
 
         async def fill() -> Mirror:
             mirror = Mirror(self._session, prefix, now=self._now, close=stream.stop)
-            return await stream.fill(mirror, _begin)
+            return await stream.fill(mirror, _start_task)
 
         return ensureDeferred(fill())
 
-    async def __aenter__(self) -> TwistedClient:
-        return self
+    def _run(self, actions: Actions[_T]) -> Deferred[_T]:
+        return ensureDeferred(run(actions, self._perform, self._calls))
 
-    async def __aexit__(self, *_: object) -> None:
-        self.close()
-
-    def _run(self, steps: Steps[_T]) -> Deferred[_T]:
-        return ensureDeferred(run(steps, self._carry_out, self._calls))
-
-    async def _carry_out(self, step: Step) -> Outcome:
-        if isinstance(step, Send):
-            return await self._exchange(step)
-        if isinstance(step, Resolve):
+    async def _perform(self, action: Action) -> Outcome:
+        if isinstance(action, Send):
+            return await self._exchange(action)
+        if isinstance(action, Resolve):
             names = _Addresses()
             resolver: IHostnameResolver = self._reactor.nameResolver
-            resolver.resolveHostName(names, step.host, step.port)
+            resolver.resolveHostName(names, action.host, action.port)
             names.complete.addTimeout(
-                step.limit_s, self._reactor, onTimeoutCancel=lambda *_: []
+                action.limit_s, self._reactor, onTimeoutCancel=lambda *_: []
             )
             return await names.complete
-        await deferLater(self._reactor, step.seconds)
+        await deferLater(self._reactor, action.seconds)
         return None
 
     async def _open(self, node: NodeAddress, limit_s: float) -> TwistedConnection:
@@ -146,26 +148,26 @@ class TwistedClient(
         self, node: NodeAddress, limit_s: float, protocol: Callable[[], _C]
     ) -> _C:
         """Connect, with TLS if the URL asks for it; raise ``OSError`` if this fails."""
-        connecting = ensureDeferred(self._begin_to_connect(node, protocol))
+        connecting = ensureDeferred(self._connect_endpoint(node, protocol))
         try:
             # An endpoint that is cancelled does not fail with ``CancelledError``.
-            return await connecting.addTimeout(limit_s, self._reactor, raise_late)
+            return await connecting.addTimeout(limit_s, self._reactor, raise_timeout)
         except ConnectError as error:
             raise ConnectionError(reason(error)) from None
 
-    async def _begin_to_connect(
+    async def _connect_endpoint(
         self, node: NodeAddress, protocol: Callable[[], _C]
     ) -> _C:
         kind = TCP6ClientEndpoint if ":" in node.address else TCP4ClientEndpoint
         endpoint = kind(self._reactor, node.address, node.port)
         if not node.tls:
-            return cast(_C, await endpoint.connect(_Connections(protocol)))
+            return cast(_C, await endpoint.connect(_QuietFactory(protocol)))
         # Imports pyOpenSSL.
         from .connections.twisted_tls import connect
 
         secured = await connect(
             endpoint,
-            _Connections(protocol),
+            _QuietFactory(protocol),
             ca=self._ca,
             host=node.host,
             clock=self._reactor,
@@ -199,7 +201,7 @@ class TwistedConnection(Protocol):
             secured, self._secured = self._secured, None
             secured.callback(None)
 
-    def exchange(self, step: Send) -> Deferred[Response | NoResponse]:
+    def exchange(self, action: Send) -> Deferred[Response | NoResponse]:
         """Send a request; fires with the response, or why there is none."""
         answered: Deferred[Response | NoResponse] = Deferred(lambda _: self.close())
 
@@ -208,9 +210,9 @@ class TwistedConnection(Protocol):
             answered.callback(outcome)
 
         self._pending = PendingResponse(
-            step, now=self._reactor.seconds, later=self._reactor.callLater, done=done
+            action, now=self._reactor.seconds, later=self._reactor.callLater, done=done
         )
-        self.transport.write(step.request)
+        self.transport.write(action.request)
         return answered
 
     def connectionMade(self) -> None:
@@ -226,7 +228,7 @@ class TwistedConnection(Protocol):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """End the pending TLS handshake or request: the connection has closed."""
-        # Twisted sets it at the beginning only.
+        # Twisted sets ``connected``, but never clears it.
         self.connected = 0
         if self._secured is not None:
             from .connections.twisted_tls import explain
@@ -257,7 +259,7 @@ class TwistedStream(TwistedConnection):
     def __init__(self, reactor: Any) -> None:
         super().__init__(reactor)
         self._received = b""
-        self._awaited: Deferred[None] | None = None
+        self._receiver: Deferred[None] | None = None
 
     def send(self, request: bytes) -> None:
         """Send the request that starts the feed."""
@@ -266,9 +268,9 @@ class TwistedStream(TwistedConnection):
     async def receive(self, limit_s: float) -> bytes:
         """Wait for the next bytes of the change feed; empty at its end."""
         if self.connected and not self._received:
-            self._awaited = Deferred()
+            self._receiver = Deferred()
             try:
-                await self._awaited.addTimeout(limit_s, self._reactor)
+                await self._receiver.addTimeout(limit_s, self._reactor)
             except DeferredTimeoutError:
                 raise TimeoutError from None
         piece, self._received = self._received, b""
@@ -280,27 +282,27 @@ class TwistedStream(TwistedConnection):
         """Buffer bytes, and pause reading until ``receive`` has taken them."""
         self._received += data
         self.transport.pauseProducing()
-        self._arrived()
+        self._wake_receiver()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Wake a waiting ``receive``: the connection has closed."""
         super().connectionLost(reason)
-        self._arrived()
+        self._wake_receiver()
 
-    def _arrived(self) -> None:
-        if self._awaited is not None:
-            awaited, self._awaited = self._awaited, None
+    def _wake_receiver(self) -> None:
+        if self._receiver is not None:
+            awaited, self._receiver = self._receiver, None
             awaited.callback(None)
 
 
-def _begin(work: Coroutine[Any, Any, None]) -> Deferred[None]:
+def _start_task(work: Coroutine[Any, Any, None]) -> Deferred[None]:
     """Run an endless coroutine; cancelling the Deferred ends it without an error."""
     running = ensureDeferred(work)
     running.addErrback(lambda failure: failure.trap(CancelledError) and None)
     return running
 
 
-class _Connections(Factory):
+class _QuietFactory(Factory):
     """A factory that, unlike the default, does not log its start and stop."""
 
     noisy = False
@@ -315,15 +317,15 @@ class _Addresses:
 
     def __init__(self) -> None:
         self.complete: Deferred[list[str]] = Deferred()
-        self._found: list[str] = []
+        self._hosts: list[str] = []
 
     def resolutionBegan(self, resolutionInProgress: IHostResolution) -> None:
         """Do nothing; the addresses arrive in later calls."""
 
     def addressResolved(self, address: IAddress) -> None:
         """Collect one resolved IP address."""
-        self._found.append(address.host)  # type: ignore[attr-defined]  # it is TCP
+        self._hosts.append(address.host)  # type: ignore[attr-defined]  # it is TCP
 
     def resolutionComplete(self) -> None:
         """Fire ``complete`` with the resolved addresses, each once."""
-        self.complete.callback(list(dict.fromkeys(self._found)))
+        self.complete.callback(list(dict.fromkeys(self._hosts)))

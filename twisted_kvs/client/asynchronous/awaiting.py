@@ -10,14 +10,20 @@ from twisted_kvs.client.connections.nodes import NodeAddress
 from twisted_kvs.client.connections.pool import CLOSED, LATE, reason
 from twisted_kvs.client.mirror import Mirror
 from twisted_kvs.client.protocol.listing import Pages
-from twisted_kvs.client.protocol.session import NoResponse, Outcome, Send, Step, Steps
+from twisted_kvs.client.protocol.session import (
+    Action,
+    Actions,
+    NoResponse,
+    Outcome,
+    Send,
+)
 from twisted_kvs.client.protocol.watching import (
     ChangeFeed,
     Listen,
     Receive,
+    StreamAction,
+    StreamActions,
     StreamOutcome,
-    StreamStep,
-    StreamSteps,
 )
 from twisted_kvs.client.results import Changes
 
@@ -42,14 +48,14 @@ class Timer(Protocol):
 
 
 async def run(
-    steps: Steps[_T], carry_out: Callable[[Step], Awaitable[Outcome]], calls: Calls
+    actions: Actions[_T], perform: Callable[[Action], Awaitable[Outcome]], calls: Calls
 ) -> _T:
-    """Perform the I/O steps that a call yields, and return the call's result."""
+    """Perform the I/O actions that a call yields, and return the call's result."""
     await calls.acquire()
     try:
         outcome: Outcome = None
         while True:
-            outcome = await carry_out(steps.send(outcome))
+            outcome = await perform(actions.send(outcome))
     except StopIteration as end:
         result: _T = end.value
         return result
@@ -57,7 +63,7 @@ async def run(
         calls.release()
 
 
-def raise_late(*_: object) -> NoReturn:
+def raise_timeout(*_: object) -> NoReturn:
     """Raise ``TimeoutError``, as sockets do; a callback for ``Deferred.addTimeout``."""
     raise TimeoutError
 
@@ -99,16 +105,16 @@ class AsyncWatchStream:
 
     def __init__(
         self,
-        carry_out: Callable[[Step], Awaitable[Outcome]],
+        perform: Callable[[Action], Awaitable[Outcome]],
         connect: Callable[[NodeAddress, float], Awaitable[StreamConnection]],
     ) -> None:
         """
-        Begin without a connection; the feed's first ``Listen`` step opens one.
+        Begin without a connection; the feed's first ``Listen`` action opens one.
 
-        :param carry_out: performs all steps other than ``Listen`` and ``Receive``.
+        :param perform: performs all actions other than ``Listen`` and ``Receive``.
         :param connect: raises OSError if there is no connection in time.
         """
-        self._carry_out_other = carry_out
+        self._perform_other = perform
         self._connect = connect
         self._connection: StreamConnection | None = None
         self._background: Background | None = None
@@ -124,19 +130,19 @@ class AsyncWatchStream:
     async def fill(
         self,
         mirror: Mirror,
-        begin: Callable[[Coroutine[Any, Any, None]], Background],
+        start_task: Callable[[Coroutine[Any, Any, None]], Background],
     ) -> Mirror:
         """
         Wait until a mirror is complete, then keep it up to date in the background.
 
-        :param begin: starts a coroutine as a background task.
+        :param start_task: starts a coroutine as a background task.
         """
         try:
             await self._run(mirror.update())
         except BaseException:
             self._close()
             raise
-        self._background = begin(self._keep(mirror))
+        self._background = start_task(self._keep_updating(mirror))
         return mirror
 
     def stop(self) -> None:
@@ -144,32 +150,32 @@ class AsyncWatchStream:
         if self._background is not None:
             self._background.cancel()
 
-    async def _keep(self, mirror: Mirror) -> None:
+    async def _keep_updating(self, mirror: Mirror) -> None:
         try:
             while True:
                 await self._run(mirror.update())
         finally:
             self._close()
 
-    async def _run(self, steps: StreamSteps[_T]) -> _T:
+    async def _run(self, actions: StreamActions[_T]) -> _T:
         try:
-            step = next(steps)
+            action = next(actions)
             while True:
-                step = steps.send(await self._carry_out(step))
+                action = actions.send(await self._perform(action))
         except StopIteration as end:
             result: _T = end.value
             return result
 
-    async def _carry_out(self, step: StreamStep) -> StreamOutcome:
-        if not isinstance(step, Listen | Receive):
-            return await self._carry_out_other(step)
+    async def _perform(self, action: StreamAction) -> StreamOutcome:
+        if not isinstance(action, Listen | Receive):
+            return await self._perform_other(action)
         try:
-            if isinstance(step, Receive):
+            if isinstance(action, Receive):
                 assert self._connection is not None
-                return await self._connection.receive(step.limit_s)
+                return await self._connection.receive(action.limit_s)
             self._close()
-            self._connection = await self._connect(step.node, step.limit_s)
-            self._connection.send(step.request)
+            self._connection = await self._connect(action.node, action.limit_s)
+            self._connection.send(action.request)
         except OSError as error:
             return NoResponse(reason(error))
         return None
@@ -185,7 +191,7 @@ class PendingResponse:
 
     def __init__(
         self,
-        step: Send,
+        action: Send,
         *,
         now: Callable[[], float],
         later: Callable[[float, Callable[[], None]], Timer],
@@ -200,9 +206,9 @@ class PendingResponse:
         self._now = now
         self._later = later
         self._done = done
-        self._until = now() + step.total_s
-        self._begun = self._ended = False
-        self._timer: Timer = later(step.answer_s, self._late)
+        self._until = now() + action.total_s
+        self._has_bytes = self._ended = False
+        self._timer: Timer = later(action.answer_s, self._time_out)
 
     def received(self, piece: bytes) -> None:
         """Parse more bytes; call ``done`` when the response is complete or invalid."""
@@ -215,10 +221,10 @@ class PendingResponse:
         except BadResponse as error:
             self._end(NoResponse(str(error)))
             return
-        if not self._begun:
-            self._begun = True
+        if not self._has_bytes:
+            self._has_bytes = True
             self._timer.cancel()
-            self._timer = self._later(max(0, self._until - self._now()), self._late)
+            self._timer = self._later(max(0, self._until - self._now()), self._time_out)
 
     def closed(self) -> None:
         """End the request: it fails, unless the close marks the end of the response."""
@@ -235,7 +241,7 @@ class PendingResponse:
         self.cancel()
         self._done(outcome)
 
-    def _late(self) -> None:
-        # Twisted does not allow to cancel the call that is being made.
+    def _time_out(self) -> None:
+        # Do not call ``cancel``: Twisted cannot cancel a timer while it fires.
         self._ended = True
         self._done(NoResponse(LATE))

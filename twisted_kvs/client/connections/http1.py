@@ -30,11 +30,11 @@ class Response:
         self.headers: dict[str, str] = {}
         """The response headers by lower-case name; the last of repeated ones wins."""
         self.body = b""
-        self.keeps = False
+        self.keep_alive = False
         """Whether the connection can be used again."""
         self._received = bytearray()
         self._has_head = False
-        self._at = 0
+        self._offset = 0
         """Offset in the receive buffer at which the body, or its next chunk, begins."""
         self._length: int | None = None
         self._chunks: list[bytes] | None = None
@@ -43,7 +43,7 @@ class Response:
         """
         Parse more bytes; return whether the response is complete.
 
-        :raises BadResponse: if they are not a response, or belong to none.
+        :raises BadResponse: if the bytes are not a response, or follow its end.
         """
         self._received += data
         while not self._has_head:
@@ -51,28 +51,28 @@ class Response:
                 return False
             # 1xx only announces the response.
             self._has_head = self.status >= 200
-            del self._received[: self._at]
-            self._at = 0
+            del self._received[: self._offset]
+            self._offset = 0
         if len(self._received) > BODY_BYTES_MAX:
             raise BadResponse(f"the response has more than {BODY_BYTES_MAX} bytes")
         if self._chunks is not None:
             return self._read_chunks(self._chunks)
-        if self._length is None or len(self._received) < self._at + self._length:
+        if self._length is None or len(self._received) < self._offset + self._length:
             return False
         return self._complete(
-            self._at + self._length, bytes(self._received[self._at :])
+            self._offset + self._length, bytes(self._received[self._offset :])
         )
 
     def end(self) -> bool:
         """
         Note that the connection has closed; return whether the response is complete.
 
-        It is, if the server has announced neither a length nor chunks.
+        It is complete if the server has announced neither a length nor chunks.
         """
         if not self._has_head or self._length is not None or self._chunks is not None:
             return False
-        self.body = bytes(self._received[self._at :])
-        self.keeps = False
+        self.body = bytes(self._received[self._offset :])
+        self.keep_alive = False
         return True
 
     def take(self) -> bytes:
@@ -84,14 +84,14 @@ class Response:
         if self._length is not None or not self._has_head:
             return b""
         if self._chunks is None:
-            self._at = len(self._received)
-            taken = bytes(self._received)
+            self._offset = len(self._received)
+            body = bytes(self._received)
         else:
-            taken = b"".join(self._chunks)
+            body = b"".join(self._chunks)
             self._chunks.clear()
-        del self._received[: self._at]
-        self._at = 0
-        return taken
+        del self._received[: self._offset]
+        self._offset = 0
+        return body
 
     def _read_head(self) -> bool:
         end = self._received.find(b"\r\n\r\n")
@@ -103,13 +103,13 @@ class Response:
         status = _STATUS_LINE.match(first)
         if status is None:
             raise BadResponse("this is not HTTP")
-        self.status, self._at = int(status[2]), end + 4
+        self.status, self._offset = int(status[2]), end + 4
         self.headers = headers = {}
         for line in lines:
             name, _, value = line.partition(":")
             headers[name.lower()] = value.strip()
         connection = headers.get("connection", "").lower()
-        self.keeps = "close" not in connection and (
+        self.keep_alive = "close" not in connection and (
             status[1] == "1" or "keep-alive" in connection
         )
         length = headers.get("content-length")
@@ -125,9 +125,9 @@ class Response:
 
     def _read_chunks(self, chunks: list[bytes]) -> bool:
         while True:
-            size = _CHUNK.match(self._received, self._at)
+            size = _CHUNK.match(self._received, self._offset)
             if size is None:
-                if self._received.find(b"\n", self._at) >= 0:
+                if self._received.find(b"\n", self._offset) >= 0:
                     raise BadResponse("the response has a chunk without a size")
                 return False
             length = int(size[1], 16)
@@ -139,7 +139,7 @@ class Response:
             if len(self._received) < end:
                 return False
             chunks.append(bytes(self._received[size.end() : end - 2]))
-            self._at = end
+            self._offset = end
 
     def _complete(self, end: int, body: bytes) -> bool:
         if len(self._received) > end:

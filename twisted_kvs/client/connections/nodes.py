@@ -54,9 +54,9 @@ def parse_nodes(
     """
     Parse the ``nodes`` argument of a client into addresses.
 
-    :param given: ``host:port`` or URLs, as a list or separated by commas; None: those
-        in the variable ``KVS_NODE``, else ``NODES_DEFAULT``.
-    :param tls: whether those without a scheme are asked over TLS.
+    :param given: ``host:port`` or URLs, as a list or separated by commas; None: the
+        nodes in the variable ``KVS_NODE``, else ``NODES_DEFAULT``.
+    :param tls: whether nodes without a scheme are asked over TLS.
     :raises BadName: if there is none, or one of them is invalid.
     """
     if given is None:
@@ -77,14 +77,14 @@ def _parse_node(given: object, *, tls: bool) -> NodeAddress:
     if text.startswith(("redis:/", "rediss:/", "valkey:/", "valkeys:/")):
         # Without the URL, which may contain a password.
         raise BadName(f"got a Redis URL as a node, expected its HTTP port: {_FORMS}")
-    found = _NODE.fullmatch(text)
-    if found and (found[1] or found[4]):
-        scheme = found[1] or ("https" if tls else "http")
-        host = found[2] or found[3]
-        port = int(found[4] or _PORTS[scheme])
+    match = _NODE.fullmatch(text)
+    if match and (match[1] or match[4]):
+        scheme = match[1] or ("https" if tls else "http")
+        host = match[2] or match[3]
+        port = int(match[4] or _PORTS[scheme])
         if 0 < port < 65536:
-            name = f"[{host}]" if found[2] else host
-            is_address = found[2] or _IPV4.fullmatch(host)
+            name = f"[{host}]" if match[2] else host
+            is_address = match[2] or _IPV4.fullmatch(host)
             url = f"{scheme}://{name}:{port}"
             return NodeAddress(url, host, port, host if is_address else "")
     raise BadName(f"got {text[:100]!r} as a node, expected {_FORMS}")
@@ -94,15 +94,15 @@ class Nodes:
     """
     The nodes of one cluster in the order in which they are tried.
 
-    Threads share it without a lock: each change replaces the whole order, and one that
-    is lost costs a useless try.
+    Threads share it without a lock: each change replaces the whole order, and a lost
+    change only costs a useless try.
     """
 
     def __init__(self, given: tuple[NodeAddress, ...]) -> None:
         self._given = self._order = given
         self.answered = False
         """Whether any node has ever answered this client."""
-        self._lost: dict[NodeAddress, float] = {}
+        self._timed_out_at: dict[NodeAddress, float] = {}
         self.own_ports = {node.url: OwnPorts(node.url) for node in given}
 
     @property
@@ -113,14 +113,14 @@ class Nodes:
     def __len__(self) -> int:
         return len(self._order)
 
-    def found(self, node: NodeAddress, addresses: Iterable[str]) -> NodeAddress:
+    def set_addresses(self, node: NodeAddress, addresses: Iterable[str]) -> NodeAddress:
         """Replace a host name by its IP addresses, at the front; return the first."""
-        each = [node._replace(address=address) for address in addresses]
+        resolved = [node._replace(address=address) for address in addresses]
         # Calls that begin together look up the same name, each for itself.
-        replaced = {node, *each}
+        replaced = {node, *resolved}
         others = [other for other in self._order if other not in replaced]
-        self._order = (*each, *others)
-        return each[0]
+        self._order = (*resolved, *others)
+        return resolved[0]
 
     def failed(self, node: NodeAddress) -> None:
         """Move a failed node to the end of the order, if it is still the first."""
@@ -131,13 +131,13 @@ class Nodes:
         """Move a node to the front of the order in which nodes are tried."""
         self._order = (node, *(other for other in self._order if other != node))
 
-    def lost(self, node: NodeAddress, now: float) -> None:
+    def mark_timed_out(self, node: NodeAddress, now: float) -> None:
         """Remember that a node has not answered in time."""
-        self._lost[node] = now
+        self._timed_out_at[node] = now
 
-    def is_lost(self, node: NodeAddress, since: float) -> bool:
+    def has_timed_out(self, node: NodeAddress, since: float) -> bool:
         """Whether a request to a node has timed out after the time ``since``."""
-        return self._lost.get(node, since) > since
+        return self._timed_out_at.get(node, since) > since
 
     def look_up_again(self) -> None:
         """
@@ -145,4 +145,4 @@ class Nodes:
         """
         if any(not node.address for node in self._given):
             self._order = self._given
-            self._lost = {}
+            self._timed_out_at = {}

@@ -43,25 +43,25 @@ class OwnPorts:
         self._name = url.partition("//")[2].lower()
         port = self._name.rpartition(":")[2]
         self._port = int(port) if port.isdecimal() else _PORT_MAX
-        """The public port, which those of the groups follow.  65535, which rules them
-        out, if the URL has a path or no port, as one of ``KVSClient`` may."""
-        self._share = SlotRange()
-        self._reached: set[int] = set()
+        """The public port; the ports of the groups follow it.  If the URL has a path or
+        no port, as ``KVSClient`` allows, this is 65535, which rules out those ports."""
+        self._slot_range = SlotRange()
+        self._probed_ports: set[int] = set()
         self._avoided_until = float("-inf")
 
     def port_of(self, key: Text) -> int | None:
         """Return the port of the group that stores a key; None without groups."""
-        groups = self._share.groups
+        groups = self._slot_range.groups
         if groups == 1:
             return None
-        group = self._share.owner(
+        group = self._slot_range.owner(
             slot_of(key.encode() if isinstance(key, str) else key)
         )
         return self._port + SlotRange(group, groups).port_offset
 
     def is_reached(self, port: int) -> bool:
-        """Whether a port has answered a probe, and none has failed since."""
-        return port in self._reached
+        """Whether a port has answered a probe, and no port has failed since."""
+        return port in self._probed_ports
 
     def begin_probe(self, now: float) -> bool:
         """
@@ -76,20 +76,20 @@ class OwnPorts:
 
     def end_probe(self, port: int, response: Response) -> None:
         """Mark a port as usable if its answer names the expected machine and group."""
-        expected = f"{self._share.groups}; {self._name}; {port - self._port - 1}"
+        expected = f"{self._slot_range.groups}; {self._name}; {port - self._port - 1}"
         if response.headers.get("kvs-groups", "").lower() == expected:
-            self._reached.add(port)
+            self._probed_ports.add(port)
             self._avoided_until = float("-inf")
 
     def failed(self, now: float) -> None:
         """Use the public port for ``AVOID_S``: the port of a group has not answered."""
-        self._reached, self._avoided_until = set(), now + AVOID_S
+        self._probed_ports, self._avoided_until = set(), now + AVOID_S
 
     def learn(self, response: Response) -> None:
         """Update the number of groups from the ``KVS-Groups`` header of an answer."""
         groups = self._groups_in(response)
-        if groups != self._share.groups:
-            self._share, self._reached = SlotRange(0, groups), set()
+        if groups != self._slot_range.groups:
+            self._slot_range, self._probed_ports = SlotRange(0, groups), set()
 
     def _groups_in(self, response: Response) -> int:
         count, name, *_ = *response.headers.get("kvs-groups", "").split("; "), ""

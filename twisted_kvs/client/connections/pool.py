@@ -47,7 +47,7 @@ class Pool(Generic[_C]):
 
     def take(self, node: NodeAddress, now: float) -> _C | None:
         """
-        Take a usable connection out, or None; close those that were idle too long.
+        Remove and return a usable connection, or None; close unusable connections.
         """
         idle = self._idle.get(node)
         while idle:
@@ -72,9 +72,9 @@ class Pool(Generic[_C]):
                 idle.pop()[0].close()
 
 
-def addresses(found: Iterable[tuple[Any, ...]]) -> list[str]:
+def addresses(results: Iterable[tuple[Any, ...]]) -> list[str]:
     """Return the IP addresses in a result of ``getaddrinfo``, each once."""
-    return list(dict.fromkeys(str(one[4][0]) for one in found))
+    return list(dict.fromkeys(str(one[4][0]) for one in results))
 
 
 def reason(error: BaseException) -> str:

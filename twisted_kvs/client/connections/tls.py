@@ -17,7 +17,7 @@ def trust(ca: str | None, *, shared: bool = True) -> ssl.SSLContext:
     """
     Return a context that trusts the certificates in a file; None: those of the system.
 
-    :param shared: False: a new one, which the caller may change.
+    :param shared: False returns a new context, which the caller may change.
     :raises OSError: if the file cannot be read, or has no certificate.
     """
     try:
@@ -29,12 +29,13 @@ def trust(ca: str | None, *, shared: bool = True) -> ssl.SSLContext:
 
 @lru_cache(maxsize=16)
 def _trust(ca: str | None, _modified_ns: int) -> ssl.SSLContext:
-    # A pipe can be read only once.
+    # Repair only a regular file: a pipe can be read only once.
     if ca and os.path.isfile(ca) and (pem := repaired_pem(Path(ca).read_bytes())):
         context = ssl.create_default_context(cadata=pem.decode())
     else:
         context = ssl.create_default_context(cafile=ca)
-    # Python 3.13 turned it on.  CAs that work with older versions may lack "keyUsage".
+    # Turn off the strict checks that Python 3.13 turned on.  CAs that work with older
+    # versions may lack "keyUsage".
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     return context
 

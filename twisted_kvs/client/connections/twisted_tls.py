@@ -38,7 +38,7 @@ def trust(ca: str | None, host: str) -> IOpenSSLClientConnectionCreator:
     :param ca: file with the certificates to trust; None: those of the system.
     :raises OSError: if the file cannot be read, or has no certificate.
     """
-    # For its error, if the file has no certificate.
+    # This call raises the usual error if the file has no certificate.
     tls.trust(ca)
     return _trust(ca, host, tls.modified_ns(ca))
 

@@ -1,1 +1,1 @@
-"""The calls of all clients, without I/O: each is a generator of steps."""
+"""The calls of all clients, without I/O: each is a generator of actions."""

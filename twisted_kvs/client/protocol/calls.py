@@ -1,4 +1,4 @@
-"""The client's calls for single keys and batches, as generators of I/O steps."""
+"""The client's calls for single keys and batches, as generators of I/O actions."""
 
 from __future__ import annotations
 
@@ -25,10 +25,10 @@ from twisted_kvs.client.results import (
 from twisted_kvs.core.errors import BadRequest, KVSError, NotFound
 
 from .sequences import ElementPages
-from .session import Call, Session, Steps, quote
+from .session import Actions, Call, Session, quote
 
 
-def read(session: Session, key: Text) -> Steps[Found | None]:
+def read(session: Session, key: Text) -> Actions[Found | None]:
     """Read a key; a large value takes several requests."""
     key = session.name("key", key)
     found = yield from _read_state(session, key)
@@ -40,7 +40,7 @@ def read(session: Session, key: Text) -> Steps[Found | None]:
     return with_length(found._replace(value=value, stale=stale), len(value))
 
 
-def _read_state(session: Session, key: Text) -> Steps[Found | None]:
+def _read_state(session: Session, key: Text) -> Actions[Found | None]:
     if session.db is not None:
         path = f"/v1/keys?key={quote(key)}{session.in_db}"
         answer = yield from session.request(Call("GET", path, prefix=key, key=key))
@@ -74,48 +74,50 @@ def _read_state(session: Session, key: Text) -> Steps[Found | None]:
     )
 
 
-def get(session: Session, key: Text, default: Value) -> Steps[Value]:
+def get(session: Session, key: Text, default: Value) -> Actions[Value]:
     """Read only the value of a key."""
     found = yield from read(session, key)
     return default if found is None else found.value
 
 
-def put(session: Session, write: Write, acks: int) -> Steps[Written]:
+def put(session: Session, write: Write, acks: int) -> Actions[Written]:
     """Write one key."""
     written = yield from write_one(session, write, acks)
     assert written is not None
     return written
 
 
-def delete(session: Session, write: Write, acks: int) -> Steps[bool]:
+def delete(session: Session, write: Write, acks: int) -> Actions[bool]:
     """Delete one key."""
     return (yield from write_one(session, write, acks)) is not None
 
 
-def write_one(session: Session, write: Write, acks: int) -> Steps[Written | None]:
+def write_one(session: Session, write: Write, acks: int) -> Actions[Written | None]:
     """Write or delete one key; return None if there was nothing to delete."""
     try:
         [written] = yield from write_batch(session, [write], acks)
     except KVSError as error:
         if error.at is None:
             raise
-        # Not "writes[0]: ...": the caller has not made a list.
+        # Remove the prefix "writes[0]: ": the caller has not passed a list.
         raise type(error)(str(error).partition(": ")[2]) from None
     return written
 
 
-def write_batch(session: Session, writes: Sequence[Write], acks: int) -> Steps[Results]:
+def write_batch(
+    session: Session, writes: Sequence[Write], acks: int
+) -> Actions[Results]:
     """
     Write several keys, all or nothing.
 
-    :returns: the result of each; None if there was nothing to write.
+    :returns: the result of each write; None where there was nothing to write.
     """
     if not writes:
         return ()
     first = session.name("key", writes[0]["key"])
     writes = [_converted(session, write) for write in writes]
     acks = whole_number("acks", acks)
-    # Random, not counted: a process may be forked at any time.
+    # The key is random, not a counter, because a process may be forked at any time.
     headers = (f"Idempotency-Key: {os.urandom(12).hex()}", f"KVS-Acks: {acks:d}")
     texts = b",".join([encode_fields(write) for write in writes])
     call = Call(
@@ -128,7 +130,7 @@ def write_batch(session: Session, writes: Sequence[Write], acks: int) -> Steps[R
     )
     answer = yield from session.request(call)
     fields = answer.fields
-    copies = int(answer.headers.get("kvs-acks", "1").partition("/")[0])
+    ack_count = int(answer.headers.get("kvs-acks", "1").partition("/")[0])
     return tuple(
         Written(
             created=one["status"] == 201,
@@ -136,7 +138,7 @@ def write_batch(session: Session, writes: Sequence[Write], acks: int) -> Steps[R
             dot=one["dot"],
             timestamp=fields["timestamp"],
             node_id=fields["node_id"],
-            acks=copies,
+            acks=ack_count,
         )
         if "dot" in one
         else None
@@ -144,7 +146,7 @@ def write_batch(session: Session, writes: Sequence[Write], acks: int) -> Steps[R
     )
 
 
-def versions(session: Session, key: Text, dot: str | None) -> Steps[Versions]:
+def versions(session: Session, key: Text, dot: str | None) -> Actions[Versions]:
     """Read the siblings of a key."""
     key = session.name("key", key)
     call = Call("GET", versions_path(key, dot, session.db), prefix=key, key=key)
@@ -179,7 +181,7 @@ def versions_path(key: Text, dot: str | None, db: int | None) -> str:
 
 def ask(
     session: Session, method: str, path: str, fields: Mapping[str, Value] | None
-) -> Steps[dict[str, Value]]:
+) -> Actions[dict[str, Value]]:
     """Send a request that is not about keys, and that may be repeated."""
     body = None if fields is None else encode_fields(fields)
     return (yield from session.request(Call(method, path, body, plain=True))).fields

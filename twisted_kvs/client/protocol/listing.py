@@ -1,4 +1,4 @@
-"""Read many keys, without I/O: a prefix page by page, or keys by name."""
+"""Read many keys, without I/O: a listing of a prefix, or keys by name."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from twisted_kvs.client.arguments import Text, optional_text, wrong_type
 from twisted_kvs.client.results import Value, decode_key, decode_names, decode_value
 from twisted_kvs.core.errors import TooLarge
 
-from .session import Call, Session, Steps, quote
+from .session import Actions, Call, Session, quote
 
 PAGE_KEYS = 1000
 NAMED_KEYS_MAX = 100
@@ -21,7 +21,7 @@ nodes longer ones."""
 _T = TypeVar("_T")
 
 
-Pages: TypeAlias = Steps[tuple[list[_T], str | None]]
+Pages: TypeAlias = Actions[tuple[list[_T], str | None]]
 """A call that returns one page of a listing and the cursor of the next page (None after
 the last page)."""
 
@@ -38,32 +38,32 @@ def names(session: Session, prefix: Text, delimiter: str, after: str) -> Pages[s
 
 
 def items(session: Session, prefix: Text, after: str) -> Pages[tuple[str, Value]]:
-    """Return one page of the keys with a prefix and their values, sorted by key."""
+    """Return one page of a listing: keys with a prefix and their values, sorted."""
     fields = yield from _page(session, prefix, after, {})
     return list(_values(fields)), fields["next"]
 
 
-def get_many(session: Session, keys: Iterable[AnyStr]) -> Steps[dict[AnyStr, Value]]:
-    """Return the values of these keys; those without one are left out."""
+def get_many(session: Session, keys: Iterable[AnyStr]) -> Actions[dict[AnyStr, Value]]:
+    """Return the values of these keys, and omit the keys without a value."""
     if isinstance(keys, str | bytes) or not isinstance(keys, Iterable):
         raise wrong_type("keys", keys, "a list of keys")
     wanted = [(key, session.name("key", key)) for key in keys]
-    waiting = list(_groups(dict.fromkeys(name for _, name in wanted)))
+    chunks = list(_split_keys(dict.fromkeys(name for _, name in wanted)))
     found: dict[Text, Value] = {}
-    while waiting:
-        group = waiting.pop()
-        query = "".join(f"&key={quote(key)}" for key in group)
+    while chunks:
+        chunk = chunks.pop()
+        query = "".join(f"&key={quote(key)}" for key in chunk)
         path = f"/v1/keys?{query[1:]}{session.in_db}"
-        call = Call("GET", path, prefix=group[0], key=group[0])
+        call = Call("GET", path, prefix=chunk[0], key=chunk[0])
         try:
             fields = (yield from session.request(call)).fields
             found |= {session.name("key", key): one for key, one in _values(fields)}
         except TooLarge:
-            if len(group) == 1:
+            if len(chunk) == 1:
                 raise
-            # Their values are too large together.
-            half = len(group) // 2
-            waiting += [group[:half], group[half:]]
+            # Halve the request: the values are too large together.
+            half = len(chunk) // 2
+            chunks += [chunk[:half], chunk[half:]]
     # Under the keys as the caller wrote them: texts or bytes.
     return {
         key if isinstance(key, str) else bytes(key): found[name]
@@ -74,7 +74,7 @@ def get_many(session: Session, keys: Iterable[AnyStr]) -> Steps[dict[AnyStr, Val
 
 def _page(
     session: Session, prefix: Text, after: str, query: Mapping[str, str]
-) -> Steps[Mapping[str, Value]]:
+) -> Actions[Mapping[str, Value]]:
     prefix = session.prefix(prefix)
     named: dict[str, Text] = {"prefix": prefix, "after": after, **query}
     given = "".join(f"&{name}={quote(one)}" for name, one in named.items() if one)
@@ -90,15 +90,15 @@ def _values(fields: Mapping[str, Value]) -> Iterator[tuple[str, Value]]:
             yield decode_key(state), decode_value(state)
 
 
-def _groups(keys: Iterable[Text]) -> Iterator[list[Text]]:
+def _split_keys(keys: Iterable[Text]) -> Iterator[list[Text]]:
     """Split keys into lists that each fit into the query of one request."""
-    group: list[Text] = []
+    chunk: list[Text] = []
     length = 0
     for key in keys:
         length += len(quote(key)) + 5
-        if group and (len(group) == NAMED_KEYS_MAX or length > QUERY_BYTES_MAX):
-            yield group
-            group, length = [], len(quote(key)) + 5
-        group.append(key)
-    if group:
-        yield group
+        if chunk and (len(chunk) == NAMED_KEYS_MAX or length > QUERY_BYTES_MAX):
+            yield chunk
+            chunk, length = [], len(quote(key)) + 5
+        chunk.append(key)
+    if chunk:
+        yield chunk

@@ -1,9 +1,9 @@
 """
 The client's calls for CRDTs, without I/O.
 
-Invariant: a change is sent to one node only, unless that has certainly done nothing. On
-the other side of a partition its ``Idempotency-Key`` is unknown, so it would count
-twice.
+Invariant: a change is sent to one node only, unless that node has certainly not
+executed it.  The other side of a partition does not know the ``Idempotency-Key``, so
+the change would count twice.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from twisted_kvs.client.results import (
 from twisted_kvs.core.errors import KVSError, TooLarge, Unanswered
 
 from .sequences import by_score
-from .session import Call, Session, Steps
+from .session import Actions, Call, Session
 
 Word: TypeAlias = str | bytes | int | float
 """An argument of a Redis command, such as a member; a number is sent as text."""
@@ -46,11 +46,11 @@ _ATOMIC_MAX = 10_000
 
 def run(
     session: Session, commands: Sequence[Words], acks: int | None
-) -> Steps[list[Value]]:
+) -> Actions[list[Value]]:
     """
     Run Redis commands atomically by ``POST /v1/commands``; return their results.
 
-    :param acks: None if they only read.
+    :param acks: None if the commands only read.
     """
     if not commands:
         return []
@@ -61,8 +61,11 @@ def run(
     headers: tuple[str, ...] = ()
     if acks is not None:
         # The id is for retries of pops, and for gateways that repeat requests.
-        copies = whole_number("acks", acks)
-        headers = (f"Idempotency-Key: {os.urandom(12).hex()}", f"KVS-Acks: {copies:d}")
+        ack_count = whole_number("acks", acks)
+        headers = (
+            f"Idempotency-Key: {os.urandom(12).hex()}",
+            f"KVS-Acks: {ack_count:d}",
+        )
     key = commands[0][1] if len(commands[0]) > 1 else ""
     in_db = {} if session.db is None else {"db": session.db}
     is_name = isinstance(key, Text if in_db else str)
@@ -83,7 +86,7 @@ def run(
     return [_result(one) for one in results]
 
 
-def first(
+def run_one(
     session: Session,
     name: str,
     key: Text,
@@ -91,7 +94,7 @@ def first(
     *,
     acks: int | None = None,
     ttl_s: Duration | None = None,
-) -> Steps[Value]:
+) -> Actions[Value]:
     """
     Run one Redis command on a key, with an optional TTL; return its result.
 
@@ -106,7 +109,7 @@ def first(
     except KVSError as error:
         if error.at is None:
             raise
-        # Not "commands[0]: ...": the caller has not made a list.
+        # Remove the prefix "commands[0]: ": the caller has not passed a list.
         raise type(error)(str(error).partition(": ")[2]) from None
     return results[0]
 
@@ -119,10 +122,10 @@ def incr(
     *,
     ttl_s: Duration | None,
     acks: int,
-) -> Steps[Value]:
+) -> Actions[Value]:
     """Add to a counter, or to the hash field that ``field`` holds; return the sum."""
     name = f"{'H' * len(field)}INCRBY{'' if isinstance(by, int) else 'FLOAT'}"
-    total = yield from first(session, name, key, (*field, by), acks=acks, ttl_s=ttl_s)
+    total = yield from run_one(session, name, key, (*field, by), acks=acks, ttl_s=ttl_s)
     if isinstance(total, str):
         return decode_json(total.encode(), parse_number=session.parse_number)
     return total
@@ -136,7 +139,7 @@ def change(
     *,
     ttl_s: Duration | None = None,
     acks: int,
-) -> Steps[int]:
+) -> Actions[int]:
     """Add or remove items of a set, hash or sorted set; return how many."""
     if name in {"HSET", "ZADD"}:
         if not isinstance(words, Mapping):
@@ -145,28 +148,32 @@ def change(
         words = [word for pair in words.items() for word in pair[::order]]
     if not words:
         return 0
-    return int((yield from first(session, name, key, [*words], acks=acks, ttl_s=ttl_s)))
+    return int(
+        (yield from run_one(session, name, key, [*words], acks=acks, ttl_s=ttl_s))
+    )
 
 
-def members(session: Session, key: Text) -> Steps[set[Value]]:
+def members(session: Session, key: Text) -> Actions[set[Value]]:
     """Read a set."""
     return set((yield from _read_all(session, key, "SSCAN", "SMEMBERS")))
 
 
-def get_field(session: Session, key: Text, field: Word, default: Value) -> Steps[Value]:
+def get_field(
+    session: Session, key: Text, field: Word, default: Value
+) -> Actions[Value]:
     """Read a field of a hash."""
-    found = yield from first(session, "HGET", key, (field,))
+    found = yield from run_one(session, "HGET", key, (field,))
     return default if found is None else found
 
 
 def incr_score(
     session: Session, key: Text, member: Word, by: float, acks: int
-) -> Steps[float]:
+) -> Actions[float]:
     """Add to a member's score in a sorted set, and return the new score."""
-    return float((yield from first(session, "ZINCRBY", key, (by, member), acks=acks)))
+    return float((yield from run_one(session, "ZINCRBY", key, (by, member), acks=acks)))
 
 
-def scores(session: Session, key: Text) -> Steps[dict[Value, float]]:
+def scores(session: Session, key: Text) -> Actions[dict[Value, float]]:
     """Read a sorted set."""
     found = yield from _read_all(session, key, "ZSCAN", "ZRANGE", 0, -1, "WITHSCORES")
     return by_score(dict(zip(found[::2], map(float, found[1::2]), strict=True)))
@@ -174,21 +181,23 @@ def scores(session: Session, key: Text) -> Steps[dict[Value, float]]:
 
 def _read_all(
     session: Session, key: Text, scan: str, name: str, *words: Word
-) -> Steps[list[Value]]:
+) -> Actions[list[Value]]:
     """
     Return the reply of a command that reads a whole set or sorted set, in any order.
-    A large one is scanned: the command would block the node, or be refused.
+    A large set is scanned: the command would block the node, or be refused.
     """
-    found: list[Value] = []
-    cursor, pages = "0", 0
-    while cursor != "0" or not pages:
-        cursor, page = yield from first(session, scan, key, (cursor, "COUNT", 5000))
-        found += page
-        pages += 1
-    if pages > 1 and len(found) <= _ATOMIC_MAX * (2 if scan == "ZSCAN" else 1):
+    items: list[Value] = []
+    cursor, scans = "0", 0
+    while cursor != "0" or not scans:
+        cursor, scanned = yield from run_one(
+            session, scan, key, (cursor, "COUNT", 5000)
+        )
+        items += scanned
+        scans += 1
+    if scans > 1 and len(items) <= _ATOMIC_MAX * (2 if scan == "ZSCAN" else 1):
         with suppress(TooLarge):
-            found = yield from first(session, name, key, words)
-    return found
+            items = yield from run_one(session, name, key, words)
+    return items
 
 
 def _word(word: object) -> str | dict[str, str]:

@@ -14,7 +14,7 @@ from twisted_kvs.client.results import (
     words_of,
 )
 
-from .session import PAUSE_MAX_S, Call, Pause, Session, Steps
+from .session import PAUSE_MAX_S, Actions, Call, Pause, Session
 
 
 class ElementPages:
@@ -30,7 +30,7 @@ class ElementPages:
         prefix: Text,
         cursor: str = "0",
     ) -> None:
-        """:param prefix: one that the session may list; see ``Call.prefix``."""
+        """:param prefix: a prefix that the session may list; see ``Call.prefix``."""
         self._session, self._kind, self._db, self._prefix = session, kind, db, prefix
         self._key = (
             key.encode(errors="surrogateescape") if isinstance(key, str) else key
@@ -38,12 +38,12 @@ class ElementPages:
         self._cursor = cursor
         self.has_ended = self.stale = False
 
-    def next(self, patience_s: float = 0.0) -> Steps[list[Value]]:
+    def next(self, extra_s: float = 0.0) -> Actions[list[Value]]:
         """
         Return the next elements, members, or pairs of a name and its content or score.
-        A page may be empty.  ``shaped`` makes a value of them.
+        A page may be empty.  ``to_value`` makes a value of the elements.
 
-        :param patience_s: how long to wait for a slow node, and for one that is behind.
+        :param extra_s: how long to wait for a node that is slow or stale.
         """
         name = {"base64": to_base64(self._key)}
         command = "KVS.ELEMENTS", name, self._kind, self._cursor
@@ -55,10 +55,10 @@ class ElementPages:
             prefix=self._prefix,
             key=self._key,
             reads=True,
-            extra_s=patience_s,
+            extra_s=extra_s,
         )
         answer = yield from self._session.request(call)
-        for _ in range(int(patience_s / PAUSE_MAX_S)):
+        for _ in range(int(extra_s / PAUSE_MAX_S)):
             if answer.stale:
                 yield Pause(PAUSE_MAX_S)
                 answer = yield from self._session.request(call)
@@ -66,21 +66,21 @@ class ElementPages:
         self.has_ended, self.stale = self._cursor == "0", self.stale or answer.stale
         return list(page)
 
-    def all(self) -> Steps[Value]:
-        """Return the whole value, as a read shows a small one."""
+    def all(self) -> Actions[Value]:
+        """Return the whole value, in the form in which a read shows a small value."""
         elements: list[Value] = []
         while not self.has_ended:
             elements += yield from self.next()
-        value, parse = shaped(elements, self._kind), self._session.parse_number
+        value, parse = to_value(elements, self._kind), self._session.parse_number
         if self._kind == "zset" and parse:
             return {n: x if isinf(x) else parse(repr(x)) for n, x in value.items()}
         return value
 
 
-def shaped(elements: list[Value], kind: str) -> Value:
+def to_value(elements: list[Value], kind: str) -> Value:
     """
-    Return what ``KVS.ELEMENTS`` has returned as reads show it: members in their order,
-    and all words as ``bytes`` if one is no text.
+    Convert replies of ``KVS.ELEMENTS`` to a value as reads show it: members are in
+    their order, and all words are ``bytes`` if any word is no text.
     """
     value: Value = elements
     if kind in {"hash", "zset"}:

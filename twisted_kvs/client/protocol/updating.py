@@ -2,8 +2,8 @@
 Read, modify and write a key with optimistic retries (``update``), without I/O.
 
 Invariant: the write comes after the versions that the function got, and after no other
-version of the key.  What another client writes meanwhile, or has written on the other
-side of a partition, is kept.
+version of the key.  So it keeps the writes that another client makes meanwhile, or has
+made on the other side of a partition.
 """
 
 from __future__ import annotations
@@ -18,27 +18,27 @@ from twisted_kvs.client.results import Value, Versions
 from twisted_kvs.core.errors import BadRequest, ConditionFailed
 
 from . import calls
-from .session import Session, Steps
+from .session import Actions, Session
 
 Merge: TypeAlias = Callable[[list[Value]], Value]
-"""The callback of ``update``: computes the new value from those of all siblings."""
+"""The callback of ``update``: computes the new value from the siblings' values."""
 
 
 def update(
     session: Session, key: Text, function: Merge, *, ttl_s: Duration | None, acks: int
-) -> Steps[Value]:
+) -> Actions[Value]:
     """
     Read all versions of a key, and replace them; repeat both if the key has changed.
 
     :returns: the new value.
-    :raises ConditionFailed: if it still changes when the session's time is over.
+    :raises ConditionFailed: if the key still changes when the session's time is over.
     :raises BadRequest: if the key holds a CRDT, which would become plain JSON.
     """
     until = session.now() + session.timeout_s
     while True:
         began = session.now()
-        part, found = yield from _look(session, key, until)
-        read = part.payload
+        scoped, found = yield from _read_versions(session, key, until)
+        read_payload = scoped.payload
         if kind := next((v.kind for v in found.versions if v.shown and v.kind), ""):
             raise BadRequest(
                 f"the key has a {kind}, and update would make plain JSON of it; use "
@@ -46,31 +46,34 @@ def update(
             )
         value = function([one.value for one in found.versions if not one.deleted])
         # A node that may lack writes checks no condition.
-        checks = not part.stale
-        etag = found.etag if checks and found.etag else None
-        write = writes.put(key, value, etag, checks and not etag, ttl_s)
+        is_conditional = not scoped.stale
+        etag = found.etag if is_conditional and found.etag else None
+        write = writes.put(key, value, etag, is_conditional and not etag, ttl_s)
         try:
-            yield from calls.write_one(part, write, acks)
+            yield from calls.write_one(scoped, write, acks)
         except ConditionFailed:
-            # A try that is cut short would leave its write in doubt.
+            # Give up without time for a whole try: a timeout leaves the write in doubt.
             if until - session.now() <= 2 * (session.now() - began):
                 raise
             continue
-        session.learn(part.payload, instead_of=(read,), stale=part.stale)
+        session.learn(scoped.payload, instead_of=(read_payload,), stale=scoped.stale)
         return value
 
 
-def _look(session: Session, key: Text, until: float) -> Steps[tuple[Session, Versions]]:
+def _read_versions(
+    session: Session, key: Text, until: float
+) -> Actions[tuple[Session, Versions]]:
     """Read all versions; also return the session that can replace exactly these."""
-    held = session.payload
-    part = session.part(held, until)
-    found = yield from calls.versions(part, key, None)
-    session.learn(part.payload, instead_of=tuple(held.split(",")), stale=part.stale)
-    if part.stale:
-        # The payload names writes that no reachable node has.  They may be versions
-        # of this key, which a write with this payload would replace.  Another node may
-        # have more of them, so this one must take the write, too.
-        only = Nodes((session.nodes.first,))
-        part = session.part("", until, only)
-        found = yield from calls.versions(part, key, None)
-    return part, found
+    sent = session.payload
+    scoped = session.with_deadline(sent, until)
+    versions = yield from calls.versions(scoped, key, None)
+    session.learn(scoped.payload, instead_of=tuple(sent.split(",")), stale=scoped.stale)
+    if scoped.stale:
+        # Read again without the payload, and use only this node.  The payload names
+        # writes that no reachable node has.  They may be versions of this key, which a
+        # write with this payload would replace.  Another node may have more of them, so
+        # this node must take the write, too.
+        one_node = Nodes((session.nodes.first,))
+        scoped = session.with_deadline("", until, one_node)
+        versions = yield from calls.versions(scoped, key, None)
+    return scoped, versions

@@ -1,13 +1,14 @@
 """
 Follow the changes of a prefix, without I/O: streams, their checkpoints, reconnecting.
 
-Like a call in ``session``, ``ChangeFeed.next`` is a generator of steps.  It also yields
-``Listen`` and ``Receive``, which a client performs on a connection of this feed alone.
+Like a call in ``session``, ``ChangeFeed.next`` is a generator of actions.  It also
+yields ``Listen`` and ``Receive``, which a client performs on a connection of this feed
+alone.
 
 Invariants:
 
-* Changes are returned when their checkpoint has arrived.  What came after the last
-  checkpoint of a broken stream is dropped, and the next stream repeats it.
+* Changes are returned when their checkpoint has arrived.  The changes after the last
+  checkpoint of a broken stream are dropped, and the next stream repeats them.
 * Once a feed has returned anything, it goes on for ever, on any node.  Only an answer
   that would be the same on all nodes ends it, such as an expired access token.
 """
@@ -37,18 +38,18 @@ from twisted_kvs.core.errors import KVSError, Unanswered
 
 from .session import (
     ANSWER_S,
-    DONE_NOTHING,
+    NOT_EXECUTED,
+    Action,
     Call,
     NoResponse,
     Outcome,
     Pause,
     Session,
-    Step,
-    listed,
+    describe_failures,
     quote,
 )
 
-BEGIN_S = 8.0
+START_TIMEOUT_S = 8.0
 """Timeout for the start of a change feed.  A node may take 5 s to catch up with a
 checkpoint before it answers."""
 SILENT_S = 25.0
@@ -74,9 +75,9 @@ class Receive(NamedTuple):
     limit_s: float
 
 
-StreamStep: TypeAlias = Step | Listen | Receive
+StreamAction: TypeAlias = Action | Listen | Receive
 StreamOutcome: TypeAlias = Outcome | bytes
-StreamSteps: TypeAlias = Generator[StreamStep, StreamOutcome, _T]
+StreamActions: TypeAlias = Generator[StreamAction, StreamOutcome, _T]
 
 
 class ChangeFeed:
@@ -90,7 +91,7 @@ class ChangeFeed:
         since: str | None,
         values: bool,
         read: Callable[[dict[str, Value], bytes], Any] | None = None,
-        more: Mapping[str, str] | None = None,
+        extra_query: Mapping[str, str] | None = None,
     ) -> None:
         """
         Connect when the first changes are wanted.
@@ -99,19 +100,19 @@ class ChangeFeed:
         :param values: whether values are transferred, too.
         :param read: returns what ``Changes.keys`` has for a key, from the fields of its
             line and the line itself.
-        :param more: parameters of the query, for what only a backup needs.  With
-            them, each name in ``Changes.keys`` follows the number of its database.
+        :param extra_query: query parameters that only a backup needs.  With them, each
+            name in ``Changes.keys`` follows the number of its database.
         """
-        self._found = read or (lambda fields, _: decode_found(fields))
-        # Of a line that is passed on, only texts are used, and Python refuses to
-        # convert long integers.
+        self._decode = read or (lambda fields, _: decode_found(fields))
+        # With ``read``, leave numbers as text: only the strings of such a line are
+        # used, and Python refuses to convert long integers.
         self._parse_number = session.parse_number if read is None else str
         self._session = session
         self._prefix = session.prefix(prefix)
         self._since = optional_text("since", since)
         self._values = values
-        self._more = more or {}
-        self._begun = False
+        self._extra_query = extra_query or {}
+        self._has_checkpoint = False
         """Whether the feed has ever delivered a checkpoint.  From then on, failed
         connections are retried without a time limit."""
         self._failures = 0
@@ -120,18 +121,17 @@ class ChangeFeed:
         self._node: NodeAddress | None = None
         """The node that sends the current stream; None while there is no stream."""
         self._response = Response()
-        self._rest = b""
-        """The line that is not complete yet."""
+        self._partial_line = b""
         self._keys: dict[str, Found | None] = {}
         self._reset = False
         """Whether the node has restarted the feed since the last checkpoint, so that
         the next changes tell the caller to discard its copy."""
-        self._groups: deque[tuple[Changes, str]] = deque()
+        self._ready_batches: deque[tuple[Changes, str]] = deque()
         """Batches of changes that are ready to return, with their causal payloads."""
         self._payload = ""
-        """The last causal payload of this stream, which the next one replaces."""
+        """The last causal payload of this stream, which the next payload replaces."""
 
-    def next(self) -> StreamSteps[Changes]:
+    def next(self) -> StreamActions[Changes]:
         """
         Wait for changes, however long it takes.
 
@@ -140,36 +140,37 @@ class ChangeFeed:
         """
         nodes, now = self._session.nodes, self._session.now
         until = now() + self._session.timeout_s
-        troubles: dict[str, str] = {}
-        while not self._groups:
+        failures: dict[str, str] = {}
+        while not self._ready_batches:
             node = self._node or (yield from self._session.choose(ANSWER_S))
             try:
                 if self._node is None:
                     yield from self._listen(node)
                 else:
                     yield from self._receive(SILENT_S)
-            except (BadResponse, NoNodeReached, Unanswered, *DONE_NOTHING) as error:
+            except (BadResponse, NoNodeReached, Unanswered, *NOT_EXECUTED) as error:
                 self._node = None
-                troubles[node.url] = str(error)
+                failures[node.url] = str(error)
                 nodes.failed(node)
                 self._failures += 1
                 if self._failures % len(nodes) == 0:
-                    if not self._begun and (not nodes.answered or now() >= until):
+                    may_retry = nodes.answered and now() < until
+                    if not (self._has_checkpoint or may_retry):
                         raise NoNodeReached(
-                            f"no node answers: {listed(troubles)}"
+                            f"no node answers: {describe_failures(failures)}"
                         ) from None
                     nodes.look_up_again()
                 yield Pause(pause_s(self._failures // len(nodes)))
             except KVSError:
-                # Another call of this method would miss the lines that remain.
+                # Drop the stream, or the next call would miss its unread lines.
                 self._node = None
                 raise
-        changes, payload = self._groups.popleft()
+        changes, payload = self._ready_batches.popleft()
         self._session.learn(payload, instead_of=(self._payload,), stale=changes.stale)
         self._payload = payload
         return changes
 
-    def _listen(self, node: NodeAddress) -> StreamSteps[None]:
+    def _listen(self, node: NodeAddress) -> StreamActions[None]:
         """Begin a stream after the last checkpoint."""
         if not node.address:
             raise NoNodeReached("unknown host, or no answer from the name server")
@@ -177,21 +178,20 @@ class ChangeFeed:
         payload = yield from session.join(self._prefix)
         values = "" if self._values else "false"
         query = {"prefix": self._prefix, "since": self._since, "values": values}
-        query.update(self._more, db="" if session.db is None else str(session.db))
-        given = "&".join(
-            f"{name}={quote(text)}" for name, text in query.items() if text
-        )
-        call = Call("GET", f"/v1/watch?{given}".rstrip("?"))
-        failed = yield Listen(node, session.encode(call, node, payload), ANSWER_S)
-        if isinstance(failed, NoResponse):
-            raise NoNodeReached(failed.reason)
+        db = "" if session.db is None else str(session.db)
+        query.update(self._extra_query, db=db)
+        pairs = [f"{name}={quote(text)}" for name, text in query.items() if text]
+        call = Call("GET", f"/v1/watch?{'&'.join(pairs)}".rstrip("?"))
+        outcome = yield Listen(node, session.encode(call, node, payload), ANSWER_S)
+        if isinstance(outcome, NoResponse):
+            raise NoNodeReached(outcome.reason)
         self._response = response = Response()
-        self._rest, self._keys, self._reset, self._payload = b"", {}, False, ""
+        self._partial_line, self._keys, self._reset, self._payload = b"", {}, False, ""
         complete = False
         while not (response.status == 200 or complete):
-            complete = yield from self._receive(BEGIN_S)
+            complete = yield from self._receive(START_TIMEOUT_S)
         if complete:
-            answer = session.judge(call, node, response, tuple(payload.split(",")))
+            answer = session.decode(call, node, response, tuple(payload.split(",")))
             if isinstance(answer, KVSError):
                 raise answer
             session.accept(answer)
@@ -199,7 +199,7 @@ class ChangeFeed:
         session.nodes.answered = True
         self._node = node
 
-    def _receive(self, limit_s: float) -> StreamSteps[bool]:
+    def _receive(self, limit_s: float) -> StreamActions[bool]:
         """Read a piece; return whether it completes an answer that is no stream."""
         response = self._response
         piece = yield Receive(limit_s)
@@ -216,8 +216,8 @@ class ChangeFeed:
         return complete
 
     def _read(self, text: bytes) -> None:
-        *lines, self._rest = (self._rest + text).split(b"\n")
-        if len(self._rest) > BODY_BYTES_MAX:
+        *lines, self._partial_line = (self._partial_line + text).split(b"\n")
+        if len(self._partial_line) > BODY_BYTES_MAX:
             raise BadResponse(f"a line has more than {BODY_BYTES_MAX} bytes")
         for line in filter(None, lines):
             fields = decode_json(line, parse_number=self._parse_number)
@@ -225,14 +225,14 @@ class ChangeFeed:
                 raise BadResponse("answers, but is not a node of this store")
             kind = fields.get("type")
             if kind == "key":
-                database = f"{fields.get('db', 0)} " if self._more else ""
-                self._keys[database + decode_key(fields)] = self._found(fields, line)
+                db = f"{fields.get('db', 0)} " if self._extra_query else ""
+                self._keys[db + decode_key(fields)] = self._decode(fields, line)
             elif kind == "reset":
                 self._keys, self._reset = {}, True
             elif kind == "checkpoint":
-                self._take_checkpoint(fields)
+                self._finish_batch(fields)
 
-    def _take_checkpoint(self, fields: dict[str, Value]) -> None:
+    def _finish_batch(self, fields: dict[str, Value]) -> None:
         stale = fields.get("stale", False)
         keys = self._keys
         if stale:
@@ -244,9 +244,9 @@ class ChangeFeed:
             }
         self._since = fields["checkpoint"]
         changes = Changes(keys, self._reset, fields["live"], self._since, stale)
-        self._groups.append((changes, fields.get("causal_payload", "")))
+        self._ready_batches.append((changes, fields.get("causal_payload", "")))
         self._keys, self._reset = {}, False
-        self._begun, self._failures = True, 0
+        self._has_checkpoint, self._failures = True, 0
 
 
 def pause_s(rounds: int) -> float:
