@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
 from twisted_kvs.cli.commands.conflicts import explain
-from twisted_kvs.cli.commands.keys import state
+from twisted_kvs.cli.commands.keys import key_fields
 from twisted_kvs.cli.transfer.redis_format import as_commands
 from twisted_kvs.client import backup
 from twisted_kvs.commands import collection_chunks, list_chunks
@@ -86,7 +86,7 @@ class ReadTests(CollectionCase):
             self.assertEqual((found.kind, found.length, found.value), (key, 400, None))
             why = explain(self.kvs.ask("GET", f"/v1/versions/{key}"))
             self.assertIn(f"{key} of length 400", why)
-            fields = state(self.kvs, key, found)
+            fields = key_fields(self.kvs, key, found)
             del fields["stale"]
             with self.assertRaisesRegex(BadRequest, "0 of 400 fields or members"):
                 backup.load(self.kvs, [json.dumps(fields).encode()])

@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
 from twisted_kvs.cli.commands.conflicts import explain
-from twisted_kvs.cli.commands.keys import state
+from twisted_kvs.cli.commands.keys import key_fields
 from twisted_kvs.client import backup
 from twisted_kvs.core.errors import BadRequest, Unanswered
 from twisted_kvs.web.answers import Answers
@@ -65,7 +65,7 @@ class ReadTests(SequenceCase):
         self.assertEqual((found.kind, found.length, found.value), ("list", 2500, None))
         why = explain(self.kvs.ask("GET", "/v1/versions/q"))
         self.assertIn("list of length 2500", why)
-        fields = state(self.kvs, "q", found)
+        fields = key_fields(self.kvs, "q", found)
         del fields["stale"]
         with self.assertRaisesRegex(BadRequest, "0 of 2500 elements"):
             backup.load(self.kvs, [json.dumps(fields).encode()])

@@ -144,4 +144,4 @@ class MovingTests(SynchronousTestCase):
         store = ClusterStore(cast(Any, None))
         store.watch()
         self.assertEqual(store.scan(0, ""), ([b"price:1", b"~other"], "next"))
-        self.assertEqual(store.news().keys, [(0, b"price:1"), (0, b"~other")])
+        self.assertEqual(store.poll().keys, [(0, b"price:1"), (0, b"~other")])

@@ -39,7 +39,7 @@ from twisted_kvs.core.keys.databases import DATABASES
 from twisted_kvs.service.configuration.env_values import find_path, unquoted
 
 from .exact_json import parse_number
-from .names import typed
+from .names import unescape
 
 PAYLOAD_FILE_BYTES_MAX = 2**20
 """How much of a ``--payload`` file is read; a causal payload has at most 64 KiB."""
@@ -117,12 +117,12 @@ class Connect(Protocol):
 
 @contextmanager
 def one_line_errors(
-    next_step: Callable[[Exception], str] | None = None,
+    advice_for: Callable[[Exception], str] | None = None,
 ) -> Iterator[None]:
     """
     Turn a store or OS error into a one-line message and an exit status of ``kvs``.
 
-    :param next_step: returns what to add to the message; empty for nothing.
+    :param advice_for: returns what to add to the message; empty for nothing.
     """
     try:
         yield
@@ -135,7 +135,7 @@ def one_line_errors(
             kind = Refused
         elif isinstance(error, BadRequest | TooLarge | BadConfiguration):
             kind = BadInput
-        hint = next_step(error) if next_step else ""
+        hint = advice_for(error) if advice_for else ""
         message = f"{error}; {hint}" if hint else str(error)
         raise kind(" ".join(message.split())) from None
 
@@ -151,12 +151,12 @@ db_option = click.option(
     "\\xHH stands for one.",
 )
 """
-The option ``--db``, for a command that is decorated with ``asks``.  With it, escapes
-for bytes are decoded in the arguments ``key``, ``prefix`` and ``command``.
+The option ``--db``, for a command that is decorated with ``with_client``.  With it,
+escapes for bytes are decoded in the arguments ``key``, ``prefix`` and ``command``.
 """
 
 
-def asks(command: Callable[..., None]) -> Callable[..., None]:
+def with_client(command: Callable[..., None]) -> Callable[..., None]:
     """
     Decorate a ``kvs`` command with ``--node``, ``--ca``, ``--payload`` and ``--json``.
 
@@ -203,11 +203,11 @@ def asks(command: Callable[..., None]) -> Callable[..., None]:
     ) -> None:
         if db is not None:
             for name in parameters.keys() & {"key", "prefix"}:
-                parameters[name] = typed(parameters[name])
+                parameters[name] = unescape(parameters[name])
             if "command" in parameters:
-                parameters["command"] = list(map(typed, parameters["command"]))
+                parameters["command"] = list(map(unescape, parameters["command"]))
 
-        def next_step(error: Exception) -> str:
+        def advice_for(error: Exception) -> str:
             for cause, advice in _TLS_ADVICE.items():
                 if cause in str(error) and isinstance(
                     error, NoNodeReached | BadRequest
@@ -224,8 +224,8 @@ def asks(command: Callable[..., None]) -> Callable[..., None]:
             return ""
 
         connect: Connect = click.get_current_context().obj
-        with one_line_errors(next_step):
-            before = "" if payload_file is None else _kept_payload(payload_file)
+        with one_line_errors(advice_for):
+            before = "" if payload_file is None else _read_payload(payload_file)
             with connect(
                 unquoted(nodes),
                 ca=ca,
@@ -238,11 +238,11 @@ def asks(command: Callable[..., None]) -> Callable[..., None]:
                 except NoValue as error:
                     if nodes != NODES_DEFAULT:
                         raise
-                    # Perhaps it is the wrong cluster.
+                    # Name the node, since the default may be the wrong cluster.
                     where = f"{error.message} at {client.node}"
                     raise NoValue(f"{where}; --node asks another node") from None
                 finally:
-                    # After an error, too: "no value" may be stale.
+                    # Warn after an error, too: "no value" may be stale.
                     if client.stale:
                         click.echo(STALE, err=True)
                     if payload_file is not None and client.payload != before:
@@ -252,7 +252,7 @@ def asks(command: Callable[..., None]) -> Callable[..., None]:
     return run
 
 
-def _kept_payload(payload_file: str) -> str:
+def _read_payload(payload_file: str) -> str:
     """
     Read the causal payload from a ``--payload`` file; create the file if missing.
 
@@ -262,8 +262,8 @@ def _kept_payload(payload_file: str) -> str:
     """
     with open(payload_file, "a+b") as file:
         file.seek(0)
-        kept = file.read(PAYLOAD_FILE_BYTES_MAX)
+        content = file.read(PAYLOAD_FILE_BYTES_MAX)
     try:
-        return kept.decode().strip()
+        return content.decode().strip()
     except UnicodeDecodeError:
         raise BadPayload(f"{payload_file} does not keep a payload") from None

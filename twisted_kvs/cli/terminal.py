@@ -29,7 +29,7 @@ def echo(output: str | bytes, *, nl: bool = True, err: bool = False) -> None:
     if is_terminal(stream):
         click.echo(_escaped(output, stream.encoding), nl=nl, err=err)
         return
-    # As bytes, because click removes colour codes from a text.
+    # Print bytes, because click removes colour codes from a text.
     if isinstance(output, str):
         output = output.encode(errors="backslashreplace")
     click.echo(output, nl=nl, err=err)
@@ -69,6 +69,6 @@ def is_terminal(stream: TextIO | None) -> bool:
 def _escaped(output: str | bytes, encoding: str) -> str:
     if isinstance(output, bytes):
         output = output.decode(errors="backslashreplace")
-    # In the notation of JSON, so that JSON stays valid.
+    # Escape as JSON does, so that JSON stays valid.
     output = _CONTROL.sub(lambda found: f"\\u{ord(found[0]):04x}", output)
     return output.encode(encoding, "backslashreplace").decode(encoding)

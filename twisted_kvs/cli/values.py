@@ -59,7 +59,7 @@ def parse_value(text: str, *, raw: bool, from_json: bool) -> Value:
         if raw:
             return os.fsencode(text)
     else:
-        # One byte more, so that a node refuses what is too long.
+        # Read one byte more, so that a node refuses what is too long.
         content = standard_input().read(INPUT_BYTES_MAX + 1)
         if raw:
             return content

@@ -35,7 +35,7 @@ class Placed(NamedTuple):
         """Return the cluster after each change of a view, with its move."""
         found, now = [], self
         for move in plan(*self):
-            for name in move.steps(now.views[move.group], self.k, {}):
+            for name in move.members_to_put_last(now.views[move.group], self.k, {}):
                 now = now.put_last(move.group, name)
                 found.append((move, now))
         return found

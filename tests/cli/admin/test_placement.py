@@ -7,7 +7,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.cli.admin.drawn_clusters import Placed, clusters
 from tests.selection import slow
-from twisted_kvs.cli.admin.placement import loads, plan
+from twisted_kvs.cli.admin.placement import plan, replica_counts
 
 
 @slow
@@ -22,7 +22,7 @@ class PlanTests(SynchronousTestCase):
         if len(cluster.staying) < cluster.k:
             self.assertEqual(end, cluster)
             return
-        held = loads(end.replicas, cluster.staying).values()
+        held = replica_counts(end.replicas, cluster.staying).values()
         self.assertLessEqual(max(held) - min(held), 1)
         self.assertEqual(sum(held), cluster.k * len(cluster.views))
 
@@ -43,7 +43,7 @@ class PlanTests(SynchronousTestCase):
         """No plan has fewer; each replica of a leaving machine may cost one more."""
         if len(cluster.staying) < cluster.k:
             return
-        held = loads(cluster.replicas, cluster.staying).values()
+        held = replica_counts(cluster.replicas, cluster.staying).values()
         total = cluster.k * len(cluster.views)
         least, most = total // len(held), -(-total // len(held))
         handed_over = total - sum(held)

@@ -13,10 +13,10 @@ from tests.cli.machines import CommandsCase
 from tests.groups.machines import PORT, Machine
 from tests.selection import slow
 from twisted_kvs.cli.admin.placement import (
-    holders,
     lasting_sites,
-    loads,
     plan_with_sites,
+    replica_counts,
+    replicas_of,
 )
 
 
@@ -31,15 +31,17 @@ class PlanTests(SynchronousTestCase):
         named = zip(cluster.views[0], letters, strict=False)
         sites = lasting_sites({n: site for n, site in named if site != "-"}, leaving)
         for move in plan_with_sites(cluster.views, k, sites, leaving):
-            before = holders(cluster.views[move.group], k, sites)
-            for name in move.steps(cluster.views[move.group], k, sites):
-                self.assertEqual(holders(cluster.views[move.group], k, sites), before)
+            before = replicas_of(cluster.views[move.group], k, sites)
+            for name in move.members_to_put_last(cluster.views[move.group], k, sites):
+                self.assertEqual(
+                    replicas_of(cluster.views[move.group], k, sites), before
+                )
                 cluster = cluster.put_last(move.group, name)
-            after = holders(cluster.views[move.group], k, sites)
+            after = replicas_of(cluster.views[move.group], k, sites)
             self.assertEqual(after, before - {move.old} | {move.new})
         if len(cluster.staying) < k:
             return
-        replicas = [holders(view, k, sites) for view in cluster.views]
+        replicas = [replicas_of(view, k, sites) for view in cluster.views]
         for held in replicas:
             self.assertNotIn(leaving, held)
             self.assertEqual(len(held), max(k, len({*sites.values()})))
@@ -48,7 +50,7 @@ class PlanTests(SynchronousTestCase):
                 self.assertLessEqual(max(counts.values()), counts[sites.get(proxy)] + 1)
         for site in sites.values():
             own = [name for name in cluster.staying if sites.get(name) == site]
-            load = loads(replicas, own).values()
+            load = replica_counts(replicas, own).values()
             self.assertLessEqual(max(load) - min(load), 1)
 
 

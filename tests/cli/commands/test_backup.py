@@ -13,10 +13,10 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_kvs.cli.commands.backup import _naming_lines, arriving
 from twisted_kvs.cli.transfer.backups.files import (
     BackupChain,
-    choose,
-    increment_head,
+    choose_backups,
+    increment_header,
+    locate_line,
     pieces_of,
-    place_of,
     read_backup,
 )
 from twisted_kvs.cli.transfer.backups.foreign_files import describe
@@ -77,8 +77,8 @@ class FileTests(SynchronousTestCase):
     def test_joined_backups(self) -> None:
         """In one file or pipe, too, each backup must continue the one before it."""
         full = [RESET, key("a"), end("c1")]
-        first = [increment_head("c1").decode().strip(), key("b"), end("c2")]
-        second = [increment_head("c2").decode().strip(), key("c"), end("c3")]
+        first = [increment_header("c1").decode().strip(), key("b"), end("c2")]
+        second = [increment_header("c2").decode().strip(), key("c"), end("c3")]
         for lines, sent, is_whole in (
             ([*full, *first, *second], 9, True),
             ([*first, *second], 6, True),
@@ -116,7 +116,7 @@ class FileTests(SynchronousTestCase):
             gzip.compress(good.replace(b"\n", b"\r\n").decode().encode("utf-16")),
         ):
             path = self.save(saved)
-            chosen = choose([read_backup(path), read_backup(more)])
+            chosen = choose_backups([read_backup(path), read_backup(more)])
             lines = b"".join(pieces_of(chosen)).splitlines()
             sent = [json.loads(line) for line in lines if line.strip()]
             self.assertEqual((len(sent), sent[0]), (5, json.loads(line)))
@@ -198,21 +198,21 @@ class FileTests(SynchronousTestCase):
         old = self.file(RESET, key("old"), end("c1"))
         new = self.file(end("c1"), key("x"), '{"type": "reset"}', key("a"), end("c2"))
         more = self.file(end("c2"), key("b"), end("c3"))
-        chosen = choose([read_backup(path) for path in (old, new, more)])
+        chosen = choose_backups([read_backup(path) for path in (old, new, more)])
         self.assertEqual([backup.path for backup in chosen], [new, more])
         lines = b"".join(pieces_of(chosen)).decode().splitlines()
         self.assertEqual(lines, [key("a"), end("c2"), end("c2"), key("b"), end("c3")])
-        self.assertEqual(place_of(chosen, 1), (new, 4))
-        self.assertEqual(place_of(chosen, 4), (more, 2))
-        self.assertEqual(place_of(chosen, 6), (more, 4))
+        self.assertEqual(locate_line(chosen, 1), (new, 4))
+        self.assertEqual(locate_line(chosen, 4), (more, 2))
+        self.assertEqual(locate_line(chosen, 6), (more, 4))
 
     def test_gaps(self) -> None:
         """Changes are refused if those before them are missing."""
         full = self.file(RESET, key("a"), end("c1"))
         later = self.file(end("c2"), key("b"), end("c3"))
         with self.assertRaises(BadRequest):
-            choose([read_backup(full), read_backup(later)])
-        self.assertEqual(len(choose([read_backup(later)])), 1)
+            choose_backups([read_backup(full), read_backup(later)])
+        self.assertEqual(len(choose_backups([read_backup(later)])), 1)
 
     def test_wrong_order(self) -> None:
         """Changes that are named before their backup are refused, not skipped."""
@@ -222,9 +222,9 @@ class FileTests(SynchronousTestCase):
         later = self.file(RESET, key("d"), end("c4"))
         for order in ((tuesday, full), (wednesday, tuesday, full)):
             with self.assertRaises(BadRequest):
-                choose([read_backup(path) for path in order])
+                choose_backups([read_backup(path) for path in order])
         # The order of a shell; files before the last full backup are not needed.
-        chosen = choose([read_backup(path) for path in (full, tuesday, later)])
+        chosen = choose_backups([read_backup(path) for path in (full, tuesday, later)])
         self.assertEqual([backup.path for backup in chosen], [later])
 
     def test_different_prefixes(self) -> None:
@@ -237,4 +237,4 @@ class FileTests(SynchronousTestCase):
         cart, user = map(read_backup, paths)
         self.assertEqual((cart.prefix, user.prefix), ("cart/", "user/"))
         with self.assertRaises(BadRequest):
-            choose([cart, user])
+            choose_backups([cart, user])

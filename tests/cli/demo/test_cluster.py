@@ -20,9 +20,9 @@ from twisted_kvs.cli.demo.cluster import STOP_S, Demo, run_demo
 from twisted_kvs.cli.demo.plan import (
     DemoPlan,
     find_ports,
-    is_asked,
+    is_default_cluster,
     node_plans,
-    taken_port,
+    used_port,
 )
 from twisted_kvs.cli.demo.welcome import things_to_try, welcome
 from twisted_kvs.cli.main import main
@@ -277,9 +277,9 @@ class DemoTests(SynchronousTestCase):
 
     def test_a_taken_port(self) -> None:
         """A port that is in use is found before anything is started."""
-        self.assertIsNone(taken_port(self.plan, is_free=lambda _: True))
+        self.assertIsNone(used_port(self.plan, is_free=lambda _: True))
         for port in (8082, 8084):
-            taken = taken_port(self.plan, is_free=lambda each: each != port)  # noqa: B023 # called at once
+            taken = used_port(self.plan, is_free=lambda each: each != port)  # noqa: B023 # called at once
             self.assertEqual(taken, port)
         with self.assertRaisesRegex(BadConfiguration, "127.0.0.1:8081; choose"):
             run_demo(
@@ -324,8 +324,8 @@ class DemoTests(SynchronousTestCase):
         ):
             plan = replace(self.plan, port=port)
             free = set(range(10_000)).difference(in_use)
-            self.assertIs(is_asked(plan, is_free=free.__contains__), wanted)
-            text = welcome(self.plans, 2, page_port=8084, to_try="", is_found=wanted)
+            self.assertIs(is_default_cluster(plan, is_free=free.__contains__), wanted)
+            text = welcome(self.plans, 2, page_port=8084, to_try="", is_default=wanted)
             line = "  export KVS_NODE=127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083\n"
             self.assertIs(line in text, not wanted)
 

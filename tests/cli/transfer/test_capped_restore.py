@@ -19,7 +19,7 @@ from tests.groups.machines import Machine, key_in
 from tests.selection import slow
 from twisted_kvs.cli.commands import backup as command
 from twisted_kvs.cli.transfer.backups import index as backup_index
-from twisted_kvs.cli.transfer.backups.files import increment_head
+from twisted_kvs.cli.transfer.backups.files import increment_header
 from twisted_kvs.cli.transfer.loads import capped_restore, resumed_loads
 from twisted_kvs.client import Client, backup
 from twisted_kvs.client.results import Loaded
@@ -44,7 +44,7 @@ def delete(name: str) -> Line:
 
 def saved(day: int, lines: Iterable[Line]) -> bytes:
     """Return a backup; only that of day 0 is a full one."""
-    head = increment_head(f"c{day - 1}") if day else b'{"type":"reset"}\n'
+    head = increment_header(f"c{day - 1}") if day else b'{"type":"reset"}\n'
     end = {"type": "checkpoint", "checkpoint": f"c{day}", "live": True}
     return head + "".join(f"{json.dumps(one)}\n" for one in (*lines, end)).encode()
 
@@ -188,7 +188,7 @@ class RestoreTests(CommandsCase):
             return loads[-1]
 
         self.patch(backup, "load", failing)
-        self.patch(resumed_loads, "SECTION_BYTES", 4 * PAGE)
+        self.patch(resumed_loads, "LOAD_BYTES", 4 * PAGE)
         at = self.capped()
         for day, lines in enumerate([MONDAY, TUESDAY]):
             self.kvs(at, "import", self.file(saved(day, lines)))
@@ -255,7 +255,7 @@ class RestoreTests(CommandsCase):
         def read_only(**_: object) -> None:
             raise OSError("read-only")
 
-        self.patch(capped_restore, "SECTION_BYTES", 4 * PAGE)
+        self.patch(capped_restore, "LOAD_BYTES", 4 * PAGE)
         for fault in None, read_only, lambda **_: Small():
             if fault:
                 self.patch(capped_restore, "TemporaryFile", fault)
@@ -282,7 +282,7 @@ class RestoreTests(CommandsCase):
 
     def test_increment_with_all_keys(self) -> None:
         """Alone, it cannot delete what the earlier backups had; the import says so."""
-        path = self.file(increment_head("earlier") + saved(0, [put("a", 1)]))
+        path = self.file(increment_header("earlier") + saved(0, [put("a", 1)]))
         self.assertIn("not deleted", self.kvs(self.capped(), "import", path).stderr)
 
     def test_too_much(self) -> None:
@@ -305,6 +305,6 @@ class RestoreTests(CommandsCase):
         names = random.Random(0).choices(range(3000), k=9000)
         lines = [b'{"key":"%d","value":%d}\n' % (x, n) for n, x in enumerate(names)]
         with backup_index.indexed(lines) as index:
-            kept = {*index.only(backup_index.Stage.MAY_GROW, lines)}
+            kept = {*index.only(backup_index.Phase.MAY_GROW, lines)}
         kept.remove(backup_index.SKIPPED)
         self.assertEqual(kept, {*dict(zip(names, lines, strict=True)).values()})

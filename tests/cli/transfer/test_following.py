@@ -17,7 +17,7 @@ from twisted_kvs.cli.transfer.live.verification import Verification
 from twisted_kvs.cli.transfer.loads.migration import Move
 from twisted_kvs.cli.transfer.progress import Progress
 from twisted_kvs.cli.transfer.redis_connection import Words
-from twisted_kvs.cli.transfer.stores import News
+from twisted_kvs.cli.transfer.stores import RecentChanges
 from twisted_kvs.client import Client
 from twisted_kvs.core.errors import BadRequest, KVSError, Unanswered
 
@@ -40,8 +40,8 @@ class Side(ClusterStore):
     def scan(self, db: int, cursor: str) -> tuple[list[bytes], str]:
         return super().scan(self._db, cursor)
 
-    def news(self) -> News:
-        news = super().news()
+    def poll(self) -> RecentChanges:
+        news = super().poll()
         return news._replace(keys=[(0, x) for db, x in news.keys if db == self._db])
 
     def run(self, *commands: str) -> list[Any]:
@@ -88,7 +88,7 @@ class FollowTests(SynchronousTestCase):
         """Follow until one can switch."""
         self.follower.begin(replaces=replaces)
         while "all keys are copied" not in self.said.text:
-            self.follower.step()
+            self.follower.advance()
             self.sleep(0.01)
 
     def finish(self, *reads: str) -> None:
@@ -210,7 +210,7 @@ class FollowTests(SynchronousTestCase):
         read = "XREADGROUP GROUP g ann STREAMS s >"
         for command in "XADD s 3-1 a 3", "XACK s g 1-1", read, "DEL s":
             self.setUp()
-            self.patch(self.target, "news", News)
+            self.patch(self.target, "poll", RecentChanges)
             self.follow_jobs()
             self.target.run(command)
             self.assertIn("1 keys differ", self.flaws())
@@ -219,7 +219,7 @@ class FollowTests(SynchronousTestCase):
     def test_both_change_groups(self) -> None:
         """The source wins, even if it does not name the stream."""
         self.follow_jobs()
-        self.patch(self.source, "news", News)
+        self.patch(self.source, "poll", RecentChanges)
         self.source.run("XREADGROUP GROUP g bob STREAMS s >")
         self.target.run("XACK s g 1-1")
         self.finish("XPENDING s g")
@@ -238,7 +238,9 @@ class FollowTests(SynchronousTestCase):
         self.patch(audit, "KEPT_MAX", 1)
         self.follow()
         self.target.run("MSET a 1 b 2")
-        self.assertIn("--replace", str(self.assertRaises(KVSError, self.follower.step)))
+        self.assertIn(
+            "--replace", str(self.assertRaises(KVSError, self.follower.advance))
+        )
 
     def test_edit_goes_wrong(self) -> None:
         """A list is read back, also from a target that names no changes."""
@@ -278,15 +280,15 @@ class FollowTests(SynchronousTestCase):
         for name in "busy", "wrong":
             self.source.run(f"RPUSH {name} {numbers(300)}")
             self.source.run(f"XGROUP CREATE {name}-log g 0 MKSTREAM")
-        hints = News([(0, b"busy"), (0, b"wrong")], groups=True)
+        hints = RecentChanges([(0, b"busy"), (0, b"wrong")], groups=True)
         count = iter(range(10**6))
 
-        def news() -> News:
+        def poll() -> RecentChanges:
             consumer = f"XGROUP CREATECONSUMER busy-log g {next(count)}"
             self.source.run("RPOPLPUSH busy busy", consumer)
             return hints
 
-        self.patch(self.source, "news", news)
+        self.patch(self.source, "poll", poll)
         result = Verification(self.comparison, self.said, **self.time).run(0)
         self.assertEqual(sorted(result.different), [(0, b"wrong"), (0, b"wrong-log")])
         self.assertEqual(result.changing, [(0, b"busy"), (0, b"busy-log")])

@@ -19,10 +19,10 @@ class ResumeTests(SynchronousTestCase):
     """The node is a function that fails when it is told to."""
 
     def send(
-        self, size: int, errors: dict[int, KVSError], *, keeps: bool = False
+        self, size: int, errors: dict[int, KVSError], *, only_new: bool = False
     ) -> list[bytes]:
         """Return the loads that succeed; the tries with some numbers fail midway."""
-        self.patch(resumed_loads, "SECTION_BYTES", 200)
+        self.patch(resumed_loads, "LOAD_BYTES", 200)
         self.patch(resumed_loads, "PAUSE_S", 0)
         stored: list[bytes] = []
         numbers = iter(range(1000))
@@ -35,7 +35,9 @@ class ResumeTests(SynchronousTestCase):
             return Loaded(stored[-1].count(b"\n"), 0, 0)
 
         pieces = (TEXT[at : at + size] for at in range(0, len(TEXT), size))
-        total = resumed_loads.load_patiently(load, pieces, keeps=keeps, warn=len)
+        total = resumed_loads.load_with_retries(
+            load, pieces, only_new=only_new, warn=len
+        )
         self.assertEqual(total.lines, 80)
         return stored
 
@@ -56,7 +58,7 @@ class ResumeTests(SynchronousTestCase):
 
     def test_keep(self) -> None:
         """With ``--keep``, a second try would take half a list for an older value."""
-        self.assertRaises(Unanswered, self.send, 7, {0: Unanswered("x")}, keeps=True)
+        self.assertRaises(Unanswered, self.send, 7, {0: Unanswered("x")}, only_new=True)
 
     def test_gives_up(self) -> None:
         """A node that stays away ends the import."""

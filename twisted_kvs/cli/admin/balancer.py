@@ -20,18 +20,18 @@ from typing import NamedTuple
 from twisted_kvs.client import Client, Value
 from twisted_kvs.core.errors import BadRequest, KVSError, Unanswered
 
-from .placement import ReplicaMove, lasting_sites, loads, plan, plan_with_sites
+from .placement import ReplicaMove, lasting_sites, plan, plan_with_sites, replica_counts
 from .status_table import NodeStatus, SilentGroup, parse_groups, parse_node
 
 POLL_S = 0.25
-PATIENCE_S = 5.0
+SILENCE_S = 5.0
 """
 How long the balancer waits for a silent member before it counts it as dead, in addition
 to the time that the nodes need to notice the silence.
 """
 COPY_S = 3600.0
 """How long the balancer waits for a new replica to copy the data."""
-REPORT_S = 5.0
+PROGRESS_S = 5.0
 _NO_COPY = (
     "; no live replica has caught up, so keys may be missing until you start it and "
     "add it again"
@@ -72,7 +72,7 @@ def update_view(
     try:
         return client.ask("PUT", path, {"ip_port": node})
     except Unanswered as error:
-        # The client's own advice is to read a key.
+        # Replace the client's advice, which is to read a key.
         cause = str(error).partition(": ")[2]
         raise Unanswered(
             f"the view may or may not have changed: {cause}; repeat the command"
@@ -87,7 +87,7 @@ class Balancer:
     _: KW_ONLY
     now: Callable[[], float]
     sleep: Callable[[float], object]
-    say: Callable[[str], object]
+    print_progress: Callable[[str], object]
     """Prints a line of progress for the operator."""
 
     def balance(self, leaving: str | None = None) -> Balanced:
@@ -98,27 +98,24 @@ class Balancer:
         :param leaving: a machine that is to hold no replica, if K others are left.
         :raises KVSError: if replicas cannot be moved now.
         """
-        groups = self._settled(leaving)
+        groups = self._wait_until_safe(leaving)
         moves = _plan(groups, leaving)
-        k, sites = (
-            groups[0].replica_count,
-            lasting_sites(groups[0].site_of, leaving),
-        )
-        firsts = [{*one.replicas[:k]} for one in groups]
+        k, sites = groups[0].replica_count, lasting_sites(groups[0].site_of, leaving)
+        expected = [{*one.replicas[:k]} for one in groups]
         for number, move in enumerate(moves, 1):
             what = f"move {number} of {len(moves)}: group {move.group}"
             what = what if len(groups) > 1 else "moving the replica"
-            self.say(f"{what} from {move.old} to {move.new}")
+            self.print_progress(f"{what} from {move.old} to {move.new}")
             group = groups[move.group]
-            for name in move.steps(group.view, k, sites):
+            for name in move.members_to_put_last(group.view, k, sites):
                 update_view(self.client, "last", name, group.group)
-            firsts[move.group] = {*move.after(group.view, k, sites)[:k]}
-            groups = self._settled(leaving)
-            if [{*one.replicas[:k]} for one in groups] != firsts:
+            expected[move.group] = {*move.after(group.view, k, sites)[:k]}
+            groups = self._wait_until_safe(leaving)
+            if [{*one.replicas[:k]} for one in groups] != expected:
                 raise NotMoved("another command has changed the replicas meanwhile")
         staying = {*groups[0].view} - {leaving or ""}
         replicas = [one.replicas for one in groups]
-        return Balanced(len(moves), len(groups), loads(replicas, staying))
+        return Balanced(len(moves), len(groups), replica_counts(replicas, staying))
 
     def can_hand_over(self, name: str) -> bool:
         """
@@ -128,62 +125,60 @@ class Balancer:
         died is still believed alive, so it must be heard from again.
 
         :raises BadRequest: if the machine that the client asks is no member, and so
-            might not hear a live one.
+            might not hear from a live machine.
         """
         began = self.now()
         while True:
             waited_s = self.now() - began
-            groups = [one for one in self._look() if isinstance(one, NodeStatus)]
+            groups = [one for one in self._read_status() if isinstance(one, NodeStatus)]
             if not all(name in one.view for one in groups):
                 return False
             _check_member(groups)
             if all(one.has_heard(name, within_s=waited_s) for one in groups):
                 return True
-            if waited_s >= PATIENCE_S:
-                risk = "" if all(map(_is_served, groups)) else _NO_COPY
-                self.say(f"{name} does not answer, so it hands nothing over{risk}")
+            if waited_s >= SILENCE_S:
+                risk = "" if all(map(_has_serving_replica, groups)) else _NO_COPY
+                self.print_progress(
+                    f"{name} does not answer, so it hands nothing over{risk}"
+                )
                 return False
             self.sleep(POLL_S)
 
-    def hear(self, name: str) -> NodeStatus:
-        """Wait up to ``PATIENCE_S`` for the site of a new member; return the status."""
+    def NOPE(self, name: str) -> NodeStatus:
+        """Wait up to ``SILENCE_S`` for the site of a new member; return the status."""
         began = self.now()
         while True:
             status = parse_node(self.client.ask("GET", "/kvs/status"))
             is_known = name in status.site_of or not status.sites
-            if is_known or self.now() - began >= PATIENCE_S:
+            if is_known or self.now() - began >= SILENCE_S:
                 return status
             self.sleep(POLL_S)
 
-    def _look(self) -> list[NodeStatus | SilentGroup]:
+    def _read_status(self) -> list[NodeStatus | SilentGroup]:
         status = self.client.ask("GET", "/kvs/status")
         return parse_groups(status) or [parse_node(status)]
 
-    def _settled(self, leaving: str | None) -> list[NodeStatus]:
+    def _wait_until_safe(self, leaving: str | None) -> list[NodeStatus]:
         """Wait until a replica may safely be moved; return the status of each group."""
-        began = calm_at = said_at = self.now()
+        began = unblocked_at = printed_at = self.now()
         while True:
-            found, now = self._look(), self.now()
-            groups = [one for one in found if isinstance(one, NodeStatus)]
-            obstacle, lagging = _obstacle(found), _lagging(groups, leaving)
-            if (
-                leaving
-                and groups == found
-                and not lagging
-                and _is_idle(groups, leaving)
-            ):
+            statuses, now = self._read_status(), self.now()
+            groups = [one for one in statuses if isinstance(one, NodeStatus)]
+            obstacle, lagging = _obstacle(statuses), _lagging(groups, leaving)
+            is_ready = groups == statuses and not lagging
+            if leaving and is_ready and _is_idle(groups, leaving):
                 # Nothing has to move, so a silent member does not matter.
                 return groups
             if obstacle:
-                if now - calm_at >= PATIENCE_S:
+                if now - unblocked_at >= SILENCE_S:
                     raise NotMoved(obstacle)
             elif lagging:
-                calm_at, waiting = now, f"{lagging} after {now - began:.0f} s"
+                unblocked_at, waiting = now, f"{lagging} after {now - began:.0f} s"
                 if now - began >= COPY_S:
                     raise NotMoved(f"{waiting}; see its log")
-                if now - said_at >= REPORT_S:
-                    said_at = now
-                    self.say(waiting)
+                if now - printed_at >= PROGRESS_S:
+                    printed_at = now
+                    self.print_progress(waiting)
             else:
                 return groups
             self.sleep(POLL_S)
@@ -191,11 +186,11 @@ class Balancer:
 
 def _obstacle(groups: Sequence[NodeStatus | SilentGroup]) -> str | None:
     """
-    Return why no replica may be moved now, with advice; None if one may.
+    Return why no replica may be moved now, with advice; None if a move is safe.
 
     :raises BadRequest: if the machine that answers is no member.
     """
-    shapes = []
+    configurations = []
     for one in groups:
         if isinstance(one, SilentGroup):
             return f"the status of group {one.group} is unknown: {one.error}"
@@ -205,11 +200,13 @@ def _obstacle(groups: Sequence[NodeStatus | SilentGroup]) -> str | None:
                 return f"{name} has KVS_GROUPS={count}, not {len(groups)}; change that"
             if name not in one.alive:
                 return f"the member {name} does not answer; start it, or remove it"
-        shapes.append(({*one.view}, one.replica_count))
-    for members, k in shapes:
-        if odd := members ^ shapes[0][0]:
-            return f"{min(odd)} is a member of only some groups; add it, or remove it"
-        if k != shapes[0][1]:
+        configurations.append(({*one.view}, one.replica_count))
+    for members, k in configurations:
+        first_members, first_k = configurations[0]
+        if differing := members ^ first_members:
+            name = min(differing)
+            return f"{name} is a member of only some groups; add it, or remove it"
+        if k != first_k:
             return "the groups have different values of K; restart a machine with K"
     sites = [one.site_of for one in groups if isinstance(one, NodeStatus)]
     if any(one != sites[0] for one in sites):
@@ -240,7 +237,7 @@ def _is_idle(groups: Sequence[NodeStatus], name: str) -> bool:
     return same_members and not holds and not _plan(groups, name)
 
 
-def _is_served(group: NodeStatus) -> bool:
+def _has_serving_replica(group: NodeStatus) -> bool:
     return any(group.standing_of(name) == "serving" for name in group.replicas)
 
 

@@ -58,7 +58,7 @@ def make_ca(key: Key, now: datetime) -> bytes:
     """Return the self-signed certificate of a new CA, as PEM."""
     name = _name("kvs CA")
     return (
-        _begin(name, key, now)
+        _new_builder(name, key, now)
         .issuer_name(name)
         .not_valid_after(now + CA_LIFE)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
@@ -75,21 +75,22 @@ class Authority:
         """
         :param certificates: the CA's certificates as PEM, one of them for ``key``;
             there are two while an operator replaces the CA.
-        :raises BadConfiguration: if none matches the key, or that one has expired.
+        :raises BadConfiguration: if none matches the key, or the matching one has
+            expired.
         """
         try:
-            found = x509.load_pem_x509_certificates(
+            parsed = x509.load_pem_x509_certificates(
                 repaired_pem(certificates) or certificates
             )
         except ValueError:
-            found = []
-        own = [one for one in found if one.public_key() == key.public_key()]
-        if not own:
+            parsed = []
+        matching = [one for one in parsed if one.public_key() == key.public_key()]
+        if not matching:
             raise BadConfiguration("expected the CA's certificate as PEM, for its key")
-        self._own = max(own, key=lambda one: one.not_valid_after_utc)
+        self._certificate = max(matching, key=lambda one: one.not_valid_after_utc)
         self._key = key
         self._now = now
-        if self._own.not_valid_after_utc <= now:
+        if self._certificate.not_valid_after_utc <= now:
             raise BadConfiguration("the CA has expired; replace it")
 
     def certify(self, key: Key, hosts: Iterable[str]) -> bytes:
@@ -97,9 +98,11 @@ class Authority:
         names = [_general_name(host) for host in dict.fromkeys(hosts)]
         usage = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH])
         return (
-            _begin(_name("kvs node"), key, self._now)
-            .issuer_name(self._own.subject)
-            .not_valid_after(min(self._now + NODE_LIFE, self._own.not_valid_after_utc))
+            _new_builder(_name("kvs node"), key, self._now)
+            .issuer_name(self._certificate.subject)
+            .not_valid_after(
+                min(self._now + NODE_LIFE, self._certificate.not_valid_after_utc)
+            )
             .add_extension(x509.BasicConstraints(False, None), critical=True)
             .add_extension(_key_usage(is_ca=False), critical=True)
             .add_extension(usage, critical=False)
@@ -115,7 +118,7 @@ class Authority:
 
         An operator's own CA may be limited to some names or uses.
         """
-        key = make_key()  # Not a node's: OpenSSL reads a key only from a file.
+        key = make_key()  # A throwaway key: OpenSSL reads a key only from a file.
         server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         with NamedTemporaryFile(buffering=0) as file:
             file.write(key + self.certify(load_key(key), hosts))
@@ -123,7 +126,9 @@ class Authority:
         client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         client.check_hostname = False
         client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-        client.load_verify_locations(cadata=self._own.public_bytes(_PEM).decode())
+        client.load_verify_locations(
+            cadata=self._certificate.public_bytes(_PEM).decode()
+        )
         try:
             shake_hands(server, client)
         except ssl.SSLCertVerificationError as error:
@@ -135,13 +140,15 @@ class Authority:
         Return the CA's own key identifier, if any: there are many ways to derive it.
         """
         try:
-            own = self._own.extensions.get_extension_for_class(
+            extension = self._certificate.extensions.get_extension_for_class(
                 x509.SubjectKeyIdentifier
             )
         except x509.ExtensionNotFound:
             public = self._key.public_key()
             return x509.AuthorityKeyIdentifier.from_issuer_public_key(public)
-        return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own.value)
+        return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(
+            extension.value
+        )
 
 
 def names_host(pem: bytes, host: str) -> bool:
@@ -155,7 +162,9 @@ def names_host(pem: bytes, host: str) -> bool:
     return _general_name(host) in list(names.value)
 
 
-def _begin(subject: x509.Name, key: Key, now: datetime) -> x509.CertificateBuilder:
+def _new_builder(
+    subject: x509.Name, key: Key, now: datetime
+) -> x509.CertificateBuilder:
     public = key.public_key()
     return (
         x509.CertificateBuilder()

@@ -3,12 +3,12 @@ The files of a secured cluster, which ``kvs init`` writes.
 
 Invariants:
 
-* A file is only ever created.  So a second call completes an interrupted one, and a
+* A file is only ever created.  So a second call completes an interrupted call, and a
   file that the operator has deleted is made anew.  Only ``update_copies`` and
   ``start_over`` replace files, apart from those marked as ``GENERATED``, the seeds of
   the founders, and the key patterns of added libraries.
 * Once ``cluster.json`` exists, only ``start_over`` makes a new secret, and no new CA is
-  made: a node with a new one could not talk to the others.
+  made: a node with a new secret or CA could not talk to the others.
 * Nothing is written before all files are made, so bad input leaves nothing behind.
 * The directory of a node has all that it needs, and neither the CA's key nor a token.
 """
@@ -110,9 +110,9 @@ class ClusterFiles:
         self._now = now
         self._new: dict[Path, bytes] = {}
         self._replaced: set[Path] = set()
-        self.seeded: list[Path] = []
+        self.with_new_seeds: list[Path] = []
         """The existing settings of founders to which ``add`` gives new seeds."""
-        self.restarting: list[Path] = []
+        self.with_new_patterns: list[Path] = []
         """The existing settings to which ``add_patterns`` has added."""
 
     def read_plan(self) -> ClusterPlan | None:
@@ -124,10 +124,11 @@ class ClusterFiles:
         path = self._directory / PLAN
         if not path.exists():
             if self._read_nodes():
-                # Else the next node would found a second cluster with the same secret.
+                # Raise the error for the missing file, or the next node would found a
+                # second cluster with the same secret.
                 self._read(path)
             return None
-        with _blaming(path):
+        with _naming_file(path):
             text = decode(path.read_bytes())
             plan = msgspec.json.decode(text, type=ClusterPlan)
             if plan.groups not in COUNTS:
@@ -187,12 +188,16 @@ class ClusterFiles:
         self._make(top / CLIENT_ENV, lambda: self._client_settings(list(redis_ports)))
         all_sites = {**sites, **self.read_sites()}
         for site in sorted({*all_sites.values()} - {""}) or [""]:
-            own = {n: p for n, p in redis_ports.items() if all_sites.get(n, "") == site}
+            site_ports = {
+                n: p for n, p in redis_ports.items() if all_sites.get(n, "") == site
+            }
             if site:
-                settings = partial(self._site_settings, site, own)
+                settings = partial(self._site_settings, site, site_ports)
                 self._make(self.client_file(site), settings)
             # With groups, Redis clients find the primaries themselves.
-            if plan.groups == 1 and (served := {n: p for n, p in own.items() if p}):
+            if plan.groups == 1 and (
+                served := {n: p for n, p in site_ports.items() if p}
+            ):
                 name = f"haproxy-{site}.cfg" if site else "haproxy.cfg"
                 self._generate(top / name, haproxy_config(served))
 
@@ -205,19 +210,19 @@ class ClusterFiles:
         known = {*plan.view, *map(str.strip, given.split(","))}
         if node in plan.view and not known.issuperset(seeds):
             self._edit(path, ["KVS_JOIN"], join_lines(seeds))
-            self.seeded.append(path)
+            self.with_new_seeds.append(path)
 
     def add_patterns(self, plan: ClusterPlan, added: PatternSettings) -> ClusterPlan:
         """Prepare more key patterns for all nodes, and return the plan with them."""
         for path in map(self.path_of, self._read_nodes()):
             given = read_env_file(str(path))
-            with _blaming(path):
-                own = PatternSettings._make(
+            with _naming_file(path):
+                patterns = PatternSettings._make(
                     parse_patterns(unquoted(given.get(name, ""))) for name in VARIABLES
                 )
-            if own | added != own:
-                self._edit(path, VARIABLES, pattern_lines(own | added))
-                self.restarting.append(path)
+            if patterns | added != patterns:
+                self._edit(path, VARIABLES, pattern_lines(patterns | added))
+                self.with_new_patterns.append(path)
         new = msgspec.structs.replace(plan, **(plan.patterns | added)._asdict())
         if new != plan and (self._directory / PLAN).exists():
             self._replace(self._directory / PLAN, new.encode())
@@ -255,7 +260,7 @@ class ClusterFiles:
         ]
         replicas = max(map(int, filter(str.isdecimal, given)), default=plan.replicas)
         plan = msgspec.structs.replace(
-            plan, view=by_turns(nodes, sites), replicas=replicas
+            plan, view=round_robin(nodes, sites), replicas=replicas
         )
         secret = _make_secret()
         self._replace(top / SECRET, secret)
@@ -270,7 +275,7 @@ class ClusterFiles:
         return self._directory / f"client-{site}.env"
 
     def balancers(self) -> list[Path]:
-        """Return the HAProxy files that Redis clients need; none if they do without."""
+        """Return the HAProxy files that Redis clients need; empty if they need none."""
         issued = [path.read_bytes() for path in self.copies_of(NODE_CERT)]
         # An operator's own CA may be unable to certify the balancer's address.
         if len(issued) > 1 and all(names_host(one, BALANCER_HOST) for one in issued):
@@ -351,9 +356,9 @@ class ClusterFiles:
         for node in nodes:
             http, redis = plan.http_ports(node), plan.redis_ports(first_ports[node])
             line = f"{node}: {http[0]} to {http[-1]} for nodes and HTTP clients"
-            yield line + (
-                f", {redis[0]} to {redis[-1]} for Redis clients" if redis else ""
-            )
+            if redis:
+                line += f", {redis[0]} to {redis[-1]} for Redis clients"
+            yield line
 
     def write(self) -> list[Path]:
         """Save the prepared files to disk, and return their paths."""
@@ -370,15 +375,15 @@ class ClusterFiles:
             mode = 0o600 if path.name in PRIVATE else 0o644
             if path in self._replaced:
                 # Replace the file atomically, since a node may be reading it.
-                draft = path.with_name(f"{path.name}.new")
-                draft.unlink(missing_ok=True)
-                _create(draft, content, mode)
+                temporary = path.with_name(f"{path.name}.new")
+                temporary.unlink(missing_ok=True)
+                _create(temporary, content, mode)
                 # The file may be new, and only root can give one to another user.
                 with suppress(FileNotFoundError, PermissionError):
                     old = path.stat()
-                    draft.chmod(old.st_mode & mode)
-                    os.chown(draft, old.st_uid, old.st_gid)
-                draft.replace(path)
+                    temporary.chmod(old.st_mode & mode)
+                    os.chown(temporary, old.st_uid, old.st_gid)
+                temporary.replace(path)
             else:
                 _create(path, content, mode)
         return list(self._new)
@@ -389,7 +394,7 @@ class ClusterFiles:
         for node in self._read_nodes():
             path = self.path_of(node)
             site = unquoted(read_env_file(str(path)).get("KVS_SITE", ""))
-            with _blaming(path):
+            with _naming_file(path):
                 sites[node] = site and parse_site(site)
         return sites
 
@@ -410,40 +415,43 @@ class ClusterFiles:
 
     def _read_nodes(self) -> dict[Name, int]:
         """Return the nodes that have settings here, with their Redis ports or 0."""
-        found = {}
+        ports = {}
         for path in sorted(self._directory.glob(f"*/{NODE_ENV}")):
             settings = read_env_file(str(path))
-            with _blaming(path):
+            with _naming_file(path):
                 node = parse_name(unquoted(settings.get("IPPORT", "")))
             port = unquoted(settings.get("KVS_REDIS_LISTEN", "")).rpartition(":")[2]
             # Skip a copy of a node's directory that the operator has made.
             if path == self.path_of(node):
-                found[node] = int(port) if port.isdecimal() else 0
-        return found
+                ports[node] = int(port) if port.isdecimal() else 0
+        return ports
 
     def _add_files_of(self, node: Name, plan: ClusterPlan) -> None:
-        top, own = self._directory, self.path_of(node).parent
+        top, folder = self._directory, self.path_of(node).parent
         for name in COPIED:
-            if not (own / name).exists():
-                self._new[own / name] = self._original(name)
-        if (own / NODE_CERT).exists():
-            if not (own / NODE_KEY).exists():
+            if not (folder / name).exists():
+                self._new[folder / name] = self._original(name)
+        if (folder / NODE_CERT).exists():
+            if not (folder / NODE_KEY).exists():
                 raise BadConfiguration(
-                    f"{own / NODE_KEY} is missing; to get a new one, delete {NODE_CERT}"
+                    f"{folder / NODE_KEY} is missing; to get a new one, delete "
+                    f"{NODE_CERT}"
                 )
             return
         certificates, key = self._read(top / CA_CERT), self._key(top / CA_KEY)
         hosts = [split_name(node)[0], *plan.names]
-        with _blaming(top / CA_CERT):
+        with _naming_file(top / CA_CERT):
             authority = Authority(certificates, key, self._now)
             if objection := authority.objection(hosts):
                 raise BadConfiguration(
                     f"nodes would refuse this CA's certificate for {', '.join(hosts)} "
                     f"({objection}); expected other names, or another CA"
                 )
-        self._make(own / NODE_KEY, make_key)
+        self._make(folder / NODE_KEY, make_key)
         hosts += [host for host in LOCAL_HOSTS if not authority.objection([host])]
-        self._new[own / NODE_CERT] = authority.certify(self._key(own / NODE_KEY), hosts)
+        self._new[folder / NODE_CERT] = authority.certify(
+            self._key(folder / NODE_KEY), hosts
+        )
 
     def _original(self, name: str) -> bytes:
         """
@@ -456,7 +464,7 @@ class ClusterFiles:
         if not content.strip():
             raise BadConfiguration(f"{path} is empty; put it back")
         parse = {SECRET: parse_secret_file, AUTH: parse_auth_file}.get(name, str)
-        with _blaming(path):
+        with _naming_file(path):
             parse(decode(content))
         return content
 
@@ -482,8 +490,8 @@ class ClusterFiles:
             "KVS_CA": str(self._directory.absolute() / CA_CERT),
             "KVS_TOKEN": self.issue("operator", RIGHTS)[1],
         }
-        head = "# For the shell of an operator: the token has all rights."
-        return _exports(head, settings)
+        comment = "# For the shell of an operator: the token has all rights."
+        return _exports(comment, settings)
 
     def _site_settings(self, site: str, redis_ports: Mapping[Name, int]) -> bytes:
         settings = {
@@ -492,8 +500,10 @@ class ClusterFiles:
         }
         if redis := _redis_addresses(redis_ports):
             settings["REDIS_NODES"] = ",".join(redis)
-        head = f"# For the applications at {site}; each also needs its own KVS_TOKEN."
-        return _exports(head, settings)
+        comment = (
+            f"# For the applications at {site}; each also needs its own KVS_TOKEN."
+        )
+        return _exports(comment, settings)
 
     def _make(self, path: Path, make: Callable[[], bytes]) -> None:
         if not path.exists():
@@ -509,23 +519,23 @@ class ClusterFiles:
 
     def _key(self, path: Path) -> Key:
         content = self._read(path)
-        with _blaming(path):
+        with _naming_file(path):
             return load_key(content)
 
 
-def by_turns(nodes: Iterable[Name], sites: Mapping[Name, str]) -> tuple[Name, ...]:
+def round_robin(nodes: Iterable[Name], sites: Mapping[Name, str]) -> tuple[Name, ...]:
     """Order nodes round-robin by site, so that the first K span the sites."""
-    turns: defaultdict[str, count[int]] = defaultdict(count)
-    return tuple(sorted(nodes, key=lambda node: next(turns[sites.get(node, "")])))
+    counters: defaultdict[str, count[int]] = defaultdict(count)
+    return tuple(sorted(nodes, key=lambda node: next(counters[sites.get(node, "")])))
 
 
 def _redis_addresses(ports: Mapping[Name, int]) -> list[str]:
     return [f"{node.rpartition(':')[0]}:{port}" for node, port in ports.items() if port]
 
 
-def _exports(head: str, settings: Mapping[str, str]) -> bytes:
+def _exports(comment: str, settings: Mapping[str, str]) -> bytes:
     lines = [f"export {name}={shlex.quote(text)}" for name, text in settings.items()]
-    return os.fsencode("\n".join([head, *lines, ""]))
+    return os.fsencode("\n".join([comment, *lines, ""]))
 
 
 def parse_host(text: str) -> str:
@@ -544,7 +554,7 @@ def parse_host(text: str) -> str:
 
 
 @contextmanager
-def _blaming(path: Path) -> Iterator[None]:
+def _naming_file(path: Path) -> Iterator[None]:
     """Turn an error about a file's content into one that names the file."""
     try:
         yield
@@ -589,7 +599,7 @@ def _create(path: Path, content: bytes, mode: int) -> None:
             file.flush()
             os.fsync(descriptor)
     except BaseException:
-        # The next call would keep a part of a file.
+        # Delete the partial file, or the next call would keep it.
         path.unlink()
         raise
 
@@ -631,7 +641,7 @@ def _choose_redis_port(
     if not plan.redis_port:
         return 0
     host, _ = split_name(node)
-    taken = {
+    used_ports = {
         port
         for other in nodes
         if split_name(other)[0] == host
@@ -643,7 +653,7 @@ def _choose_redis_port(
     port = next(
         n
         for n in count(plan.redis_port)
-        if taken.isdisjoint(ports := plan.redis_ports(n))
+        if used_ports.isdisjoint(ports := plan.redis_ports(n))
         and not (is_added_here and any(_is_in_use(host, one) for one in ports))
     )
     if plan.redis_ports(port)[-1] > PORT_MAX:

@@ -67,9 +67,8 @@ class ClusterPlan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def http_ports(self, node: Name) -> range:
         """Return all HTTP ports of a node: the one in its name, and one per group."""
         _, port = split_name(node)
-        return range(
-            port, port + 1 + SlotRange(self.groups - 1, self.groups).port_offset
-        )
+        last_offset = SlotRange(self.groups - 1, self.groups).port_offset
+        return range(port, port + last_offset + 1)
 
     def redis_ports(self, first: int) -> range:
         """Return a node's Redis ports, one per group; none if ``first`` is 0."""
@@ -82,7 +81,7 @@ def join_lines(seeds: Sequence[Name]) -> list[str]:
 
 
 def pattern_lines(patterns: PatternSettings) -> list[str]:
-    """Return the lines with key patterns; refuse those that a reader would change."""
+    """Return the lines with key patterns; refuse patterns that would be misread."""
     for setting in patterns:
         parse_patterns(",".join(setting))
     lines = patterns.lines()
@@ -113,7 +112,7 @@ def node_settings(
 
     Docker keeps quotes, so only key patterns have them: systemd would drop backslashes.
     """
-    # A node would name its IP address to Redis clients, and its certificate lacks that.
+    # Announce the host name to Redis clients: the certificate lacks the IP address.
     announce = f"KVS_REDIS_ANNOUNCE={split_name(node)[0]}:{redis_port}"
     lines = [
         "# For kvs serve --env-file, systemd's EnvironmentFile and docker --env-file.",

@@ -112,11 +112,10 @@ def _lines(redis_ports: Mapping[Name, int]) -> Iterator[str]:
     checked, unchecked, named, local_ports = [], [], [], set()
     for number, (node, redis_port) in enumerate(sorted(redis_ports.items()), 1):
         host, _, port = node.rpartition(":")
-        # Else DNS gives an address to only one server of a backend.  Each
-        # default-server line resets this option.
-        family, dup = (
-            ("", "") if ip_version(node) else ("ipv4@", " resolve-opts allow-dup-ip")
-        )
+        # Without allow-dup-ip, DNS gives an address to only one server of a backend.
+        # Each default-server line resets this option.
+        family = "" if ip_version(node) else "ipv4@"
+        dup = " resolve-opts allow-dup-ip" if family else ""
         checked.append(f"{number} {family}{host}:{redis_port} port {port}{dup}")
         # Without the family, so that a name with only an IPv6 address is reached, too.
         unchecked.append(f"{number} {host}:{redis_port}{dup}")

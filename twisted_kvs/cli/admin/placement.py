@@ -3,7 +3,7 @@ Plans replica moves, so that all machines hold about equally many groups (G9).
 
 A group's replicas are the first K members of its view, and a view is changed only by
 putting one member last.  A site that has none of those K has an extra replica: its
-first member.  A move to that one only drops the old replica.
+first member.  A move to that member only drops the old replica.
 
 Invariants: no I/O.  A move replaces one replica of one group by one proxy.  A plan for
 several groups depends on which machines are replicas, not on the order of the proxies,
@@ -28,23 +28,27 @@ class ReplicaMove(NamedTuple):
     old: str
     new: str
 
-    def steps(self, view: Sequence[str], k: int, sites: Mapping[str, str]) -> list[str]:
+    def members_to_put_last(
+        self, view: Sequence[str], k: int, sites: Mapping[str, str]
+    ) -> list[str]:
         """
         Return the members to put at the end of the view, in order, for this move.
 
         These are the proxies ahead of the new replica, and then the old replica.  Only
         that last change alters which members are replicas.
         """
-        held, before = holders(view, k, sites), view[: view.index(self.new)]
-        return [*(name for name in before if name not in held), self.old]
+        current, before = replicas_of(view, k, sites), view[: view.index(self.new)]
+        return [*(name for name in before if name not in current), self.old]
 
     def after(self, view: Sequence[str], k: int, sites: Mapping[str, str]) -> list[str]:
         """Return the view after this move."""
-        last = self.steps(view, k, sites)
+        last = self.members_to_put_last(view, k, sites)
         return [*(name for name in view if name not in last), *last]
 
 
-def loads(replicas: Sequence[Collection[str]], names: Iterable[str]) -> dict[str, int]:
+def replica_counts(
+    replicas: Sequence[Collection[str]], names: Iterable[str]
+) -> dict[str, int]:
     """Return, for each machine, of how many groups it is a replica."""
     return {name: sum(name in group for group in replicas) for name in sorted(names)}
 
@@ -61,31 +65,31 @@ def plan(
     replicas, staying = [{*view[:k]} for view in views], {*views[0]} - {leaving or ""}
     moves: list[ReplicaMove] = []
     while len(staying) >= k:
-        load = loads(replicas, staying)
+        load = replica_counts(replicas, staying)
         fullest = max(load, key=load.__getitem__)
         old = (
             leaving if leaving and any(leaving in one for one in replicas) else fullest
         )
-        # A machine that has fewer groups than another lacks one of that one's groups.
+        # A machine that has fewer groups than another lacks one of the other's groups.
         choices = [
             (load[new], new, group)
-            for group, held in enumerate(replicas)
-            if old in held
-            for new in staying - held
+            for group, current in enumerate(replicas)
+            if old in current
+            for new in staying - current
             if old == leaving or load[new] < load[old] - 1
         ]
         if not choices:
             break
         _, new, group = min(choices)
         if len(views) == 1:
-            # The proxy that would also take over if the replica died.
+            # Choose the proxy that would also take over if the replica died.
             new = views[0][k]
         replicas[group] ^= {old, new}
         moves.append(ReplicaMove(group, old, new))
     return moves
 
 
-def holders(view: Sequence[str], k: int, sites: Mapping[str, str]) -> set[str]:
+def replicas_of(view: Sequence[str], k: int, sites: Mapping[str, str]) -> set[str]:
     """
     Return the replicas of a group while all its members are alive (R39).
 
@@ -120,21 +124,21 @@ def plan_with_sites(
     """
     views = list(views)
 
-    def cost(held: set[str], others: Mapping[str, int]) -> tuple[int, ...]:
-        crowding = sum(n * n for n in Counter(map(sites.get, held)).values())
-        return leaving in held, crowding, sum(others[name] for name in held)
+    def cost(current: set[str], others: Mapping[str, int]) -> tuple[int, ...]:
+        crowding = sum(n * n for n in Counter(map(sites.get, current)).values())
+        return leaving in current, crowding, sum(others[name] for name in current)
 
     while True:
-        replicas, choices = [holders(view, k, sites) for view in views], []
-        for group, (view, held) in enumerate(zip(views, replicas, strict=True)):
-            others = loads(replicas[:group] + replicas[group + 1 :], view)
-            now = cost(held, others)
-            for old, new in product(held, view[k:]):
-                move, wanted = ReplicaMove(group, old, new), held - {old} | {new}
+        replicas, choices = [replicas_of(view, k, sites) for view in views], []
+        for group, (view, current) in enumerate(zip(views, replicas, strict=True)):
+            others = replica_counts(replicas[:group] + replicas[group + 1 :], view)
+            now = cost(current, others)
+            for old, new in product(current, view[k:]):
+                move, wanted = ReplicaMove(group, old, new), current - {old} | {new}
                 then = cost(wanted, others)
                 if (
                     then < now
-                    and holders(move.after(view, k, sites), k, sites) == wanted
+                    and replicas_of(move.after(view, k, sites), k, sites) == wanted
                 ):
                     # Of equal moves, take one that keeps the oldest replicas.
                     change = tuple(map(sub, then, now))

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 import click
 
-from twisted_kvs.cli.client_options import BadInput, NoValue, asks, db_option
+from twisted_kvs.cli.client_options import BadInput, NoValue, db_option, with_client
 from twisted_kvs.cli.exact_json import to_json
 from twisted_kvs.cli.terminal import echo
 from twisted_kvs.cli.values import ValueCommand
@@ -32,7 +32,7 @@ ttl_option = click.option(
 @click.option("--field", metavar="FIELD", help="Add to this field of a hash.")
 @ttl_option
 @db_option
-@asks
+@with_client
 def incr(
     client: Client,
     key: str,
@@ -62,7 +62,7 @@ def incr(
 @click.option("--add", multiple=True, metavar="MEMBER", help="Add this member.")
 @click.option("--remove", multiple=True, metavar="MEMBER", help="Remove this member.")
 @db_option
-@asks
+@with_client
 def members(
     client: Client, key: str, add: Sequence[str], remove: Sequence[str], as_json: bool
 ) -> None:
@@ -89,7 +89,7 @@ def members(
 @click.argument("value", required=False)
 @click.option("--delete", is_flag=True, help="Delete the field.")
 @db_option
-@asks
+@with_client
 def field(
     client: Client,
     key: str,
@@ -118,7 +118,7 @@ def field(
 @click.command(context_settings=_HYPHENS)
 @click.argument("command", nargs=-1, required=True)
 @db_option
-@asks
+@with_client
 def run(client: Client, command: Sequence[str], as_json: bool) -> None:
     """
     Run a COMMAND of Redis that uses keys, and print its result.

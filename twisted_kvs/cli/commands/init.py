@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from twisted_kvs.cli.admin.placement import holders
+from twisted_kvs.cli.admin.placement import replicas_of
 from twisted_kvs.cli.admin.status_table import describe_similar
 from twisted_kvs.cli.client_options import GivenPath, one_line_errors
 from twisted_kvs.cli.terminal import echo, own_command, warn
@@ -38,17 +38,19 @@ PORT_DEFAULT = 8080
 _JOIN = "join the items of a list with commas, without spaces"
 
 
-def _check_whole(texts: Sequence[str]) -> None:
-    """Refuse a list that the shell has cut at a space: its rest would become nodes."""
+def _check_not_cut(texts: Sequence[str]) -> None:
+    """
+    Refuse a list that the shell has cut at a space: later items would become nodes.
+    """
     for text in texts:
         if re.sub(r"\\.", "_", text).rstrip().endswith(","):
             raise click.BadParameter(f"{text[-60:]!r} ends with a comma; {_JOIN}")
 
 
 def _patterns(_: object, __: object, texts: Sequence[str]) -> tuple[str, ...]:
-    _check_whole(texts)
+    _check_not_cut(texts)
     try:
-        # Each text alone first: a backslash at its end would escape the comma.
+        # Parse each text alone first: a backslash at its end would escape the comma.
         each = [pattern for text in texts for pattern in parse_patterns(text)]
         patterns = parse_patterns(",".join(each))
     except BadConfiguration as error:
@@ -61,7 +63,7 @@ def _patterns(_: object, __: object, texts: Sequence[str]) -> tuple[str, ...]:
 def _libraries(_: object, __: object, texts: Sequence[str]) -> PatternSettings | None:
     if not texts:
         return None
-    _check_whole(texts)
+    _check_not_cut(texts)
     try:
         return patterns_for(" ".join(texts).replace(",", " ").split() or [""])
     except BadConfiguration as error:
@@ -155,7 +157,7 @@ def init(
     directory: str,
     update_copies: bool,
     start_over: bool,
-    **others: Any,
+    **options: Any,
 ) -> None:
     """
     Write secrets, certificates and settings for a cluster.
@@ -169,11 +171,11 @@ def init(
     added key patterns.  To renew another file, delete it and name its node again.
     After you have changed auth, secret or ca.crt, use --update-copies.
     """
-    given = PatternSettings._make(map(others.pop, PatternSettings._fields))
+    given = PatternSettings._make(map(options.pop, PatternSettings._fields))
     if not (nodes or update_copies or start_over or any(given) or needed is not None):
         raise click.UsageError("Missing argument 'NODE...'.")
     if needed is not None or any(given):
-        _check_no_rest(nodes, libraries=() if needed is None else BY_NAME)
+        _check_not_list_items(nodes, libraries=() if needed is None else BY_NAME)
     if nodes and start_over:
         raise click.UsageError("--start-over takes no NODE; add new nodes before it")
     # Imported late, since this loads Twisted and cryptography, which is slow.
@@ -186,7 +188,7 @@ def init(
         named, sites = _parse_sites(nodes) if nodes else ((), {})
         files = ClusterFiles(Path(directory), datetime.now(UTC))
         earlier = files.read_plan()
-        plan = _choose_plan(earlier, named, sites, others, directory)
+        plan = _choose_plan(earlier, named, sites, options, directory)
         if any(added := given if needed is None else given | needed):
             plan = files.add_patterns(plan, added)
         if start_over:
@@ -199,34 +201,34 @@ def init(
         outdated = files.outdated_copies()
         warnings = list(_about_access(directory, files, outdated))
         for_redis = [] if earlier else list(_about_url(files, plan))
-        located = {str(node): site for node, site in files.read_sites().items() if site}
-        for warning in (*_about_sites(located.values()), *files.warnings()):
+        site_of = {str(node): site for node, site in files.read_sites().items() if site}
+        for warning in (*_about_sites(site_of.values()), *files.warnings()):
             warn(warning)
     complete = "" if outdated else f": {directory} has all files for these nodes"
     echo("\n".join(_list_files(written)) or f"nothing written{complete}")
-    edited = () if start_over else (*files.seeded, *files.restarting)
+    edited = () if start_over else (*files.with_new_seeds, *files.with_new_patterns)
     new = [node for node in named if files.path_of(node) in {*written} - {*edited}]
     if new:
         lines = _about_nodes(
-            files, plan, new, located, founds=start_over or not earlier
+            files, plan, new, site_of, founds=start_over or not earlier
         )
-        clients = list(map(files.client_file, dict.fromkeys(located.values())))
+        clients = list(map(files.client_file, dict.fromkeys(site_of.values())))
         echo("\n".join([*lines, *for_redis, *_next_steps(directory, clients)]))
     elif any(path.parent != Path(directory) for path in written):
         echo("\nCopy the new files to the machines of their nodes.")
-    if files.restarting and not start_over:
+    if files.with_new_patterns and not start_over:
         echo(
             "\nThe key patterns have changed. Copy each node.env to its machine, and\n"
             "restart the nodes, one at a time."
         )
-    elif files.seeded:
-        echo("\n".join(_about_seeds(files.seeded)))
+    elif files.with_new_seeds:
+        echo("\n".join(_about_seeds(files.with_new_seeds)))
     for warning in warnings:
         echo(warning, err=True)
 
 
-def _check_no_rest(nodes: Sequence[str], libraries: Container[str]) -> None:
-    """Refuse a NODE that is the rest of an option's list, as in ``--for celery rq``."""
+def _check_not_list_items(nodes: Sequence[str], libraries: Container[str]) -> None:
+    """Refuse a NODE that continues an option's list, as in ``--for celery rq``."""
     for text in nodes:
         if text.startswith(","):
             raise click.UsageError(f"{text[:60]!r} begins with a comma; {_JOIN}")
@@ -245,7 +247,7 @@ def _choose_plan(
     options: dict[str, Any],
     directory: str,
 ) -> ClusterPlan:
-    """Return the plan of the first call; options of a later one must agree with it."""
+    """Return the plan of the first call; options of a later call must agree with it."""
     from twisted_kvs.cli.admin.cluster_files import parse_host
     from twisted_kvs.cli.admin.cluster_plan import PLAN, ClusterPlan
     from twisted_kvs.service.configuration.options import REPLICAS_MAX
@@ -263,7 +265,7 @@ def _choose_plan(
         raise BadConfiguration(
             f"{Path(directory, PLAN)} is missing; name the directory with --dir"
         )
-    # The sites take turns in the view, so these are its first members.
+    # Count two members per site.  The sites alternate in the view, so these come first.
     paired = sum(min(count, 2) for count in Counter(sites.values()).values())
     plan = earlier or ClusterPlan(named, **{"replicas": max(paired, 3)} | given)
     for name, value in given.items():
@@ -285,13 +287,13 @@ def _roles(view: Sequence[Name], k: int, sites: Mapping[str, str]) -> Iterator[s
     """Yield the lines that say which founding nodes are replicas."""
     from twisted_kvs.cli.admin.cluster_files import MEMBERS_MAX
 
-    replicas, width = holders(view, k, sites), max(map(len, view))
+    replicas, width = replicas_of(view, k, sites), max(map(len, view))
     yield f"\nWith K={k}, these nodes store the data; a proxy only forwards requests:"
     for node in sorted(view, key=lambda node: sites.get(node, "")):
         role = "replica" if node in replicas else "proxy"
         yield f"  {node:{width}}  {role:7}  {sites.get(node, '')}".rstrip()
-    held = Counter(site for node, site in sites.items() if node in replicas)
-    if lone := [site for site, count in held.items() if count == 1]:
+    counts = Counter(site for node, site in sites.items() if node in replicas)
+    if lone := [site for site, count in counts.items() if count == 1]:
         yield (
             f"One replica only: {', '.join(lone)}. It acknowledges a write before "
             "another node has it."
@@ -299,7 +301,7 @@ def _roles(view: Sequence[Name], k: int, sites: Mapping[str, str]) -> Iterator[s
         if sum(max(n, 2) for n in Counter(sites.values()).values()) <= MEMBERS_MAX:
             yield (
                 "For two at each site, name two nodes of each, with "
-                f"--replicas {2 * len(held)} and a new --dir."
+                f"--replicas {2 * len(counts)} and a new --dir."
             )
 
 
@@ -361,8 +363,8 @@ def _about_url(files: ClusterFiles, plan: ClusterPlan) -> Iterator[str]:
     if not (url := files.redis_url(text)):
         return
     if balancers := files.balancers():
-        own = " of its site" if len(balancers) > 1 else ""
-        yield f"\nOn each machine of the application, start the load balancer{own}:"
+        of_site = " of its site" if len(balancers) > 1 else ""
+        yield f"\nOn each machine of the application, start the load balancer{of_site}:"
         yield from (f"  haproxy -f {shlex.quote(str(path))}" for path in balancers)
     clients = "Redis Cluster clients" if plan.groups > 1 else "Redis clients"
     end = datetime.fromtimestamp(token.expires_s, UTC)
@@ -373,7 +375,7 @@ def _about_url(files: ClusterFiles, plan: ClusterPlan) -> Iterator[str]:
 
 def _parse_sites(given: Sequence[str]) -> tuple[tuple[Name, ...], dict[Name, str]]:
     """Return the nodes in arguments such as ``[SITE=]NODE,...``, and their sites."""
-    from twisted_kvs.cli.admin.cluster_files import by_turns
+    from twisted_kvs.cli.admin.cluster_files import round_robin
     from twisted_kvs.service.configuration.options import parse_site
 
     parts = [text.rpartition("=") for text in given]
@@ -383,7 +385,7 @@ def _parse_sites(given: Sequence[str]) -> tuple[tuple[Name, ...], dict[Name, str
             if sites.setdefault(node, parse_site(site)) != site:
                 raise BadConfiguration(f"got two sites for {node}, expected one")
     nodes = _parse_nodes([text for _, _, text in parts])
-    return by_turns(nodes, sites), sites
+    return round_robin(nodes, sites), sites
 
 
 def _parse_nodes(given: Sequence[str]) -> tuple[Name, ...]:

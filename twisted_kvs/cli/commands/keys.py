@@ -7,9 +7,9 @@ from itertools import islice
 
 import click
 
-from twisted_kvs.cli.client_options import BadInput, NoValue, asks, db_option
+from twisted_kvs.cli.client_options import BadInput, NoValue, db_option, with_client
 from twisted_kvs.cli.exact_json import to_json
-from twisted_kvs.cli.names import name_fields, sent, shown
+from twisted_kvs.cli.names import escape, for_url, name_fields
 from twisted_kvs.cli.terminal import echo, warn
 from twisted_kvs.cli.values import ValueCommand, json_option, parse_value, raw_option
 from twisted_kvs.client import Client, Found, KVSError, Value, Written, backup
@@ -22,7 +22,7 @@ from .conflicts import ConflictFilter
 BATCH_WRITES = 500
 
 
-def state(client: Client, key: str, found: Found) -> dict[str, Value]:
+def key_fields(client: Client, key: str, found: Found) -> dict[str, Value]:
     """Return a key with its value and metadata, as the JSON fields of the HTTP API."""
     fields = name_fields(client, key) | found._asdict()
     del fields["value"], fields["kind"]
@@ -40,7 +40,7 @@ def state(client: Client, key: str, found: Found) -> dict[str, Value]:
 @click.argument("key")
 @click.option("--raw", is_flag=True, help="Print no newline after the value.")
 @db_option
-@asks
+@with_client
 def get(client: Client, key: str, raw: bool, as_json: bool) -> None:
     """Print the value of KEY.  Text and bytes are printed as they are, else JSON."""
     found = client.read(key)
@@ -49,9 +49,9 @@ def get(client: Client, key: str, raw: bool, as_json: bool) -> None:
     value = found.value
     is_bytes = isinstance(value, bytes)
     if as_json:
-        value = to_json(state(client, key, found))
+        value = to_json(key_fields(client, key, found))
     elif found.kind:
-        fields = state(client, key, found)
+        fields = key_fields(client, key, found)
         value = to_json(fields["value"])
         if not raw:
             warn(f"this is a {fields['kind']}")
@@ -85,7 +85,7 @@ def get(client: Client, key: str, raw: bool, as_json: bool) -> None:
     help="Wait until N replicas have the write on disk, for 0.8 s at most.",
 )
 @db_option
-@asks
+@with_client
 def put(
     client: Client,
     key: str,
@@ -117,15 +117,15 @@ def put(
     )
     if written.acks < acks:
         warn(f"on disk at {written.acks} of {acks} replicas")
-    said = "created" if written.created else "replaced"
-    echo(json.dumps(written._asdict()) if as_json else said)
+    message = "created" if written.created else "replaced"
+    echo(json.dumps(written._asdict()) if as_json else message)
 
 
 @click.command()
 @click.argument("key")
 @click.option("--recursive", is_flag=True, help="Delete all keys that begin with KEY.")
 @db_option
-@asks
+@with_client
 def delete(client: Client, key: str, recursive: bool, as_json: bool) -> None:
     """Delete KEY, whatever its value."""
     if recursive and not key:
@@ -135,8 +135,8 @@ def delete(client: Client, key: str, recursive: bool, as_json: bool) -> None:
         count = _delete_all(client, key)
         if not count:
             raise NoValue(f"no key begins with {key!r}")
-        said = f"deleted {count} keys" if count > 1 else "deleted 1 key"
-        echo(json.dumps({"deleted": count}) if as_json else said)
+        message = f"deleted {count} keys" if count > 1 else "deleted 1 key"
+        echo(json.dumps({"deleted": count}) if as_json else message)
         return
     written = _delete_one(client, key)
     if written is None:
@@ -159,16 +159,16 @@ def _delete_one(client: Client, key: str) -> Written | None:
 def _delete_all(client: Client, prefix: str) -> int:
     """Delete all keys with a prefix, in batches; return how many had a value."""
     count, keys = 0, client.keys(prefix)
-    while some := list(islice(keys, BATCH_WRITES)):
+    while chunk := list(islice(keys, BATCH_WRITES)):
         try:
             with client.batch() as batch:
-                for key in some:
+                for key in chunk:
                     batch.delete(key)
             count += len(batch.written) - batch.written.count(None)
         except BadRequest:
             # In a sharded cluster, only a bulk load may have keys of several slots.  If
             # the batch had another fault, the bulk load is refused, too.
-            lines = [name_fields(client, key) | {"deleted": True} for key in some]
+            lines = [name_fields(client, key) | {"deleted": True} for key in chunk]
             text = "".join(f"{json.dumps(line)}\n" for line in lines)
             count += backup.load(client, [text.encode()]).written
     return count
@@ -189,7 +189,7 @@ def _delete_all(client: Client, prefix: str) -> int:
     help="Mark counters, hashes, sets and lists; this reads the values.",
 )
 @db_option
-@asks
+@with_client
 def ls(
     client: Client,
     prefix: str,
@@ -205,22 +205,22 @@ def ls(
     Keys with a "/" after PREFIX are shown as folders, which end with "/".  With --json,
     each line is an object with up to 1000 keys.
     """
-    begins = quote(sent(client, prefix))
-    query = f"/v1/keys?values={json.dumps(kinds)}&limit=1000&prefix={begins}"
+    quoted = quote(for_url(client, prefix))
+    query = f"/v1/keys?values={json.dumps(kinds)}&limit=1000&prefix={quoted}"
     if client.db is not None:
         query += f"&db={client.db}"
     if not (recursive or conflicts):
         query += "&delimiter=/"
-    only = ConflictFilter(client, prefix) if conflicts else None
+    conflict_filter = ConflictFilter(client, prefix) if conflicts else None
     after: str | None = ""
     while after is not None:
         page = client.ask("GET", f"{query}&after={quote(after)}")
         after = page["next"]
-        if only:
-            only.apply(page)
+        if conflict_filter:
+            conflict_filter.apply(page)
         if as_json:
             echo(to_json(page))
             continue
         marks = {decode_key(s): f" ({s['kind']})" for s in page["keys"] if "kind" in s}
         for name in decode_names(page):
-            echo(shown(client, name) + marks.get(name, ""))
+            echo(escape(client, name) + marks.get(name, ""))

@@ -84,7 +84,7 @@ def demo(
         )
     if sites and count < 2:
         raise click.UsageError("--sites needs at least 2 nodes")
-    # Before the import, which takes most of the time until the first node starts.
+    # Print before the import, which takes most of the time until the first node starts.
     click.echo(f"starting {count} nodes ..." if count > 1 else "starting a node ...")
     from twisted_kvs.cli.demo.cluster import run_demo
     from twisted_kvs.cli.demo.plan import DemoPlan
@@ -213,7 +213,7 @@ def simulate(
     minutes: float | None,
     jobs: int,
     trace_file: Path | None,
-    **chosen: object,
+    **options: object,
 ) -> None:
     """
     Test the store: run clusters in virtual time.
@@ -234,24 +234,24 @@ def simulate(
     )
     from twisted_kvs.simulation.runner import INTERRUPTED, Order, explain, run_all
 
-    if chosen["list_faults"]:
+    if options["list_faults"]:
         click.echo("\n".join(fault_lines()))
         return
-    seed = chosen["seed"]
+    seed = options["seed"]
     order = Order(
         seed=secrets.randbelow(10**9) if seed is None else cast(int, seed),
         runs=1000 if runs is None and minutes is None else runs,
         seconds=None if minutes is None else 60 * minutes,
         jobs=jobs,
-        faults=_allowed(chosen),
-        modes=tuple(name for name in (*MODES, *_KINDS) if chosen[name]),
-        keeps_going=bool(chosen["keep_going"]),
+        faults=_allowed(options),
+        modes=tuple(name for name in (*MODES, *_KINDS) if options[name]),
+        keeps_going=bool(options["keep_going"]),
     )
-    if chosen["control"] and len(order.modes) > 1:
+    if options["control"] and len(order.modes) > 1:
         other = next(name for name in order.modes if name != "control")
         raise click.UsageError(f"--control cannot be combined with --{other}")
     for other in "large", "groups":
-        if chosen["small"] and chosen[other]:
+        if options["small"] and options[other]:
             raise click.UsageError(f"--small cannot be combined with --{other}")
     if trace_file is not None:
         # Find out now whether the file is writable, not after hours of simulation.
@@ -275,7 +275,7 @@ def simulate(
         trace_file.unlink()
     if result.interrupted:
         sys.exit(INTERRUPTED)
-    if lenient := too_lenient(result.totals, cast(int, chosen["min_judged"])):
+    if lenient := too_lenient(result.totals, cast(int, options["min_judged"])):
         click.echo("\n" + "\n".join(lenient))
         sys.exit(1)
 
@@ -289,15 +289,15 @@ def _write(path: Path, text: str) -> None:
         ) from None
 
 
-def _allowed(chosen: dict[str, object]) -> tuple[str, ...]:
+def _allowed(options: dict[str, object]) -> tuple[str, ...]:
     """Return the simulator's faults that ``--only`` and ``--without`` leave enabled."""
-    only = cast("tuple[str, ...]", chosen["only"]) or tuple(FAULTS)
-    without = cast("tuple[str, ...]", chosen["without"])
-    if chosen["no_faults"]:
-        if chosen["only"] or without:
+    only = cast("tuple[str, ...]", options["only"]) or tuple(FAULTS)
+    without = cast("tuple[str, ...]", options["without"])
+    if options["no_faults"]:
+        if options["only"] or without:
             raise click.UsageError("--no-faults leaves none to choose from")
         return ()
     allowed = tuple(name for name in FAULTS if name in only and name not in without)
-    if chosen["only"] and not allowed:
+    if options["only"] and not allowed:
         raise click.UsageError("--only and --without leave no fault")
     return allowed

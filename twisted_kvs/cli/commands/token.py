@@ -135,7 +135,7 @@ def token(
         text = auth.sign(issued, line)
         url = _redis_url(auth_file, text) if as_url else ""
     allowed = " and ".join(right for right in RIGHTS if right in rights)
-    until = _moment(expires_s)
+    until = _utc_text(expires_s)
     keys = f"keys that begin with {prefix!r}" if prefix else "all keys"
     signer = f"line {line}"
     if (in_editor := secret_lines(content)[line - 1].number) != line:
@@ -167,18 +167,18 @@ def revoke(which: str, auth_file: str) -> None:
     path, done, faults = Path(auth_file), [], []
     with one_line_errors():
         entry, what = _identify(which, _parse(read_text(auth_file), auth_file))
-        if (above := path.absolute().parent.parent).joinpath(PLAN).exists():
-            path = above / path.name  # The given file is a node's copy.
+        if (parent := path.absolute().parent.parent).joinpath(PLAN).exists():
+            path = parent / path.name  # The given file is a node's copy.
         paths = [path]
         if path.with_name(PLAN).exists():
             nodes = sorted(path.parent.glob(f"*/{NODE_ENV}"))
-            paths += filter(Path.exists, (one.with_name(path.name) for one in nodes))
-    for one in paths:
+            paths += filter(Path.exists, (copy.with_name(path.name) for copy in nodes))
+    for copy in paths:
         try:
-            _add_revocation(one, entry, what)
-            done.append(f"  {one}")
+            _add_revocation(copy, entry, what)
+            done.append(f"  {copy}")
         except (BadConfiguration, OSError) as error:
-            faults.append(f"{one}: {error}")
+            faults.append(f"{copy}: {error}")
     if done:
         echo("\n".join([f"revoked {what}, in:", *done]))
         echo("A node on another machine accepts it until you copy the file there.")
@@ -200,19 +200,21 @@ def _identify(given: str, auth: AuthSecrets) -> tuple[str, str]:
     if found := _TOKEN.search(given):
         text = found[0].encode()
         with suppress(Unauthorized):
-            # Its renewals outlive the secret that has signed it.
+            # Do not verify a link's token: its renewals outlive its secret.
             link = decode_link_token(text, None)
             if text.decode() not in map(link.encode, auth.secrets):
                 warn("no secret of this auth file has signed it; is it the right file?")
-            return link.id, f"the link of {link.sub} from {_moment(link.iat)}"
+            return link.id, f"the link of {link.sub} from {_utc_text(link.iat)}"
         try:
-            one = decode_token(text, auth.secrets)
+            issued = decode_token(text, auth.secrets)
         except Unauthorized:
             raise BadConfiguration(
                 "no secret of this auth file has signed the token; is it complete?"
             ) from None
-        what = f"the token of {one.name} that expires at {_moment(one.expires_s)}"
-        return token_id(one.name, text), what
+        what = (
+            f"the token of {issued.name} that expires at {_utc_text(issued.expires_s)}"
+        )
+        return token_id(issued.name, text), what
     check_name(given)
     return given, f"every token with the name {given}"
 
@@ -220,19 +222,21 @@ def _identify(given: str, auth: AuthSecrets) -> tuple[str, str]:
 def _add_revocation(path: Path, entry: str, comment: str) -> None:
     from twisted_kvs.service.configuration.text_files import read_bytes
 
-    # In place, so that the file keeps its owner, and a container sees the change.
+    # Write in place, so that the file keeps its owner, and a container sees the change.
     with path.open("r+b", buffering=0) as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         old = read_bytes(str(path))
         auth = parse_auth_file(decode(old))
-        # A slip revokes nothing at an older node, and the operator is to delete it.
+        # Add the line despite a mistyped revocation (``slips``): that revokes nothing
+        # at an older node, and the operator is to delete it.
         if entry in auth.revoked and not auth.slips:
             return
         text = f"{decode(old).rstrip()}\nrevoked {entry}  # {comment}\n"
         parse_auth_file(text)
         new = text.encode(errors="surrogateescape")  # A comment may be in any encoding.
         if file.write(new) < len(new):
-            # A part of the line could revoke another name, or stop a node's start.
+            # Restore the old content: a part of the line could revoke another name, or
+            # stop a node's start.
             file.truncate(os.pwrite(file.fileno(), old, 0))
             raise OSError("the disk has no room for the line")
         file.truncate()
@@ -251,7 +255,7 @@ def _redis_url(auth_file: str, text: str) -> str:
     )
 
 
-def _moment(seconds: float) -> str:
+def _utc_text(seconds: float) -> str:
     # Another program may have issued a token that practically never expires.
     seconds = min(max(seconds, 0), 1e11)
     return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%d %H:%M} UTC"

@@ -11,20 +11,20 @@ from typing import IO
 import click
 import msgspec
 
-from twisted_kvs.cli.client_options import asks, db_option
+from twisted_kvs.cli.client_options import db_option, with_client
 from twisted_kvs.cli.exact_json import to_json
-from twisted_kvs.cli.names import name_fields, shown
+from twisted_kvs.cli.names import escape, name_fields
 from twisted_kvs.cli.terminal import echo, warn
 from twisted_kvs.client import Changes, Client, backup
 from twisted_kvs.client.results import decode_key
 
-from .keys import state
+from .keys import key_fields
 
-AGAIN = (
+RESET_WARNING = (
     "kvs: all keys again: the nodes no longer know which ones were deleted in the "
     "meantime"
 )
-_members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+_raw_fields = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
 @click.command()
@@ -43,7 +43,7 @@ _members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
     "values, consumer groups and concurrent versions.",
 )
 @db_option
-@asks
+@with_client
 def watch(
     client: Client, prefix: str, *, since: str | None, everything: bool, as_json: bool
 ) -> None:
@@ -53,7 +53,7 @@ def watch(
     Ctrl-C ends it.  It goes on when a node fails, and after an outage.  With --json, it
     prints lines as GET /v1/watch does, with checkpoints.
     """
-    expected = since is None
+    expects_reset = since is None
     if as_json or everything:
         batches = _as_json(client, prefix, since, everything=everything)
     else:
@@ -61,9 +61,9 @@ def watch(
         batches = ((one.reset, list(_as_text(client, one))) for one in feed)
     try:
         for is_reset, lines in batches:
-            if is_reset and not expected:
-                echo(AGAIN, err=True)
-            expected = False
+            if is_reset and not expects_reset:
+                echo(RESET_WARNING, err=True)
+            expects_reset = False
             if lines:
                 echo("\n".join(lines))
             elif is_abandoned(sys.stdout):
@@ -72,7 +72,7 @@ def watch(
         # The usual end.
         return
     except BrokenPipeError:
-        # Another usual end.  Python would fail to write what is left of the output.
+        # Another usual end.  Discard the remaining output, which Python cannot write.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
@@ -89,13 +89,13 @@ def is_abandoned(output: IO[str]) -> bool:
 
 def _as_text(client: Client, changes: Changes) -> Iterator[str]:
     for key, found in changes.keys.items():
-        name = shown(client, key)
+        name = escape(client, key)
         if found is None:
             yield f"{name} deleted"
         elif found.length and found.value is None:
             yield f"{name} = {found.kind} of length {found.length}"
         elif found.kind:
-            fields = state(client, key, found)
+            fields = key_fields(client, key, found)
             yield f"{name} = {fields['kind']} {to_json(fields['value'])}"
         elif isinstance(found.value, bytes):
             yield f"{name} = {len(found.value)} bytes"
@@ -111,13 +111,13 @@ def _as_json(
         client, prefix, since=since, everything=everything, warn=warn
     ):
         lines = piece.split(b"\n")[:-1]
-        texts = [x.decode() if everything else _spelled(client, x) for x in lines]
+        texts = [x.decode() if everything else _reformat(client, x) for x in lines]
         yield piece.startswith(backup.RESET), texts
 
 
-def _spelled(client: Client, line: bytes) -> str:
+def _reformat(client: Client, line: bytes) -> str:
     """Return a line in the form of ``kvs get --json``; its value keeps its text."""
-    fields = {name: bytes(raw).decode() for name, raw in _members(line).items()}
+    fields = {name: bytes(raw).decode() for name, raw in _raw_fields(line).items()}
     if names := fields.keys() & {"key", "key_base64"}:
         key = decode_key({one: msgspec.json.decode(fields.pop(one)) for one in names})
         named = {name: to_json(x) for name, x in name_fields(client, key).items()}

@@ -21,7 +21,7 @@ DISTANT = "DEMO_DISTANT_PEERS"
 """The variable that tells a node the peers of the other site, to delay its messages."""
 ROUND_TRIP_S = 0.08
 """The simulated round trip between the two sites."""
-_OURS = (
+_SET_BY_DEMO = (
     *("K", "VIEW", "IPPORT", "KVS_LISTEN", "KVS_REDIS_LISTEN"),
     *("KVS_DATA_DIR", "KVS_DRAIN_S", "KVS_REDIS_ANNOUNCE", "KVS_GROUPS"),
     *("KVS_SITE", "KVS_LINK", DISTANT),
@@ -48,7 +48,7 @@ class NodePlan:
 
     @property
     def shop(self) -> str:
-        """The name of the node's shop; empty if it is none."""
+        """The name of the node's shop; empty if the node is no shop."""
         return Path(self.settings.get("KVS_LINK", "")).stem
 
 
@@ -66,7 +66,9 @@ def spawn_with(reactor: object, environ: Mapping[str, str]) -> Spawn:
     :param environ: the environment that nodes inherit, except what the demo itself
         sets.
     """
-    inherited = {key: value for key, value in environ.items() if key not in _OURS}
+    inherited = {
+        key: value for key, value in environ.items() if key not in _SET_BY_DEMO
+    }
     arguments = [sys.executable, "-m", "twisted_kvs.cli.demo.node"]
 
     def spawn(protocol: ProcessProtocol, node: NodePlan) -> IProcessTransport:
@@ -90,7 +92,7 @@ class Child(ProcessProtocol):
         """:param ended: called once, when the node's process has ended."""
         self.node = node
         self.alive = True
-        self.condemned = False
+        self.is_killed = False
         """Whether the user's ``kill`` has ended the node, so that it is no crash."""
         self.end = ""
         """A message that says how the node's process has ended; empty until then."""
@@ -116,7 +118,7 @@ class Child(ProcessProtocol):
 
     def kill(self) -> None:
         """Send SIGKILL, at the user's order."""
-        self.condemned = True
+        self.is_killed = True
         self.signal("KILL")
 
     def cut_off(self, peers: Iterable[str]) -> None:

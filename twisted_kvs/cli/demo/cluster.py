@@ -39,7 +39,7 @@ from twisted_kvs.service.configuration.env_values import find_path
 
 from .children import Child, NodePlan, Spawn, spawn_with
 from .input_lines import follow_lines
-from .plan import HOST, DemoPlan, can_listen, find_ports, is_asked, node_plans
+from .plan import HOST, DemoPlan, can_listen, find_ports, is_default_cluster, node_plans
 from .welcome import things_to_try, welcome, welcome_to_shops
 
 READY_S = 60.0
@@ -73,10 +73,10 @@ class Demo:
 
     def __post_init__(self) -> None:
         self._children: list[Child] = []
-        self._cut: frozenset[int] = frozenset()
-        """The numbers of the nodes on one side of the partition; empty: none."""
-        self._up = self._failed = self._stopping = False
-        self._over: Deferred[None] = Deferred()
+        self._partitioned: frozenset[int] = frozenset()
+        """The numbers of the nodes on one side of the partition, if there is one."""
+        self._is_up = self._has_failed = self._is_stopping = False
+        self._stopped: Deferred[None] = Deferred()
         self._orders = DeferredLock()
 
     async def run(self) -> int:
@@ -87,12 +87,12 @@ class Demo:
         """
         self._children = [self._start(node) for node in self.nodes]
         if not await self._all_answer():
-            if not self._stopping:
+            if not self._is_stopping:
                 await self.stop()
             return 1
-        self._up = True
+        self._is_up = True
         self.echo(self.welcome)
-        await self._over
+        await self._stopped
         return 0
 
     @property
@@ -100,7 +100,7 @@ class Demo:
         """The numbers of the nodes that are partitioned off, and of those that run."""
         shops = [node.number for node in self.nodes if node.shop]
         running = [child.node.number for child in self._children if child.alive]
-        state = {"cut": sorted(self._cut), "running": running}
+        state = {"cut": sorted(self._partitioned), "running": running}
         return state | {"shops": shops} if shops else state
 
     def order(self, text: str) -> Deferred[str]:
@@ -113,12 +113,12 @@ class Demo:
             order is wrong.
         """
 
-        async def obey() -> str:
-            done = await self._obey(text)
+        async def execute() -> str:
+            done = await self._execute(text)
             self.echo(done)
             return done
 
-        return self._orders.run(lambda: ensureDeferred(obey()))
+        return self._orders.run(lambda: ensureDeferred(execute()))
 
     def order_typed(self, text: str) -> None:
         """Carry out an order from the terminal; print the error if it is invalid."""
@@ -130,8 +130,8 @@ class Demo:
         if text:
             self.order(text).addErrback(refused)
 
-    async def _obey(self, text: str) -> str:
-        if self._stopping or not self._up:
+    async def _execute(self, text: str) -> str:
+        if self._is_stopping or not self._is_up:
             raise BadRequest("the nodes are starting or stopping")
         known = {str(node.number): node.number for node in self.nodes}
         shops = {node.shop: node.number for node in self.nodes if node.shop}
@@ -167,37 +167,39 @@ class Demo:
         )
 
     def _start(self, node: NodePlan) -> Child:
-        child = Child(node, self._ended)
+        child = Child(node, self._report_exit)
         child.makeConnection(self.spawn(child, node))
-        self._tell_cut(child)
+        self._send_partition(child)
         return child
 
     def _cut_off(self, numbers: Iterable[int]) -> None:
-        self._cut = frozenset(numbers)
-        self.on_cut(self._cut)
+        self._partitioned = frozenset(numbers)
+        self.on_cut(self._partitioned)
         for child in self._children:
-            self._tell_cut(child)
+            self._send_partition(child)
 
-    def _tell_cut(self, child: Child) -> None:
-        side = child.node.number in self._cut
-        child.cut_off(n.name for n in self.nodes if (n.number in self._cut) != side)
+    def _send_partition(self, child: Child) -> None:
+        side = child.node.number in self._partitioned
+        child.cut_off(
+            n.name for n in self.nodes if (n.number in self._partitioned) != side
+        )
 
     def stop(self) -> Deferred[None]:
         """Stop all nodes: SIGTERM, then SIGKILL after ``STOP_S``; fires when gone."""
-        if self._stopping:
+        if self._is_stopping:
             return succeed(None)
-        self._stopping = True
+        self._is_stopping = True
         return ensureDeferred(self._stop())
 
     async def _stop(self) -> None:
         self.echo("stopping ...")
         gone = DeferredList([child.gone for child in self._children])
-        late = self.reactor.callLater(STOP_S, self._signal_all, "KILL")
+        kill_timer = self.reactor.callLater(STOP_S, self._signal_all, "KILL")
         self._signal_all("TERM")
         await gone
-        if late.active():
-            late.cancel()
-        self._over.callback(None)
+        if kill_timer.active():
+            kill_timer.cancel()
+        self._stopped.callback(None)
 
     def _signal_all(self, name: str) -> None:
         for child in self._children:
@@ -209,7 +211,7 @@ class Demo:
         waiting = list(self._children)
         while waiting:
             child = waiting[0]
-            if not all(each.alive for each in self._children) or self._stopping:
+            if not all(each.alive for each in self._children) or self._is_stopping:
                 return False
             try:
                 await self.ask(child.node.name)
@@ -222,15 +224,15 @@ class Demo:
             await deferLater(self.reactor, POLL_S)
         return True
 
-    def _ended(self, child: Child) -> None:
-        if self._stopping or self._failed or child.condemned:
+    def _report_exit(self, child: Child) -> None:
+        if self._is_stopping or self._has_failed or child.is_killed:
             return
-        if self._up:
+        if self._is_up:
             self.echo(f"{child.end}; start it again with: start {child.node.number}")
         else:
             # Report only the first node that fails; the others would show the same
             # error.
-            self._failed = True
+            self._has_failed = True
             self.echo(f"{child.end}\n{_last_lines(child.node.log)}")
 
 
@@ -262,11 +264,16 @@ def run_demo(
     directory = directory.absolute()
     try:
         directory.mkdir(parents=True, exist_ok=True)
-        found = find_ports(plan, is_free=is_free)
-        if found.port != plan.port:
-            usual, new = (f"{p.port} to {p.page_port}" for p in (plan, found))
+        final_plan = find_ports(plan, is_free=is_free)
+        if final_plan.port != plan.port:
+            usual, new = (f"{p.port} to {p.page_port}" for p in (plan, final_plan))
             echo(f"a port from {usual} is in use: the demo takes {new}")
-        return _run(found, directory, echo, is_found=is_asked(found, is_free=is_free))
+        return _run(
+            final_plan,
+            directory,
+            echo,
+            is_default=is_default_cluster(final_plan, is_free=is_free),
+        )
     finally:
         if plan.directory is None:
             shutil.rmtree(directory, ignore_errors=True)
@@ -285,13 +292,13 @@ def _stop_on_signals(reactor: Any) -> None:
             signal.signal(number, lambda *_: reactor.callFromThread(stop))
 
 
-def _run(plan: DemoPlan, directory: Path, echo: Echo, *, is_found: bool) -> int:
+def _run(plan: DemoPlan, directory: Path, echo: Echo, *, is_default: bool) -> int:
     nodes = node_plans(plan, directory)
     # Imported here because it imports Klein, which installs a reactor.
     from .port import make_site
     from .shops import open_lines
 
-    def say(text: str) -> None:
+    def echo_safely(text: str) -> None:
         # The demo goes on if nothing reads its output, or its terminal is closed.
         with suppress(OSError):
             echo(text)
@@ -317,21 +324,21 @@ def _run(plan: DemoPlan, directory: Path, echo: Echo, *, is_found: bool) -> int:
                 plan.replicas,
                 page_port=page_port,
                 to_try=to_try,
-                is_found=is_found,
+                is_default=is_default,
             )
         demo = Demo(
             nodes,
             reactor=reactor,
             spawn=spawn_with(reactor, os.environ),
             ask=lambda name: ensureDeferred(ask(name)),
-            echo=say,
+            echo=echo_safely,
             welcome=text,
             on_cut=open_lines(nodes, reactor, os.environ, ca),
         )
         site = make_site([n.name for n in nodes], demo, reactor=reactor, ca=ca)
         reactor.listenTCP(plan.page_port, site, interface=HOST)
         follow_lines(reactor, demo.order_typed)
-        # Not earlier: the reactor installs its own handlers when it starts.
+        # Install the handlers after the reactor's start, which installs its own.
         reactor.callWhenRunning(_stop_on_signals, reactor)
         # The reactor waits for this before it stops.
         reactor.addSystemEventTrigger("before", "shutdown", demo.stop)

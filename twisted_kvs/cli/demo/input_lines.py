@@ -41,24 +41,25 @@ def read_lines() -> Iterator[str]:
 
 def follow_lines(
     reactor: IReactorFromThreads,
-    take: Callable[[str], object],
+    on_line: Callable[[str], object],
     at_end: Callable[[], object] = lambda: None,
 ) -> None:
     """
-    Call ``take`` with each line of standard input, and ``at_end`` after the last one.
+    Call ``on_line`` with each line of standard input, and ``at_end`` after the last
+    one.
 
-    A thread reads.  To read in the reactor, the terminal would have to be set to
-    non-blocking, and then also refuses output.
+    A thread reads the input.  The reactor would need a non-blocking terminal, which may
+    also refuse output.
 
-    :param take: called by the reactor.
+    :param on_line: called by the reactor.
     :param at_end: called by the thread.
     """
-    # The default is to stop a process in the background that reads from its terminal.
+    # Ignore SIGTTIN, which stops a background process that reads from its terminal.
     signal.signal(signal.SIGTTIN, signal.SIG_IGN)
 
     def read() -> None:
         for line in read_lines():
-            reactor.callFromThread(take, line)
+            reactor.callFromThread(on_line, line)
         at_end()
 
     Thread(target=read, name="standard input", daemon=True).start()

@@ -60,9 +60,9 @@ class DistantTransport:
 
         if peer not in self._distant:
             return send()
-        clock, way_s = self._clock, ROUND_TRIP_S / 2
-        asked = deferLater(clock, way_s, lambda: None).addCallback(lambda _: send())
-        asked.addCallback(lambda reply: deferLater(clock, way_s, lambda: reply))
+        clock, one_way_s = self._clock, ROUND_TRIP_S / 2
+        asked = deferLater(clock, one_way_s, lambda: None).addCallback(lambda _: send())
+        asked.addCallback(lambda reply: deferLater(clock, one_way_s, lambda: reply))
         return asked.addTimeout(max(0.0, total_s), clock, give_up)
 
     def close(self) -> Deferred[None]:
@@ -83,12 +83,12 @@ class CuttableTransport:
         self._transport = transport
         self._clock = clock
         self._lost = frozenset(lost)
-        self._under_way: dict[Deferred[Reply], Name] = {}
+        self._in_flight: dict[Deferred[Reply], Name] = {}
 
     def lose(self, peers: Collection[str]) -> None:
         """Drop messages to exactly these peers from now on, also those in flight."""
         self._lost = frozenset(peers)
-        for asked, peer in list(self._under_way.items()):
+        for asked, peer in list(self._in_flight.items()):
             if peer in self._lost:
                 asked.cancel()
 
@@ -109,10 +109,10 @@ class CuttableTransport:
         asked = self._transport.ask(
             peer, request, connect_s=connect_s, total_s=total_s, version=version
         )
-        self._under_way[asked] = peer
+        self._in_flight[asked] = peer
 
         def ended(result: Reply | Failure) -> Any:
-            del self._under_way[asked]
+            del self._in_flight[asked]
             if peer not in self._lost:
                 return result
             limit_s = give_up_at - self._clock.seconds()

@@ -15,7 +15,7 @@ from .children import DISTANT, NodePlan
 
 HOST = "127.0.0.1"
 SITES = "london", "boston"
-MOVE_MAX = 1000
+PORT_SHIFT_MAX = 1000
 """How many ports away from the usual ones the demo looks for free ports."""
 PORT_MAX = 65535
 
@@ -83,7 +83,7 @@ def _shop_settings(number: int, port: int, directory: Path) -> dict[str, str]:
     return {"K": "1", "VIEW": f"{HOST}:{port}", **link}
 
 
-def taken_port(plan: DemoPlan, *, is_free: Callable[[int], bool]) -> int | None:
+def used_port(plan: DemoPlan, *, is_free: Callable[[int], bool]) -> int | None:
     """Return the first port of the demo's nodes or web page that is in use, or None."""
     ports = range(plan.port, plan.page_port + 1)
     return next((port for port in ports if not is_free(port)), None)
@@ -98,26 +98,26 @@ def find_ports(plan: DemoPlan, *, is_free: Callable[[int], bool]) -> DemoPlan:
 
     :raises BadConfiguration: if a port is in use.
     """
-    found = plan
-    while taken := taken_port(found, is_free=is_free):
-        found = replace(found, port=taken + 1)
-        if not plan.may_move or found.port > plan.port + MOVE_MAX:
+    shifted = plan
+    while used := used_port(shifted, is_free=is_free):
+        shifted = replace(shifted, port=used + 1)
+        if not plan.may_move or shifted.port > plan.port + PORT_SHIFT_MAX:
             raise BadConfiguration(
-                f"another program listens on {HOST}:{taken}; choose another first port "
+                f"another program listens on {HOST}:{used}; choose another first port "
                 "with --port"
             )
-    above = range(found.page_port + 1, PORT_MAX + 1)[:MOVE_MAX]
-    below = range(found.port - 1, 0, -1)[:MOVE_MAX]
+    above = range(shifted.page_port + 1, PORT_MAX + 1)[:PORT_SHIFT_MAX]
+    below = range(shifted.port - 1, 0, -1)[:PORT_SHIFT_MAX]
     free = tuple(islice(filter(is_free, chain(above, below)), plan.nodes))
     if len(free) < plan.nodes:
         raise BadConfiguration(
-            f"no ports near {found.port} are free for Redis clients; choose another "
+            f"no ports near {shifted.port} are free for Redis clients; choose another "
             "first port with --port"
         )
-    return replace(found, redis_ports=free)
+    return replace(shifted, redis_ports=free)
 
 
-def is_asked(plan: DemoPlan, *, is_free: Callable[[int], bool]) -> bool:
+def is_default_cluster(plan: DemoPlan, *, is_free: Callable[[int], bool]) -> bool:
     """Whether ``kvs`` commands without ``--node`` will reach this demo."""
     ports = [int(name.rpartition(":")[2]) for name in NODES_DEFAULT.split(",")]
     before = takewhile(lambda port: port != plan.port, ports)
@@ -127,7 +127,7 @@ def is_asked(plan: DemoPlan, *, is_free: Callable[[int], bool]) -> bool:
 def can_listen(port: int) -> bool:
     """Return whether a node could listen on a port of ``HOST`` now."""
     with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as probe:
-        # As the node will: a port that was just closed counts as free.
+        # Set this as the node does, so that a port that was just closed counts as free.
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             probe.bind((HOST, port))

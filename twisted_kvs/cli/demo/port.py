@@ -35,7 +35,7 @@ ANSWER_S = 60.0
 only after its last write."""
 ORDER_BYTES_MAX = 1000
 _NODE_PATH = re.compile(rb"/nodes/([0-9]{1,3})(/.*)")
-_OF_ONE_CONNECTION = (
+_HOP_BY_HOP_HEADERS = (
     "connection",
     "content-length",
     "expect",
@@ -44,7 +44,7 @@ _OF_ONE_CONNECTION = (
     "transfer-encoding",
     "upgrade",
 )
-"""The hop-by-hop headers, which are not forwarded."""
+"""These headers are not forwarded."""
 
 
 class Orders(Protocol):
@@ -85,8 +85,8 @@ class _LocalSite(Site):
     def getResourceFor(self, request: Request) -> IResource:
         if request.getRequestHostname() not in HOSTS:
             return _WrongHostResource()
-        found: IResource = super().getResourceFor(request)
-        return found
+        resource: IResource = super().getResourceFor(request)
+        return resource
 
 
 class _WrongHostResource(Resource):
@@ -149,19 +149,19 @@ class _NodesResource(Resource):
 
     def render(self, request: Request) -> int:
         """Forward a request to its node; the path keeps its percent-encoding."""
-        found = _NODE_PATH.fullmatch(request.uri)
-        if found is None or int(found[1]) >= len(self._urls):
+        match = _NODE_PATH.fullmatch(request.uri)
+        if match is None or int(match[1]) >= len(self._urls):
             error = "there is no such node; expected /nodes/N/PATH"
             return _answer(request, 404, {"result": "error", "msg": error})
         assert request.content is not None
         headers = request.requestHeaders.copy()
-        for name in _OF_ONE_CONNECTION:
+        for name in _HOP_BY_HOP_HEADERS:
             headers.removeHeader(name)
         asked = self._agent.request(
             request.method,
-            self._urls[int(found[1])] + found[2],
+            self._urls[int(match[1])] + match[2],
             headers,
-            # A copy: the node may answer early, and then the original is closed.
+            # Copy the body: the node may answer early, and then the original is closed.
             FileBodyProducer(BytesIO(request.content.read())),
         ).addTimeout(ANSWER_S, self._reactor)
         _Answer(request).follow(asked)

@@ -21,7 +21,7 @@ from .children import NodePlan
 from .plan import HOST
 
 REPORT_S = 1.0
-"""So that head office shows a cut within seconds."""
+"""Shops report this often, so that head office shows a cut line within seconds."""
 
 
 class _Relay(WrappingFactory):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Sequence
 
-from twisted_kvs.cli.admin.placement import holders
+from twisted_kvs.cli.admin.placement import replicas_of
 
 from .children import ROUND_TRIP_S, NodePlan
 from .plan import HOST
@@ -42,17 +42,17 @@ def welcome(
     *,
     page_port: int,
     to_try: str,
-    is_found: bool = True,
+    is_default: bool = True,
 ) -> str:
     """
     Return the demo's instructions: its addresses, and what the user can try.
 
-    :param is_found: whether ``kvs`` asks these nodes if none is named.
+    :param is_default: whether ``kvs`` asks these nodes if none is named.
     """
     names = ",".join(node.name for node in nodes)
     tell = ("Tell kvs to ask these nodes, in each terminal that you use it in:", "")
     sites = {node.name: node.site for node in nodes if node.site}
-    replicas = holders([node.name for node in nodes], k, sites)
+    replicas = replicas_of([node.name for node in nodes], k, sites)
     apart = f", in two sites {ROUND_TRIP_S * 1000:.0f} ms apart" if sites else ""
     cut = nodes[-1].site or min(2, len(nodes) - 1)
     roles = ["replica" if node.name in replicas else "proxy" for node in nodes]
@@ -73,7 +73,7 @@ def welcome(
             "",
             f"  cut {cut}    heal    kill 1    start 1",
             "",
-            *(() if is_found else (*tell, f"  export KVS_NODE={names}", "")),
+            *(() if is_default else (*tell, f"  export KVS_NODE={names}", "")),
             "Try, in another terminal:",
             "",
             to_try,

@@ -15,8 +15,8 @@ _HAS_FUNCTIONS = re.compile(
     r"^redis_version:(?![0-6]\.)|^server_name:twisted-kvs", re.M
 )
 _LACKS_THEM = re.compile("is not supported(?!: functions need)|unknown .*command")
-"""Matches the refusals of servers that offer no functions, but not that of a cluster
-in a rolling update, which may have libraries."""
+"""Matches the refusals of servers that offer no functions, but not the refusal of a
+cluster in a rolling update, which may have libraries."""
 
 
 def read_libraries(redis: RedisSocket, info: str) -> Iterator[Library | LeftOut]:
@@ -41,14 +41,16 @@ def library_changes(
     source: Store, target: Store, database: int | None
 ) -> list[Library]:
     """
-    Return the libraries to load into a target, and without code those to delete.
+    Return the libraries to load into a target, and, without code, those to delete.
 
-    :param database: the only one that is copied.  The target then keeps its other
+    :param database: the only database that is copied.  The target then keeps its other
         libraries, since they may belong to other applications.
     """
-    wanted, found = source.libraries(), target.libraries() or []
+    wanted, existing = source.libraries(), target.libraries() or []
     if wanted is None:
-        return []  # ``settle`` says so.
-    others = {one.name for one in found} - {one.name for one in wanted}
-    deleted = [Library(name, None) for name in sorted(others) if database is None]
-    return deleted + [one for one in wanted if one not in found]
+        return []  # ``Store.catch_up`` reports the refusal.
+    obsolete = {library.name for library in existing} - {
+        library.name for library in wanted
+    }
+    deleted = [Library(name, None) for name in sorted(obsolete) if database is None]
+    return deleted + [library for library in wanted if library not in existing]

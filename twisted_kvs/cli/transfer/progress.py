@@ -16,7 +16,7 @@ from twisted_kvs.cli.terminal import echo
 FIRST_S = 1.0
 """The delay before progress is shown, so that a quick command shows none."""
 EVERY_S = 0.25
-LOGGED_S = 10.0
+LOG_EVERY_S = 10.0
 _ERASE = "\r\x1b[K"
 
 
@@ -30,7 +30,7 @@ class Progress:
         self._is_shown = is_shown
         self._now = now
         self._is_drawn = False
-        self._due = now() + (FIRST_S if is_shown else LOGGED_S)
+        self._next_at = now() + (FIRST_S if is_shown else LOG_EVERY_S)
 
     def counted(self, pieces: Iterable[bytes], total: int = 0) -> Iterator[bytes]:
         """
@@ -38,23 +38,23 @@ class Progress:
 
         :param total: how many lines the chunks have; 0 if that is unknown.
         """
-        due, lines, size = self._now() + FIRST_S, 0, 0
+        next_at, lines, size = self._now() + FIRST_S, 0, 0
         for piece in pieces:
             yield piece
             if not self._is_shown:
                 continue
             lines, size = lines + piece.count(b"\n"), size + len(piece)
-            if self._now() >= due:
-                due = self._now() + EVERY_S
-                share = f" of {total:,} ({100 * lines // total} %)" if total else ""
-                done = f"{lines:,} lines{share}, {size / 2**20:.1f} MiB"
+            if self._now() >= next_at:
+                next_at = self._now() + EVERY_S
+                of_total = f" of {total:,} ({100 * lines // total} %)" if total else ""
+                done = f"{lines:,} lines{of_total}, {size / 2**20:.1f} MiB"
                 self._draw(f"{self._verb}: {done}")
 
     def show(self, state: str) -> None:
         """Show the state of work without an end; without a terminal, log it seldom."""
         now = self._now()
-        if now >= self._due:
-            self._due = now + (EVERY_S if self._is_shown else LOGGED_S)
+        if now >= self._next_at:
+            self._next_at = now + (EVERY_S if self._is_shown else LOG_EVERY_S)
             if self._is_shown:
                 self._draw(f"{self._verb}: {state}")
             else:

@@ -184,9 +184,9 @@ class RedisSocket:
         self.received = 0
         """About how much memory all replies so far have taken, in bytes."""
         self._answered = False
-        self._room = 0
+        self._bytes_left = 0
         """How many more bytes of the current reply are kept; the rest is discarded."""
-        with self._failing():
+        with self._translating_errors():
             self._socket = _connect(url)
             if context:
                 with self._socket as plain:
@@ -216,7 +216,7 @@ class RedisSocket:
 
     def send(self, commands: Iterable[Words]) -> None:
         """Send commands, without reading their replies."""
-        with self._failing():
+        with self._translating_errors():
             self._socket.sendall(b"".join(map(encode_command, commands)))
 
     def refused(self, command: bytes, refusal: Refusal) -> BadRequest:
@@ -229,34 +229,34 @@ class RedisSocket:
 
     def receive(self) -> Reply:
         """Return the next reply, or message of a subscription."""
-        self._room = REPLY_BYTES_MAX
-        with self._failing():
+        self._bytes_left = REPLY_BYTES_MAX
+        with self._translating_errors():
             reply = self._read(0)
         self._answered = True
-        self.received += REPLY_BYTES_MAX - self._room
-        if self._room < 0:
+        self.received += REPLY_BYTES_MAX - self._bytes_left
+        if self._bytes_left < 0:
             return TooLarge(f"the value has more than {REPLY_BYTES_MAX} bytes")
         return reply
 
     def _read(self, depth: int) -> Reply:
         line = self._line()
-        kind, rest = line[:1], line[1:]
+        kind, text = line[:1], line[1:]
         if kind == b"+":
-            return rest
+            return text
         if kind == b"-":
-            return Refusal(rest.decode(errors="replace"))
-        number = int(rest)
+            return Refusal(text.decode(errors="replace"))
+        number = int(text)
         if kind == b":":
             return number
         if number < 0:
             return None
-        self._room -= _ITEM_BYTES
+        self._bytes_left -= _ITEM_BYTES
         if kind == b"$":
             return self._content(number)
         if depth == _DEPTH_MAX:
             raise ValueError
         items = (self._read(depth + 1) for _ in range(number))
-        return [item for item in items if self._room >= 0]
+        return [item for item in items if self._bytes_left >= 0]
 
     def _line(self) -> bytes:
         # Check the first byte at once: another kind of server may never end its line.
@@ -268,8 +268,8 @@ class RedisSocket:
         return line[:-2]
 
     def _content(self, size: int) -> bytes:
-        self._room -= size
-        while self._room < 0 and size > _PIECE_BYTES:
+        self._bytes_left -= size
+        while self._bytes_left < 0 and size > _PIECE_BYTES:
             size -= len(self._exactly(_PIECE_BYTES))
         return self._exactly(size + 2)[:-2]
 
@@ -280,23 +280,23 @@ class RedisSocket:
         return content
 
     @contextmanager
-    def _failing(self) -> Iterator[None]:
+    def _translating_errors(self) -> Iterator[None]:
         try:
             yield
         except TimeoutError:
-            raise self._failed(f"has not answered for {SILENT_S:g} s") from None
+            raise self._error(f"has not answered for {SILENT_S:g} s") from None
         except (EOFError, ConnectionResetError, BrokenPipeError):
-            raise self._failed("has closed the connection") from None
+            raise self._error("has closed the connection") from None
         except OSError as error:
             why = reason(error)
             if "EOF" in why:
-                raise self._failed("has closed the connection") from None
+                raise self._error("has closed the connection") from None
             advice = "".join(f"; {y}" for x, y in _TLS_ADVICE.items() if x in why)
             raise Unanswered(f"Redis at {self.url}: {why}{advice}") from None
         except ValueError:
             raise Unanswered(f"{self.url} answers, but is no Redis") from None
 
-    def _failed(self, what: str) -> Unanswered:
+    def _error(self, what: str) -> Unanswered:
         other = "a client certificate, or redis://" if self.url.tls else "rediss://"
         hint = "" if self._answered else f"; is it a Redis, or does it need {other}?"
         return Unanswered(f"Redis at {self.url} {what}{hint}")

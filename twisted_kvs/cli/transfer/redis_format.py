@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 from itertools import chain, groupby
 from tempfile import SpooledTemporaryFile
 
+from twisted_kvs.cli.transfer.live.comparison import addition_command
 from twisted_kvs.client.backup import RESET
 from twisted_kvs.commands.collection_chunks import Portion
 from twisted_kvs.commands.list_chunks import Excerpt, part_of
@@ -38,25 +39,25 @@ def as_commands(pieces: Iterable[bytes]) -> Iterator[bytes]:
 def _lines(
     pieces: Iterable[bytes], libraries: list[Library]
 ) -> Iterator[tuple[int, Write, Excerpt | Portion | None]]:
-    """Yield the lines of keys, each with the number of its value; keep libraries."""
-    values = 0
+    """Yield the lines of keys, each with its value's number; collect libraries."""
+    value_number = 0
     for number, piece in enumerate(pieces):
         if number and piece.startswith(RESET):
             raise Unanswered("the node has begun the export anew; run it again")
         for line in piece.split(b"\n"):
-            found = parse_line(line, first=True, value_bytes_max=VALUE_BYTES_MAX)
-            if isinstance(found, Library):
-                libraries.append(found)
-            elif found:
-                part = part_of(found.write.value)
-                values += part is None or not part.before
-                yield values, found.write, part
+            parsed = parse_line(line, first=True, value_bytes_max=VALUE_BYTES_MAX)
+            if isinstance(parsed, Library):
+                libraries.append(parsed)
+            elif parsed:
+                part = part_of(parsed.write.value)
+                value_number += part is None or not part.before
+                yield value_number, parsed.write, part
 
 
 def _commands(pieces: Iterable[bytes]) -> Iterator[Words]:
     selected, libraries = None, list[Library]()
     for _, lines in groupby(_lines(pieces, libraries), key=lambda line: line[0]):
-        _, write, first = next(rest := iter(lines))
+        _, write, first = next(remaining := iter(lines))
         database, name = database_and_name(write.key)
         if database != selected:
             selected = database
@@ -68,7 +69,7 @@ def _commands(pieces: Iterable[bytes]) -> Iterator[Words]:
             text = from_stored(content_of(write.value).items[ONLY])
             yield [b"SET", name, text, *([b"PXAT", at_ms] if write.expires else [])]
         else:
-            parts = chain([first], (part for _, _, part in rest if part))
+            parts = chain([first], (part for _, _, part in remaining if part))
             yield from ([b"MULTI"], [b"DEL", name])
             for number, commands in enumerate(_additions(name, first.kind, parts)):
                 # Each part is a transaction, so a small value is written atomically.
@@ -89,12 +90,8 @@ def _additions(
     for part in parts:
         if isinstance(part, Excerpt):
             yield [[b"RPUSH", name, *part.contents]]
-        elif kind is ValueKind.SET:
-            yield [[b"SADD", name, *part.items]]
-        elif kind is ValueKind.HASH:
-            yield [[b"HSET", name, *chain(*part.items.items())]]
         else:
-            yield [[b"ZADD", name, *chain(*map(reversed, part.items.items()))]]
+            yield [addition_command(name, kind, part.items)]
 
 
 class _Stream:
@@ -108,8 +105,8 @@ class _Stream:
     def __init__(self, name: bytes) -> None:
         self._name, self._last_id = name, 0
         self._groups: set[bytes] = set()
-        self._moved: dict[int, list[int]] = {}
-        """The ids in Redis of the entries that could not keep theirs."""
+        self._new_ids: dict[int, list[int]] = {}
+        """The ids in Redis of the entries that could not keep their ids."""
         self._pending: Iterator[int] = iter(())
         self._next_pending: int | None = 0
         self._placeholders = bytearray()
@@ -139,7 +136,7 @@ class _Stream:
             # Both sides of a partition may have used an id; Redis takes it only once.
             self._last_id = max(entry_id, self._last_id + 1)
             if self._last_id != entry_id:
-                self._moved.setdefault(entry_id, []).append(self._last_id)
+                self._new_ids.setdefault(entry_id, []).append(self._last_id)
             yield [b"XADD", name, id_text(self._last_id), *fields]
         yield from self._placeholders_before(part.last_id + 1)
         if part.last_id > self._last_id:
@@ -165,7 +162,7 @@ class _Stream:
         for consumer in copy.consumers:
             yield [b"XGROUP", b"CREATECONSUMER", name, group, consumer.name]
         for at, one in copy.pending.items():
-            ids = map(id_text, [id_at(at), *self._moved.get(id_at(at), ())])
+            ids = map(id_text, [id_at(at), *self._new_ids.get(id_at(at), ())])
             yield [
                 *(b"XCLAIM", name, group, one.consumer, b"0", *ids),
                 *(b"FORCE", b"JUSTID", b"TIME", b"%d" % one.delivered_ms),

@@ -1,5 +1,5 @@
 """
-``Store``: a Redis or a cluster, as the source or the target of a copy that follows.
+``Store``: a Redis or a cluster, as the source or the target of ``--follow``.
 
 Both take Redis commands, so one comparison serves both directions.
 """
@@ -30,16 +30,16 @@ class SourceLost(KVSError):
         )
 
 
-class News(NamedTuple):
+class RecentChanges(NamedTuple):
     """What has happened in a store since it was last asked."""
 
     keys: Sequence[Key] = ()
-    """Those that may have changed."""
-    is_all: bool = True
-    """False if further keys wait."""
+    """The keys that may have changed."""
+    is_complete: bool = True
+    """False if the next ``poll`` has more keys."""
     groups: bool = False
     """Whether consumer groups may have changed without naming their streams."""
-    upset: str = ""
+    reset_reason: str = ""
     """Why any key may have changed, as a sentence; or empty."""
 
 
@@ -52,7 +52,7 @@ class Store(Protocol):
     """
 
     has_exact_expiry: bool
-    """Whether it knows ``PEXPIRETIME``."""
+    """Whether the store has the command ``PEXPIRETIME``."""
 
     def ask(self, db: int, commands: Sequence[Words], *, writes: bool) -> list[Any]:
         """
@@ -62,38 +62,38 @@ class Store(Protocol):
         """
 
     def scan(self, db: int, cursor: str) -> tuple[list[bytes], str]:
-        """Return a page of keys and the next cursor; the first and last are empty."""
+        """Return some keys and the next cursor; it is empty at the start and end."""
 
     def delivered(self, key: Key, group: bytes, last: int) -> int:
         """Return the id up to which a consumer group has got all entries."""
 
     def libraries(self) -> list[Library] | None:
-        """Return its libraries of functions; None if it refuses that."""
+        """Return the libraries of functions; None if the store refuses to list them."""
 
     def put_libraries(self, libraries: list[Library]) -> None:
         """Load libraries, and delete those without code."""
 
     def has_field_ttls(self) -> bool:
-        """Whether a field of some hash had a TTL at the last ``news`` or ``scan``."""
+        """Whether a field of some hash had a TTL at the last ``poll`` or ``scan``."""
 
     def watch(self, *, is_source: bool = True) -> None:
         """
-        Let ``news`` name each key that changes from now on.
+        Let ``poll`` name each key that changes from now on.
 
         :raises BadRequest: if the store refuses that.
         """
 
-    def news(self) -> News:
+    def poll(self) -> RecentChanges:
         """Return what has happened, without waiting for anything to happen."""
 
-    def settle(self) -> list[LeftOut]:
+    def catch_up(self) -> list[LeftOut]:
         """
-        Let the next ``news`` cover all acknowledged writes; return what no copy of the
-        keys can have.
+        Let the next ``poll`` cover all acknowledged writes.  Return the data that a
+        copy of the keys will lack.
         """
 
     def evictions(self) -> str:
-        """Return a sentence if it has evicted keys since it was opened."""
+        """Return a sentence if the store has evicted keys since it was opened."""
 
     def close(self) -> None:
         """Close its connections."""

@@ -3,8 +3,8 @@ Reads the files of ``kvs export``, also after gzip, an editor or a shell has sav
 
 A backup ends with a checkpoint that says ``live``.  In a full backup, all keys follow a
 ``reset`` line.  An incremental backup, made with ``--since``, has only the changes, and
-begins with the checkpoint of the backup before it.  So ``choose`` notices if a file is
-missing.
+begins with the checkpoint of the backup before it.  So ``choose_backups`` notices if a
+file is missing.
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ from twisted_kvs.client.connections.http1 import BODY_BYTES_MAX
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.groups.parts import prefix_of
 
-from .foreign_files import EXPECTED, HEAD_BYTES, describe
+from .foreign_files import EXPECTED, PREVIEW_BYTES, describe
 
 PIECE_BYTES = 2**17
 CHECKPOINT_BYTES_MAX = 2**20
 """How much of an unfinished input line is kept, to recognize a checkpoint."""
 _RESET = re.compile(rb'\s*\{\s*"type"\s*:\s*"reset"\s*\}\s*')
 _KEY_LINES = b'{"type":"key"', b'{"type": "key"'
-_OF_FEED = re.compile(rb'\s*\{.*?"type"\s*:\s*"(reset|key|checkpoint)"')
-_OF_LOAD = re.compile(rb'\s*\{.*?"key(_base64)?"\s*:')
+_FEED_LINE = re.compile(rb'\s*\{.*?"type"\s*:\s*"(reset|key|checkpoint)"')
+_BULK_LINE = re.compile(rb'\s*\{.*?"key(_base64)?"\s*:')
 _LOOKS_LIVE = re.compile(rb'"live"\s*:\s*true[^{]*\}')
 _ENCODINGS = (
     (rb"\xff\xfe\0\0|\0\0\xfe\xff", "utf-32"),
@@ -74,26 +74,26 @@ def read_backup(path: str) -> Backup:
         return _examine(path)
 
 
-def begins_backup(head: bytes) -> bool:
+def begins_backup(preview: bytes) -> bool:
     """Return whether a text begins as ``kvs export`` and ``kvs watch --json`` do."""
-    first = head.removeprefix(BOM_UTF8).lstrip().partition(b"\n")[0]
+    first = preview.removeprefix(BOM_UTF8).lstrip().partition(b"\n")[0]
     checkpoint, _ = _checkpoint(first)
     return bool(_RESET.fullmatch(first) or checkpoint)
 
 
 def is_reset(line: bytes) -> bool:
-    """Return whether a line is the one that all keys follow."""
+    """Return whether a line is the ``reset`` that precedes all keys."""
     return bool(_RESET.fullmatch(line.removeprefix(BOM_UTF8)))
 
 
-def is_increment_head(line: bytes) -> bool:
-    """Return whether a line is one of ``increment_head``."""
+def is_increment_header(line: bytes) -> bool:
+    """Return whether a line begins an incremental backup."""
     return b'"incremental"' in line and bool(_checkpoint(line)[0])
 
 
-def increment_head(checkpoint: str) -> bytes:
+def increment_header(checkpoint: str) -> bytes:
     """Return the first line of an incremental backup that begins at ``checkpoint``."""
-    # Not live: if no node answers, this line alone must be no complete backup.
+    # The line is not live, so that it alone is no complete backup if no node answers.
     line = {"type": "checkpoint", "checkpoint": checkpoint, "live": False}
     return json.dumps({**line, "incremental": True}).encode() + b"\n"
 
@@ -108,20 +108,20 @@ class BackupChain:
         self.is_complete = False
         """Whether the last backup so far has a live checkpoint after its last key."""
         self._lines = 0
-        self._reached: str | None = None
+        self._last_checkpoint: str | None = None
         """The last checkpoint; empty after a reset, None before either."""
 
     @property
     def prefix(self) -> str:
         """The key prefix that was exported; empty before the first checkpoint."""
-        return prefix_of(self._reached or "")
+        return prefix_of(self._last_checkpoint or "")
 
-    def take(self, line: bytes) -> None:
+    def check_line(self, line: bytes) -> None:
         """Follow the next line of the input."""
         self._lines += 1
         line = line.removeprefix(BOM_UTF8)
         if _RESET.fullmatch(line):
-            self.gap, self.is_complete, self._reached = "", False, ""
+            self.gap, self.is_complete, self._last_checkpoint = "", False, ""
         checkpoint, live = _checkpoint(line) if b'"live"' in line else ("", False)
         if not checkpoint:
             # A watch may end between the lines of one value.
@@ -129,28 +129,28 @@ class BackupChain:
             return
         if b'"incremental"' in line:
             self.is_complete = False
-            if self._reached not in (None, checkpoint):
+            if self._last_checkpoint not in (None, checkpoint):
                 self.gap = self.gap or (
                     f"has a backup from line {self._lines} on that does not continue "
                     "the one before it: that is cut off, or one is missing"
                 )
-        self._reached = checkpoint
+        self._last_checkpoint = checkpoint
         self.is_complete |= live
 
     def until_gap(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
         """Yield the chunks of a pipe, up to the first line that shows a gap."""
-        begun = b""
+        partial_line = b""
         for piece in pieces:
-            *lines, rest = piece.split(b"\n")
+            *lines, tail = piece.split(b"\n")
             for count, line in enumerate(lines, 1):
-                self.take(begun + line)
-                begun = b""
+                self.check_line(partial_line + line)
+                partial_line = b""
                 if self.gap:
                     yield b"\n".join(lines[:count])
                     return
-            begun = (begun + rest)[:CHECKPOINT_BYTES_MAX]
+            partial_line = (partial_line + tail)[:CHECKPOINT_BYTES_MAX]
             yield piece
-        self.take(begun)
+        self.check_line(partial_line)
 
 
 def content_of(path: str) -> Iterator[bytes]:
@@ -169,42 +169,44 @@ def _unpacking(path: str) -> Iterator[None]:
 
 
 def _examine(path: str) -> Backup:
-    before = count = 0
+    reset_line = count = 0
     first = last = b""
-    joined = BackupChain()
+    chain = BackupChain()
     try:
         for count, line in enumerate(_lines(path), start=1):
             # Editors leave empty lines at the end.
             last = last if line.isspace() else line
             first = first or last
             if len(line) < 100 and _RESET.fullmatch(line):
-                before = count
-            joined.take(line)
+                reset_line = count
+            chain.check_line(line)
     except _Unreadable as error:
-        fault = "" if _OF_FEED.match(first) else describe(head_of(path))
+        fault = "" if _FEED_LINE.match(first) else describe(preview_of(path))
         raise BadRequest(f"{path} {fault or error}") from None
     checkpoint, live = _checkpoint(last)
     if not live:
-        raise BadRequest(f"{path} {_fault(path, first, last, has_reset=before > 0)}")
-    if joined.gap:
-        raise BadRequest(f"{path} {joined.gap}")
-    return Backup(path, before, count, _checkpoint(first)[0], checkpoint)
+        raise BadRequest(
+            f"{path} {_why_incomplete(path, first, last, has_reset=reset_line > 0)}"
+        )
+    if chain.gap:
+        raise BadRequest(f"{path} {chain.gap}")
+    return Backup(path, reset_line, count, _checkpoint(first)[0], checkpoint)
 
 
-def _fault(path: str, first: bytes, last: bytes, *, has_reset: bool) -> str:
+def _why_incomplete(path: str, first: bytes, last: bytes, *, has_reset: bool) -> str:
     """Return why a file with this first and this last line is no complete backup."""
     if not first:
         return f"is empty; {EXPECTED}"
-    if has_reset or _OF_FEED.match(first):
+    if has_reset or _FEED_LINE.match(first):
         if _LOOKS_LIVE.search(last):
             return "is damaged: its last line is no valid checkpoint"
         if last.lstrip().startswith(b"{"):
             return "is incomplete: its end is missing; export again, or use another"
         text = last.decode().strip()[:60]
         return f"ends with {text!r}, but a backup ends with a checkpoint"
-    if fault := describe(head_of(path)):
+    if fault := describe(preview_of(path)):
         return fault
-    if _OF_LOAD.match(first):
+    if _BULK_LINE.match(first):
         return (
             "is no file of kvs export, but may have the lines of a bulk load; to write "
             "them, give the file as standard input to: kvs import -"
@@ -243,21 +245,23 @@ def _lines(path: str) -> Iterator[bytes]:
                 ) from None
 
 
-def head_of(path: str) -> bytes:
+def preview_of(path: str) -> bytes:
     """Return the first bytes of a file, unpacked and as UTF-8, to detect its format."""
     with _unpacking(path), _open(path) as file:
-        return in_utf_8(file.read(HEAD_BYTES))
+        return in_utf_8(file.read(PREVIEW_BYTES))
 
 
-def in_utf_8(head: bytes) -> bytes:
+def in_utf_8(preview: bytes) -> bytes:
     """Convert the first bytes of a text file from its detected encoding to UTF-8."""
-    encoding = encoding_of(head)
-    return head if encoding == "utf-8" else head.decode(encoding, "replace").encode()
+    encoding = encoding_of(preview)
+    return (
+        preview if encoding == "utf-8" else preview.decode(encoding, "replace").encode()
+    )
 
 
-def encoding_of(head: bytes) -> str:
+def encoding_of(preview: bytes) -> str:
     """Detect UTF-8, UTF-16 or UTF-32 from the first bytes of a JSON file."""
-    return next((name for mark, name in _ENCODINGS if re.match(mark, head)), "utf-8")
+    return next((name for mark, name in _ENCODINGS if re.match(mark, preview)), "utf-8")
 
 
 def _open(path: str) -> BufferedReader | gzip.GzipFile:
@@ -279,27 +283,27 @@ def _checkpoint(line: bytes) -> tuple[str, bool]:
     return "", False
 
 
-def choose(backups: Sequence[Backup]) -> Sequence[Backup]:
+def choose_backups(backups: Sequence[Backup]) -> Sequence[Backup]:
     """
     Return the backups to restore: the last full one, and the incremental ones after it.
 
     :raises BadRequest: if their prefixes differ, or they are out of order or have a
         gap.
     """
-    for one in backups:
-        if one.prefix != backups[0].prefix:
+    for backup in backups:
+        if backup.prefix != backups[0].prefix:
             raise BadRequest(
-                f"{backups[0].path} and {one.path} have keys with different prefixes; "
-                "import them one after the other"
+                f"{backups[0].path} and {backup.path} have keys with different "
+                "prefixes; import them one after the other"
             )
-    first = max([0, *(n for n, one in enumerate(backups) if one.lines_before)])
+    first = max([0, *(n for n, backup in enumerate(backups) if backup.lines_before)])
     chosen = backups[first:]
-    ends = {one.checkpoint for one in chosen}
-    for one in backups[:first]:
-        if one.follows in ends and one.follows != one.checkpoint:
+    ends = {backup.checkpoint for backup in chosen}
+    for backup in backups[:first]:
+        if backup.follows in ends and backup.follows != backup.checkpoint:
             raise BadRequest(
-                f"{one.path} is newer than {chosen[0].path}; name the backups from the "
-                "oldest to the newest"
+                f"{backup.path} is newer than {chosen[0].path}; name the backups from "
+                "the oldest to the newest"
             )
     for earlier, later in pairwise(chosen):
         if later.follows != earlier.checkpoint:
@@ -314,8 +318,8 @@ def pieces_of(backups: Sequence[Backup]) -> Iterator[bytes]:
     """
     Yield the lines to restore in chunks: of each backup, those after its last reset.
     """
-    for one in backups:
-        yield from in_pieces(islice(_lines(one.path), one.lines_before, None))
+    for backup in backups:
+        yield from in_pieces(islice(_lines(backup.path), backup.lines_before, None))
 
 
 def in_pieces(parts: Iterable[bytes]) -> Iterator[bytes]:
@@ -329,14 +333,14 @@ def in_pieces(parts: Iterable[bytes]) -> Iterator[bytes]:
     yield bytes(piece)
 
 
-def place_of(backups: Sequence[Backup], at: int) -> tuple[str, int]:
+def locate_line(backups: Sequence[Backup], at: int) -> tuple[str, int]:
     """Map line ``at`` of a restore's bulk load to its backup file and line number."""
     if not backups:
         return "standard input", at
-    for one in backups:
-        sent = one.lines - one.lines_before
-        # After the last line of all: the node has failed at the very end.
-        if at <= sent or one is backups[-1]:
+    for backup in backups:
+        sent = backup.lines - backup.lines_before
+        # Stop at the last backup: the node may fail after the very last line.
+        if at <= sent or backup is backups[-1]:
             break
         at -= sent
-    return one.path, one.lines_before + at
+    return backup.path, backup.lines_before + at

@@ -7,7 +7,7 @@ from __future__ import annotations
 import re
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 
-HEAD_BYTES = 4096
+PREVIEW_BYTES = 4096
 """How many bytes at the start of a file are examined to recognize its format."""
 EXPECTED = (
     "expected a file of kvs export, consul kv export or etcdctl get -w json. To load "
@@ -32,7 +32,7 @@ _EXPORT = re.compile(
 )
 _START_REDIS = "start a Redis with it, and run: kvs import redis://HOST"
 _RDB = rb"REDIS[0-9]{4}|VALKEY[0-9]{3}"
-_OF_STORES = (
+_STORE_FILES = (
     (_RDB, "an RDB file of Redis; name the file alone: kvs import FILE"),
     (
         rb"(#[^\n]*\n)?\*[0-9]+\r?\n\$",
@@ -48,7 +48,7 @@ _OF_STORES = (
         "kvs import -",
     ),
 )
-_FOREIGN = (
+_OTHER_FORMATS = (
     (rb"(?i:SELECT [0-9]+\s|SET \S+ )", "a list of Redis commands"),
     (rb'\{\s*"db"\s*:[^\n]*"ttl"[^\n]*"type"', "a file of redis-dump"),
     (rb"SQLite format 3\0", "an SQLite database"),
@@ -61,35 +61,35 @@ _FOREIGN = (
 )
 
 
-def is_export(head: bytes) -> bool:
+def is_export(preview: bytes) -> bool:
     """Return whether a text in UTF-8 begins like an export of Consul or etcd."""
-    return bool(_EXPORT.match(head.removeprefix(BOM_UTF8).lstrip()))
+    return bool(_EXPORT.match(preview.removeprefix(BOM_UTF8).lstrip()))
 
 
-def is_rdb(head: bytes) -> bool:
+def is_rdb(preview: bytes) -> bool:
     """Return whether a file begins like a snapshot of Redis or Valkey."""
-    return bool(re.match(_RDB, head))
+    return bool(re.match(_RDB, preview))
 
 
-def describe(head: bytes) -> str:
+def describe(preview: bytes) -> str:
     """
     Return the error text for a file in a wrong format; empty if the format is unknown.
 
     The text follows the file's name, as in "is packed by xz; unpack it".
 
-    :param head: the file's first ``HEAD_BYTES``.
+    :param preview: the file's first ``PREVIEW_BYTES``.
     """
-    if head.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
+    if preview.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
         return "is UTF-16; convert it to UTF-8: iconv -f UTF-16 -t UTF-8"
     for pattern, program in _PACKED:
-        if re.match(pattern, head, re.DOTALL):
+        if re.match(pattern, preview, re.DOTALL):
             return f"is packed by {program}; unpack it"
-    if is_export(head):
+    if is_export(preview):
         return "is an export of Consul or etcd; give it alone to kvs import"
-    for pattern, words in _OF_STORES:
-        if re.match(pattern, head, re.DOTALL):
+    for pattern, words in _STORE_FILES:
+        if re.match(pattern, preview, re.DOTALL):
             return f"is {words}"
-    for pattern, kind in _FOREIGN:
-        if re.match(pattern, head.removeprefix(BOM_UTF8).lstrip(), re.DOTALL):
+    for pattern, kind in _OTHER_FORMATS:
+        if re.match(pattern, preview.removeprefix(BOM_UTF8).lstrip(), re.DOTALL):
             return f"is {kind}; {EXPECTED}"
     return ""

@@ -1,8 +1,8 @@
 """
 Finds the last value of each key in the lines of backups, with bounded memory.
 
-A line is *obsolete* if a later one replaces or deletes its key.  The index ends before
-the first invalid line: a node refuses that line, so no later one counts.
+A restore skips a line if a later line replaces or deletes its key.  The index ends
+before the first invalid line: a node refuses that line, so no later line counts.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ SKIPPED = b'{"type":"checkpoint"}\n'
 DISK_ERRORS = apsw.FullError, apsw.IOError, apsw.CantOpenError
 """Any use of an index raises these if its temporary file cannot be written."""
 _KEY_BYTES, _ITEM_BYTES = 200, 80
-"""More than a key, and an item of a CRDT, store beside their content."""
+"""Upper bounds for the stored overhead of a key, and of an item of a CRDT."""
 _STRING = re.compile(rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"')
 
 
-class Stage(IntEnum):
+class Phase(IntEnum):
     """What the last lines of a key do to the target, in the order of a restore."""
 
     DELETES = 0
@@ -85,7 +85,7 @@ class BackupIndex:
         """Create a table with the lines, expiry and size of each key's last value."""
         self._execute(
             f"CREATE TABLE {table} (db, name, first, final, ends, size, "
-            f"stage DEFAULT {Stage.MAY_GROW}, PRIMARY KEY (db, name)) WITHOUT ROWID"
+            f"phase DEFAULT {Phase.MAY_GROW}, PRIMARY KEY (db, name)) WITHOUT ROWID"
         )
         self._insert(
             f"REPLACE INTO {table} (db, name, first, final, ends, size) "  # noqa: S608 - a constant
@@ -103,33 +103,35 @@ class BackupIndex:
         """Find the values that are no larger than in this export of the target."""
         self._add("held", export)
         self._execute(
-            "UPDATE last SET stage = ? WHERE size <= "
+            "UPDATE last SET phase = ? WHERE size <= "
             "(SELECT size FROM held WHERE db = last.db AND name = last.name)",
-            (Stage.FITS,),
+            (Phase.FITS,),
         )
 
-    def stages(self, now: float) -> list[Stage]:
-        """Return the stages to load.  The last one also has the unindexed lines."""
-        self._execute("UPDATE last SET stage = ? WHERE ends <= ?", (Stage.DELETES, now))
-        used = self._execute("SELECT DISTINCT stage FROM last WHERE first")
-        return sorted({Stage.MAY_GROW, *(Stage(one) for (one,) in used)})
+    def stages(self, now: float) -> list[Phase]:
+        """Return the phases to load.  The last phase also has the unindexed lines."""
+        self._execute("UPDATE last SET phase = ? WHERE ends <= ?", (Phase.DELETES, now))
+        used = self._execute("SELECT DISTINCT phase FROM last WHERE first")
+        return sorted({Phase.MAY_GROW, *(Phase(one) for (one,) in used)})
 
-    def only(self, stage: Stage, pieces: Iterable[bytes]) -> Iterator[bytes]:
-        """Yield the chunks with ``SKIPPED`` for obsolete lines and other stages."""
-        flags = self._flags(stage)
+    def only(self, phase: Phase, pieces: Iterable[bytes]) -> Iterator[bytes]:
+        """Yield the chunks with ``SKIPPED`` for replaced lines and other phases."""
+        flags = self._flags(phase)
         for piece in pieces:
             lines = zip(BytesIO(piece), flags, strict=False)
-            yield b"".join(line if is_due else SKIPPED for line, is_due in lines)
+            yield b"".join(
+                line if is_in_phase else SKIPPED for line, is_in_phase in lines
+            )
 
-    def _flags(self, stage: Stage) -> Iterator[bool]:
-        """Yield whether each line is of this stage, up to the last that is."""
-        query = "SELECT first, final FROM last WHERE first AND stage = ? ORDER BY first"
-        done = 0
-        for first, final in self._execute(query, (stage,)):
-            yield from (number >= first for number in range(done + 1, final + 1))
-            done = final
-        if stage is Stage.MAY_GROW:
-            yield from chain(repeat(False, self.end - done), repeat(True))
+    def _flags(self, phase: Phase) -> Iterator[bool]:
+        """Yield whether each line is in this phase, up to the phase's last line."""
+        query = "SELECT first, final FROM last WHERE first AND phase = ? ORDER BY first"
+        last_number = 0
+        for first, final in self._execute(query, (phase,)):
+            yield from (number >= first for number in range(last_number + 1, final + 1))
+            last_number = final
+        if phase is Phase.MAY_GROW:
+            yield from chain(repeat(False, self.end - last_number), repeat(True))
 
     def expect(self, keys: Iterable[tuple[int, bytes, float]]) -> None:
         """Let ``missing`` count these keys too, each until its expiry."""
@@ -138,11 +140,11 @@ class BackupIndex:
         )
 
     def find(self, keys: Iterable[tuple[int, bytes, float]]) -> None:
-        """Note that these keys have a value after the restore."""
+        """Record that these keys have a value after the restore."""
         self._insert("INSERT INTO found VALUES (?, ?)", (key[:2] for key in keys))
 
     def missing(self, now: float, *, restored: bool) -> int:
-        """Return how many restored keys, or else expected ones, were not found."""
+        """Return how many restored keys, or else expected keys, were not found."""
         missing: int = self._execute(
             "SELECT count(*) FROM (SELECT db, name FROM last WHERE ends > ? "
             "AND (first IS NOT NULL) = ? EXCEPT SELECT db, name FROM found)",
@@ -158,15 +160,17 @@ def _rows(
     for number, text in enumerate(chain.from_iterable(map(BytesIO, pieces)), 1):
         try:
             list(check_line_nesting(text))
-            one = parse_line(text, first=number == 1, value_bytes_max=VALUE_BYTES_MAX)
-            if one is None:
+            parsed = parse_line(
+                text, first=number == 1, value_bytes_max=VALUE_BYTES_MAX
+            )
+            if parsed is None:
                 continue
-            if isinstance(one, Library):
-                # In no database, and without an end: it is never deleted or missed.
-                yield -1, one.name.encode(), number, number, None, len(text)
+            if isinstance(parsed, Library):
+                # A library has no database or expiry: it is never deleted or missed.
+                yield -1, parsed.name.encode(), number, number, None, len(text)
                 continue
             line = _decode(text.removeprefix(BOM_UTF8))
-            ends = 0 if line.deleted else float(line.expires or math.inf)
+            expires = 0 if line.deleted else float(line.expires or math.inf)
         except (KVSError, msgspec.MsgspecError, ValueError):
             return
         name = line.key_base64 if line.key is None else line.key.encode()
@@ -174,8 +178,8 @@ def _rows(
             first, size, key = number, _KEY_BYTES + len(name), (line.db, name)
         elif key != (line.db, name):
             return
-        size += len(one.write.value or b"")
-        size += sum(len(sibling.value or b"") for sibling in one.hidden)
+        size += len(parsed.write.value or b"")
+        size += sum(len(sibling.value or b"") for sibling in parsed.hidden)
         if line.kind:
             size += _ITEM_BYTES * (_STRING.sub(b"", bytes(line.value)).count(b",") + 1)
-        yield line.db, name, first, number, ends, size
+        yield line.db, name, first, number, expires, size

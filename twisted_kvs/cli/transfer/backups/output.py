@@ -18,7 +18,7 @@ from twisted_kvs.core.errors import BadRequest
 
 _MODE = 0o600
 """The permissions of a backup file: private, as it has all values unencrypted."""
-_ENDING = signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT
+_EXIT_SIGNALS = signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT
 _OPEN_FILES = "/proc/self/fd"
 
 
@@ -29,7 +29,8 @@ def replace_file(path: str, pieces: Iterable[bytes]) -> None:
     :raises BadRequest: before the first chunk is read, if no file can be made there.
     :raises OSError: if writing fails.
     """
-    # A rename would replace a symbolic link, or a device such as /dev/null.
+    # Write only regular files: a rename would replace a symbolic link, or a device such
+    # as /dev/null.
     if os.path.exists(path) and not os.path.isfile(path):
         raise BadRequest(f"{path} is no regular file; without --output, kvs prints")
     target = Path(os.path.realpath(path))
@@ -37,11 +38,11 @@ def replace_file(path: str, pieces: Iterable[bytes]) -> None:
         directory = os.open(target.parent, os.O_RDONLY | os.O_DIRECTORY)
     except OSError as error:
         raise BadRequest(f"cannot write {path}: {error.strerror}") from None
-    partial = f".kvs-export-{secrets.token_hex(8)}"
+    temporary = f".kvs-export-{secrets.token_hex(8)}"
     with exiting_on_signals():
         try:
             try:
-                descriptor = _create(partial, directory)
+                descriptor = _create(temporary, directory)
             except OSError as error:
                 raise BadRequest(f"cannot write {path}: {error.strerror}") from None
             with open(descriptor, "wb") as file:
@@ -50,21 +51,23 @@ def replace_file(path: str, pieces: Iterable[bytes]) -> None:
                 os.fsync(descriptor)
                 if not os.fstat(descriptor).st_nlink:
                     unnamed = f"{_OPEN_FILES}/{descriptor}"
-                    os.link(unnamed, partial, dst_dir_fd=directory)
-            os.replace(partial, target.name, src_dir_fd=directory, dst_dir_fd=directory)
+                    os.link(unnamed, temporary, dst_dir_fd=directory)
+            os.replace(
+                temporary, target.name, src_dir_fd=directory, dst_dir_fd=directory
+            )
             os.fsync(directory)
         except OSError as error:
             raise OSError(f"cannot write {path}: {error.strerror}") from None
         finally:
             with suppress(OSError):
-                os.unlink(partial, dir_fd=directory)
+                os.unlink(temporary, dir_fd=directory)
             os.close(directory)
 
 
 def _create(name: str, directory: int) -> int:
     """Open the temporary file for a backup; without a name (O_TMPFILE), if possible."""
     if hasattr(os, "O_TMPFILE") and os.path.isdir(_OPEN_FILES):
-        # Even SIGKILL leaves nothing of such a file.  NFS, for one, has none.
+        # Even SIGKILL leaves nothing of such a file.  NFS, for example, lacks it.
         with suppress(OSError):
             return os.open(".", os.O_WRONLY | os.O_TMPFILE, _MODE, dir_fd=directory)
     return os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, _MODE, dir_fd=directory)
@@ -74,15 +77,17 @@ def _create(name: str, directory: int) -> int:
 def exiting_on_signals() -> Iterator[None]:
     """Turn signals into ``SystemExit``, so that temporary files are deleted."""
 
-    def leave(number: int, _frame: FrameType | None) -> None:
+    def raise_exit(number: int, _frame: FrameType | None) -> None:
         raise SystemExit(128 + number)
 
     # Leave alone the signals that nohup or a shell has set to be ignored.
-    caught = [one for one in _ENDING if signal.getsignal(one) == signal.SIG_DFL]
-    for one in caught:
-        signal.signal(one, leave)
+    caught = [
+        number for number in _EXIT_SIGNALS if signal.getsignal(number) == signal.SIG_DFL
+    ]
+    for number in caught:
+        signal.signal(number, raise_exit)
     try:
         yield
     finally:
-        for one in caught:
-            signal.signal(one, signal.SIG_DFL)
+        for number in caught:
+            signal.signal(number, signal.SIG_DFL)

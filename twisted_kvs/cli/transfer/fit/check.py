@@ -49,15 +49,15 @@ RATE_S = 2.0
 LARGE_ITEMS = 100_000
 """A command that goes through so many items keeps other writers waiting for seconds."""
 NAMED_MAX, ADVISED_MAX = 3, 40
-_PAGE = b"200"
+_SCAN_COUNT = b"200"
 _CALLS = re.compile(r"^cmdstat_([^:]+):calls=([1-9][0-9]*)", re.MULTILINE)
-_OF_OPERATORS = re.compile(
+_OPERATOR_COMMANDS = re.compile(
     r"acl|bg.*|save|lastsave|debug|failover|lolwut|module|pfselftest|p?sync|replconf"
     r"|replicaof|slaveof|shutdown|config|memory|latency|commandlog|cluster|post|host"
     r"|pfdebug|restore-asking"
 )
 """Commands of operators, replicas and monitoring, on which no application depends."""
-_REFUSED_PARTS = {"function|restore"}
+_REFUSED_SUBCOMMANDS = {"function|restore"}
 _OTHER_LIBRARIES = {
     "Celery": r"_kombu\.binding\..+|celery-task-meta-.+",
     "Django sessions": r".*django\.contrib\.sessions\..+",
@@ -68,9 +68,11 @@ _OTHER_LIBRARIES = {
     "Flask-Caching": r"flask_cache_.+",
     "Rack::Attack": r".*rack::attack:.+",
 }
-"""Those that need no setting, each with a regular expression for its keys."""
+"""The libraries that need no setting, each with a regular expression for its keys."""
 _MARKERS = tuple(re.compile(f"{one.marker}|{one.idle_marker}") for one in LIBRARIES)
-_OTHERS = tuple((name, re.compile(one)) for name, one in _OTHER_LIBRARIES.items())
+_OTHER_MARKERS = tuple(
+    (name, re.compile(one)) for name, one in _OTHER_LIBRARIES.items()
+)
 
 
 @dataclass
@@ -79,7 +81,7 @@ class Fit:
 
     version: str = ""
     keys: int = 0
-    looked_at: int = 0
+    sampled_keys: int = 0
     memory_bytes: int = 0
     maxmemory: int = 0
     policy: str = ""
@@ -91,13 +93,13 @@ class Fit:
     has_statistics: bool = False
     """Whether the commands in use are known."""
     syncs_each_write: set[bool | None] = field(default_factory=set)
-    """The answers of the running servers; None if one does not tell."""
+    """The answers of the running servers; None for a server that does not tell."""
     kinds: Counter[str] = field(default_factory=Counter)
     missing: Counter[str] = field(default_factory=Counter)
     """The calls of each command that this store lacks."""
-    beyond: dict[str, list[str]] = field(default_factory=dict)
+    left_out: dict[str, list[str]] = field(default_factory=dict)
     """For each reason why data cannot be imported, the first keys."""
-    beyond_counts: Counter[str] = field(default_factory=Counter)
+    left_out_counts: Counter[str] = field(default_factory=Counter)
     large: list[str] = field(default_factory=list)
     """The first keys above ``LARGE_ITEMS``."""
     functions: set[str] = field(default_factory=set)
@@ -115,7 +117,7 @@ class Fit:
         )
         found = {
             "it uses commands that are missing here": self.missing,
-            "some data cannot be imported": self.beyond,
+            "some data cannot be imported": self.left_out,
             "its load is above what one group of nodes takes": is_fast,
         }
         return [why for why, holds in found.items() if holds]
@@ -136,8 +138,8 @@ class Fit:
         return ["KVS_REDIS_COMMIT_MS=50"] if self.syncs_each_write == {False} else []
 
     def leave_out(self, one: LeftOut) -> None:
-        self.beyond_counts[one.why] += one.keys
-        if len(named := self.beyond.setdefault(one.why, [])) < NAMED_MAX:
+        self.left_out_counts[one.why] += one.keys
+        if len(named := self.left_out.setdefault(one.why, [])) < NAMED_MAX:
             named.append(one.what)
 
 
@@ -163,7 +165,7 @@ def _check_server(fit: Fit, redis: RedisSocket, info: str, *, is_live: bool) -> 
     fit.maxmemory += int(fields.get("maxmemory", 0))
     fit.policy = fields.get("maxmemory_policy", "")
     if is_live:
-        # Before the scan, whose commands would count.
+        # Measure before the scan, whose commands would count.
         _measure(fit, redis, fields)
         fit.syncs_each_write.add(_syncs_each_write(redis, fields))
     for library in read_libraries(redis, info):
@@ -177,30 +179,29 @@ def _check_server(fit: Fit, redis: RedisSocket, info: str, *, is_live: bool) -> 
         if isinstance(one, LeftOut):
             fit.leave_out(one)
     for db in databases:
-        fit.keys += sum(
-            map(int, re.findall("^keys=([0-9]+)", fields.get(f"db{db}", "")))
-        )
+        counts = re.findall("^keys=([0-9]+)", fields.get(f"db{db}", ""))
+        fit.keys += sum(map(int, counts))
         if db:
             redis.ask(b"SELECT", b"%d" % db)
-        for names in _pages(redis, share=1 / len(databases)):
-            _look_at(fit, redis, db, names)
+        for names in _scan(redis, fraction=1 / len(databases)):
+            _check_keys(fit, redis, db, names)
 
 
 def _measure(fit: Fit, redis: RedisSocket, fields: dict[str, str]) -> None:
     began, before = clock.seconds(), _calls(redis)
     time.sleep(RATE_S)
     calls = _calls(redis)
-    taken_s = clock.seconds() - began
+    elapsed_s = clock.seconds() - began
     fit.has_statistics = bool(calls)
     uptime_s = max(int(fields.get("uptime_in_seconds", 0)), 1)
     fit.mean_commands_per_s += int(fields.get("total_commands_processed", 0)) / uptime_s
     for name, count in calls.items():
         first = name.partition("|")[0]
         command = COMMANDS.get(first.upper().encode())
-        rate = max(count - before.get(name, 0), 0) / taken_s
+        rate = max(count - before.get(name, 0), 0) / elapsed_s
         fit.commands_per_s += rate * (name != "info")
-        if command is None or name in _REFUSED_PARTS:
-            if not any(map(_OF_OPERATORS.fullmatch, (first, name))):
+        if command is None or name in _REFUSED_SUBCOMMANDS:
+            if not any(map(_OPERATOR_COMMANDS.fullmatch, (first, name))):
                 fit.missing[name.upper().replace("|", " ")] += count
         # The commands of a script are counted themselves.
         elif command.writes and not first.startswith(("eval", "fcall")):
@@ -225,21 +226,25 @@ def _calls(redis: RedisSocket) -> dict[str, int]:
     return {name: int(count) for name, count in _CALLS.findall(text)}
 
 
-def _pages(redis: RedisSocket, *, share: float) -> Iterator[list[bytes]]:
-    """Yield keys of the selected database; pause as long as each page has taken."""
-    cursor, left, until = b"0", KEYS_MAX * share, clock.seconds() + SCAN_S * share
-    while left > 0 and (began := clock.seconds()) < until:
-        page: Any = redis.ask(b"SCAN", cursor, b"COUNT", _PAGE)
+def _scan(redis: RedisSocket, *, fraction: float) -> Iterator[list[bytes]]:
+    """Yield keys of the selected database; pause as long as each batch has taken."""
+    cursor, keys_left, until = (
+        b"0",
+        KEYS_MAX * fraction,
+        clock.seconds() + SCAN_S * fraction,
+    )
+    while keys_left > 0 and (began := clock.seconds()) < until:
+        page: Any = redis.ask(b"SCAN", cursor, b"COUNT", _SCAN_COUNT)
         cursor, names = page
         yield names
         if cursor == b"0":
             return
-        left -= len(names)
+        keys_left -= len(names)
         time.sleep(clock.seconds() - began)
 
 
-def _look_at(fit: Fit, redis: RedisSocket, db: int, names: Sequence[bytes]) -> None:
-    fit.looked_at += len(names)
+def _check_keys(fit: Fit, redis: RedisSocket, db: int, names: Sequence[bytes]) -> None:
+    fit.sampled_keys += len(names)
     typed = []
     kinds: list[Any] = list(redis.pipeline([[b"TYPE", name] for name in names]))
     for name, kind in zip(names, kinds, strict=True):
@@ -275,7 +280,7 @@ def _has_few_groups(redis: RedisSocket, name: bytes) -> bool:
 
 
 def _recognize(fit: Fit, name: str) -> None:
-    for library, marker in _OTHERS:
+    for library, marker in _OTHER_MARKERS:
         if marker.fullmatch(name):
             fit.libraries[library] = None
     for queue, marker in zip(LIBRARIES, _MARKERS, strict=True):

@@ -22,9 +22,9 @@ def as_fields(fit: Fit) -> dict[str, object]:
         "fits": not fit.obstacles,
         "server": fit.version,
         "keys": fit.keys,
-        "keys_looked_at": fit.looked_at,
+        "keys_looked_at": fit.sampled_keys,
         "missing_commands": dict(fit.missing) if fit.has_statistics else None,
-        "left_out": fit.beyond,
+        "left_out": fit.left_out,
         "writes_per_s": round(fit.writes_per_s),
         "commands_per_s": round(fit.commands_per_s),
         "unchecked_functions": sorted(fit.functions),
@@ -62,17 +62,14 @@ def _rows(fit: Fit) -> Iterator[tuple[str, str]]:
     yield "server", f"{fit.version}{cluster}; {fit.keys:,} keys, {size}"
     yield "commands", _commands(fit)
     kinds = ", ".join(f"{count:,} {kind}" for kind, count in fit.kinds.most_common())
-    part = (
-        "" if fit.looked_at >= fit.keys * 0.99 else f"a sample of {fit.looked_at:,}: "
-    )
-    yield (
-        "keys",
-        f"{part}{kinds or 'none'}{'' if fit.beyond else '; none is beyond a limit'}",
-    )
-    for why, named in list(fit.beyond.items())[:SHOWN_MAX]:
-        more = fit.beyond_counts[why] - len(named)
-        rest = f" and {more:,} more keys" if more > 0 else ""
-        yield "left out", f"{', '.join(named)}{rest}: {why}"
+    is_sample = fit.sampled_keys < fit.keys * 0.99
+    sample = f"a sample of {fit.sampled_keys:,}: " if is_sample else ""
+    within_limits = "" if fit.left_out else "; none is beyond a limit"
+    yield "keys", f"{sample}{kinds or 'none'}{within_limits}"
+    for why, named in list(fit.left_out.items())[:SHOWN_MAX]:
+        more = fit.left_out_counts[why] - len(named)
+        others = f" and {more:,} more keys" if more > 0 else ""
+        yield "left out", f"{', '.join(named)}{others}: {why}"
     if fit.large:
         cost = f"over {LARGE_ITEMS:,} items; a command that uses all takes seconds"
         yield "large", f"{', '.join(fit.large)}: {cost}"
@@ -98,9 +95,8 @@ def _commands(fit: Fit) -> str:
         return "all that were used since its start exist here"
     shown = [f"{name} ({n:,})" for name, n in fit.missing.most_common(SHOWN_MAX)]
     more = len(fit.missing) - len(shown)
-    return f"missing here, with their calls: {', '.join(shown)}" + (
-        f" and {more} more" if more else ""
-    )
+    others = f" and {more} more" if more else ""
+    return f"missing here, with their calls: {', '.join(shown)}{others}"
 
 
 def _settings(fit: Fit) -> Iterator[str]:

@@ -16,7 +16,7 @@ from twisted_kvs.cli.transfer.loads.migration import LeftOut
 from twisted_kvs.cli.transfer.loads.target_status import TargetStatus
 from twisted_kvs.cli.transfer.redis.store import ASK_BYTES_MAX
 from twisted_kvs.cli.transfer.redis_connection import Refusal, Words, as_dict
-from twisted_kvs.cli.transfer.stores import Key, News, SourceLost
+from twisted_kvs.cli.transfer.stores import Key, RecentChanges, SourceLost
 from twisted_kvs.client import Client, backup, copying
 from twisted_kvs.commands.sequences.stream_ids import ID_BYTES, id_text, parse_id
 from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge, Unanswered
@@ -28,11 +28,12 @@ from twisted_kvs.web.messages.commands import COMMANDS_MAX
 from .key_reader import size_of
 
 REQUEST_WORDS, REQUEST_BYTES = 5000, 2**20
-"""A request ends with the command that reaches one of these.  More would hold up the
-other clients of the node."""
-_LIMIT = re.compile("limit|too (?:many|large|long|much)")
-_OF_LINKS = RECORDS.encode()
-"""These keys are no data of the application, and clients cannot write them."""
+"""A request ends with the command that reaches one of these limits.  More would delay
+the other clients of the node."""
+_LIMIT_ERROR = re.compile("limit|too (?:many|large|long|much)")
+_LINK_RECORDS = RECORDS.encode()
+"""The prefix of the records of links.  They are no data of the application, and clients
+cannot write them."""
 
 
 class ClusterStore:
@@ -51,17 +52,17 @@ class ClusterStore:
 
     def ask(self, db: int, commands: Sequence[Words], *, writes: bool) -> list[Any]:
         replies: list[Any] = []
-        room = ASK_BYTES_MAX
+        bytes_left = ASK_BYTES_MAX
         pending = self._requests(commands)[::-1]
         while pending:
             request = pending.pop()
             try:
-                if room < 0:
+                if bytes_left < 0:
                     replies += [TooLarge("the value is too large")] * len(request)
                     continue
-                some = copying.run(self._client, db, request, writes=writes)
-                room -= 0 if writes else size_of(some)
-                replies += some
+                new_replies = copying.run(self._client, db, request, writes=writes)
+                bytes_left -= 0 if writes else size_of(new_replies)
+                replies += new_replies
             except (BadRequest, TooLarge) as error:
                 if type(error) is not TooLarge and error.at is None:
                     raise
@@ -71,7 +72,7 @@ class ClusterStore:
                 else:
                     why = str(error).removeprefix("commands[0]: ")
                     # A read of fewer elements may succeed.
-                    is_long = not writes and _LIMIT.search(why)
+                    is_long = not writes and _LIMIT_ERROR.search(why)
                     replies.append(TooLarge(why) if is_long else Refusal(why))
         return replies
 
@@ -92,19 +93,21 @@ class ClusterStore:
 
     def scan(self, db: int, cursor: str) -> tuple[list[bytes], str]:
         names, cursor = copying.names(self._client, db, cursor)
-        return [name for name in names if not name.startswith(_OF_LINKS)], cursor
+        return [name for name in names if not name.startswith(_LINK_RECORDS)], cursor
 
     def delivered(self, key: Key, group: bytes, last: int) -> int:
         # An entry of another site may have arrived behind the last delivered id (R50).
-        # This cursor names the group, and a place behind its pending entries.
-        place = b"p" + b"\xff" * ID_BYTES
-        cursor = b":".join([id_text(last), *[x.hex().encode() for x in (group, place)]])
+        # This cursor names the group, and a point behind its pending entries.
+        after_pending = b"p" + b"\xff" * ID_BYTES
+        cursor = b":".join(
+            [id_text(last), *[x.hex().encode() for x in (group, after_pending)]]
+        )
         command = [b"KVS.ELEMENTS", key[1], b"groups", cursor]
         [reply] = self.ask(key[0], [command], writes=False)
-        facts = as_dict(reply[1]) if isinstance(reply, list) else {}
-        if facts.get(b"name") != group:
+        fields = as_dict(reply[1]) if isinstance(reply, list) else {}
+        if fields.get(b"name") != group:
             return last
-        return min(last, parse_id(facts[b"last_delivered_id"]))
+        return min(last, parse_id(fields[b"last_delivered_id"]))
 
     def libraries(self) -> list[Library] | None:
         found, is_stale = copying.libraries(self._client)
@@ -122,9 +125,9 @@ class ClusterStore:
         self._is_source = is_source
         self._checkpoint = copying.changed(self._client, "now").checkpoint
 
-    def news(self) -> News:
+    def poll(self) -> RecentChanges:
         if not self._checkpoint:
-            return News()
+            return RecentChanges()
         changes = copying.changed(self._client, self._checkpoint)
         if changes.reset and changes.stale:
             event = "the cluster lacks writes that it has had"
@@ -133,12 +136,14 @@ class ClusterStore:
             raise KVSError(f"{event}; to go on, run --follow with --replace")
         if changes.reset:
             self.watch(is_source=self._is_source)
-            return News(upset="the cluster no longer knows which keys have changed")
+            return RecentChanges(
+                reset_reason="the cluster no longer knows which keys have changed"
+            )
         self._checkpoint = changes.checkpoint
-        keys = [key for key in changes.keys if not key[1].startswith(_OF_LINKS)]
-        return News(keys, changes.live)
+        keys = [key for key in changes.keys if not key[1].startswith(_LINK_RECORDS)]
+        return RecentChanges(keys, changes.live)
 
-    def settle(self) -> list[LeftOut]:
+    def catch_up(self) -> list[LeftOut]:
         if copying.catch_up(self._client):
             return []
         why = "it does not answer, and the others may lack them"

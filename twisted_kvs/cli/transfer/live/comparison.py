@@ -1,12 +1,12 @@
 """
 Compares keys in two stores, and returns the commands that make the target's equal.
 
-Small values are compared many at a time, and replaced whole.  A large one is compared
+Small values are compared many at a time, and replaced whole.  A large value is compared
 alone, page by page, and only its differences are written.
 
-Invariant: the repairs are right if the source's key has not changed meanwhile.  If it
-has, the source names it again, and the next comparison starts from whatever the target
-has then.  So nothing is remembered between two comparisons.
+Invariant: the repairs are right if the source's key has not changed meanwhile.  If the
+key has changed, the source names it again, and the next comparison starts from whatever
+the target has then.  So nothing is remembered between two comparisons.
 """
 
 from __future__ import annotations
@@ -39,15 +39,16 @@ from .stream_repairs import (
 BATCH_KEYS = 500
 SMALL_ITEMS, SMALL_BYTES = 200, 32 * 1024
 """The limits of a small collection or list, and of a small string."""
-ROUGH_MS = 1000
+TTL_TOLERANCE_MS = 1000
 """Expiry times that differ by less count as equal if one was computed from a TTL."""
-REST, REST_MAX_S = 9, 50.0
-"""A large value waits so many times as long as its last comparison, with a limit."""
+COOLDOWN_FACTOR, COOLDOWN_MAX_S = 9, 50.0
+"""A large value is not compared again for this multiple of the duration of its last
+comparison, up to this limit."""
 SLICE_S = 0.25
-"""After this time with large values, the small ones get their turn."""
+"""After this time with large values, small values are compared again."""
 _NONE, _STREAM = b"none", b"stream"
 _HYPERLOGLOGS = b"HYLL\0\0\0\0", b"HYLL\1\0\0\0"
-_ITEMS = {
+_ITEM_COMMANDS = {
     ValueKind.HASH: (b"HMGET", b"HDEL"),
     ValueKind.SET: (b"SMISMEMBER", b"SREM"),
     ValueKind.ZSET: (b"ZMSCORE", b"ZREM"),
@@ -64,48 +65,50 @@ class Large(NamedTuple):
 
 
 Verdict: TypeAlias = list[Words] | Large | KeyChanged | KeyRefused
-"""For a small value: its repairs, none if it is equal."""
+"""The result for one key.  For a small value it lists the repairs, if any."""
 
 
-class _Head(NamedTuple):
+class _Metadata(NamedTuple):
     type: bytes
     expires_ms: int
     """Since the epoch; 0: never."""
 
 
 class Fingerprint(NamedTuple):
-    """Stands for the state of a key in the source."""
+    """A digest of a key's state in the source, to detect a change."""
 
-    head: _Head
+    meta: _Metadata
     content: object
 
 
-def rest_s(taken_s: float) -> float:
+def cooldown_s(taken_s: float) -> float:
     """Return how long a large value waits after a comparison that took this long."""
-    return min(REST * taken_s, REST_MAX_S)
+    return min(COOLDOWN_FACTOR * taken_s, COOLDOWN_MAX_S)
 
 
-def groups_hash(store: Store, key: Key, hear: Callable[[], None]) -> int:
+def groups_hash(store: Store, key: Key, poll: Callable[[], None]) -> int:
     """Hash what ``Comparison.groups`` compares, but for idle times; 0: unreadable."""
     total = 0
     try:
         for part in group_state(KeyReader(store, key)):
             # Sums of the hashes of tuples often collide if two swap a member.
             total += hash(str(hash(part)))
-            hear()
+            poll()
     except (KeyChanged, KeyRefused):
         return 0
     return total
 
 
 class Comparison:
-    """A source and a target."""
+    """Compares the keys of a source with those of a target."""
 
-    def __init__(self, source: Store, target: Store, *, is_rough: bool = False) -> None:
-        """:param is_rough: whether the target's expiry times may come from TTLs."""
+    def __init__(
+        self, source: Store, target: Store, *, may_use_ttls: bool = False
+    ) -> None:
+        """:param may_use_ttls: whether the target's expiry times may come from TTLs."""
         self.source, self.target = source, target
         is_exact = source.has_exact_expiry and target.has_exact_expiry
-        self._slack_ms = 0 if is_exact and not is_rough else ROUGH_MS
+        self._tolerance_ms = 0 if is_exact and not may_use_ttls else TTL_TOLERANCE_MS
 
     def small(self, keys: Sequence[Key]) -> dict[Key, Verdict]:
         """Compare up to ``BATCH_KEYS`` keys, as far as their values are small."""
@@ -117,56 +120,65 @@ class Comparison:
 
     def _small(self, db: int, names: list[bytes]) -> dict[bytes, Verdict]:
         verdicts: dict[bytes, Verdict] = {}
-        new, old = _heads(self.source, db, names), _heads(self.target, db, names)
-        heads: dict[bytes, _Head] = {}
+        new, old = (
+            _read_metadata(self.source, db, names),
+            _read_metadata(self.target, db, names),
+        )
+        metas: dict[bytes, _Metadata] = {}
         for name in names:
             try:
                 if checked(new[name]).type == _NONE:
-                    has_value = isinstance(old[name], _Head) and old[name].type != _NONE
+                    has_value = (
+                        isinstance(old[name], _Metadata) and old[name].type != _NONE
+                    )
                     verdicts[name] = [[b"DEL", name]] if has_value else []
                     continue
                 checked(old[name])
-                heads[name] = _known(new[name])
+                metas[name] = _supported(new[name])
             except (KeyChanged, KeyRefused) as error:
                 verdicts[name] = error
-        measures = {n: [TYPES[x.type].measure, n] for n, x in heads.items()}
+        measures = {n: [TYPES[x.type].measure, n] for n, x in metas.items()}
         for name, length in _ask_each(self.source, db, measures).items():
-            kind = heads[name].type
+            kind = metas[name].type
             limit = SMALL_BYTES if kind == b"string" else SMALL_ITEMS
             if kind == _STREAM or not isinstance(length, int) or length > limit:
                 verdicts[name] = Large(kind == _STREAM)
-                del heads[name]
-        return verdicts | self._values(db, heads, old)
+                del metas[name]
+        return verdicts | self._values(db, metas, old)
 
     def _values(
-        self, db: int, heads: Mapping[bytes, _Head], old: Mapping[bytes, _Head]
+        self, db: int, metas: Mapping[bytes, _Metadata], old: Mapping[bytes, _Metadata]
     ) -> dict[bytes, Verdict]:
-        reads = {name: _read(name, head.type) for name, head in heads.items()}
-        alike = {n: x for n, x in reads.items() if self._is_like(heads[n], old[n])}
-        found = _ask_each(self.target, db, alike)
+        reads = {name: _read(name, meta.type) for name, meta in metas.items()}
+        comparable_reads = {
+            n: x for n, x in reads.items() if self._same_metadata(metas[n], old[n])
+        }
+        target_replies = _ask_each(self.target, db, comparable_reads)
         hashes = {
             name: reply[::2]
-            for name, reply in found.items()
-            if heads[name].type == b"hash" and isinstance(reply, list)
+            for name, reply in target_replies.items()
+            if metas[name].type == b"hash" and isinstance(reply, list)
         }
         for name in _expiring(self.target, db, hashes):
-            del found[name]
+            del target_replies[name]
         verdicts: dict[bytes, Verdict] = {}
         for name, reply in _ask_each(self.source, db, reads).items():
-            head = heads[name]
+            meta = metas[name]
             if isinstance(reply, Refusal | TooLarge):
                 verdicts[name] = Large()
             elif _same(
-                _content(head, found.get(name)), content := _content(head, reply)
+                _content(meta, target_replies.get(name)),
+                content := _content(meta, reply),
             ):
                 verdicts[name] = [] if content is not None else KeyChanged()
             else:
-                # With its TTL, in one go: the old value may expire at any moment.
-                verdicts[name] = _replacement(name, head, content)
+                # Replace value and TTL together: the old value may expire at any
+                # moment.
+                verdicts[name] = _replacement(name, meta, content)
         return verdicts
 
-    def _is_like(self, new: _Head, old: _Head) -> bool:
-        is_near = abs(new.expires_ms - old.expires_ms) <= self._slack_ms
+    def _same_metadata(self, new: _Metadata, old: _Metadata) -> bool:
+        is_near = abs(new.expires_ms - old.expires_ms) <= self._tolerance_ms
         return new.type == old.type and is_near
 
     def large(self, key: Key) -> Repairs:
@@ -177,21 +189,21 @@ class Comparison:
         """
         (db, name), source = key, KeyReader(self.source, key)
         target = KeyReader(self.target, key)
-        new = checked(_heads(self.source, db, [name])[name])
+        new = checked(_read_metadata(self.source, db, [name])[name])
         if new.type == _NONE:
             raise KeyChanged
-        kind = TYPES[_known(new).type].kind
-        old = checked(_heads(self.target, db, [name])[name])
+        kind = TYPES[_supported(new).type].kind
+        old = checked(_read_metadata(self.target, db, [name])[name])
         if kind is ValueKind.STRING:
             if (size := source.ask(b"STRLEN", name)) > VALUE_BYTES_MAX:
                 why = f"the value has {size} bytes; the limit is {VALUE_BYTES_MAX}"
                 raise KeyRefused(why)
             text = source.ask(b"GET", name)
-            if not self._is_like(new, old) or target.ask(b"GET", name) != text:
+            if not self._same_metadata(new, old) or target.ask(b"GET", name) != text:
                 yield _replacement(name, new, text)
             return
-        if old.type != _NONE and not self._is_like(new, old):
-            # Before the items, so that the old TTL cannot end while they are written.
+        if old.type != _NONE and not self._same_metadata(new, old):
+            # Set the TTL first, so that the old TTL cannot end while items are written.
             yield [_expire(name, new) if old.type == new.type else [b"DEL", name]]
         if kind is ValueKind.LIST:
             yield from list_repairs(source, target)
@@ -199,7 +211,9 @@ class Comparison:
             yield from stream_repairs(source, target)
         else:
             yield from _collection_repairs(source, target, new.type)
-        if not self._is_like(new, checked(_heads(self.target, db, [name])[name])):
+        if not self._same_metadata(
+            new, checked(_read_metadata(self.target, db, [name])[name])
+        ):
             yield [_expire(name, new)]
 
     def groups(self, key: Key) -> Repairs:
@@ -211,11 +225,11 @@ class Comparison:
         if not (yield from group_repairs(source, target)):
             raise KeyChanged
 
-    def difference(self, key: Key, verdict: Verdict, hear: Callable[[], None]) -> str:
+    def difference(self, key: Key, verdict: Verdict, poll: Callable[[], None]) -> str:
         """
         Return how a key differs; empty if it is equal.  Nothing is written.
 
-        :param hear: called between the pages of a large value.
+        :param poll: called between the pages of a large value.
         """
         if verdict == [[b"DEL", key[1]]]:
             return "only the copy has it"
@@ -229,50 +243,52 @@ class Comparison:
                 for commands in compare(key):
                     if commands:
                         raise KeyChanged
-                    hear()
+                    poll()
         except KeyRefused as error:
             return str(error)
         except KeyChanged:
             return "the copy lacks it, or has another value or TTL"
         return ""
 
-    def fingerprint(self, key: Key, hear: Callable[[], None]) -> Fingerprint:
-        """Read a key of the source whole; ``hear`` is as for ``difference``."""
-        head, total, last = _Head(_NONE, 0), 0, None
+    def fingerprint(self, key: Key, poll: Callable[[], None]) -> Fingerprint:
+        """Read a key of the source whole; ``poll`` is as for ``difference``."""
+        meta, total, last = _Metadata(_NONE, 0), 0, None
         try:
-            head = _known(checked(_heads(self.source, key[0], [key[1]])[key[1]]))
-            for last in _state(KeyReader(self.source, key), TYPES[head.type].kind):
+            meta = _supported(
+                checked(_read_metadata(self.source, key[0], [key[1]])[key[1]])
+            )
+            for last in _state(KeyReader(self.source, key), TYPES[meta.type].kind):
                 total += hash(last)
-                hear()
+                poll()
         except (KeyChanged, KeyRefused) as error:
-            return Fingerprint(head, str(error))
-        return Fingerprint(head, (total, last if head.type == _STREAM else None))
+            return Fingerprint(meta, str(error))
+        return Fingerprint(meta, (total, last if meta.type == _STREAM else None))
 
     def has_changed(self, new: Fingerprint, old: Fingerprint) -> bool:
         """Whether two fingerprints of a key stand for different states."""
-        return new.content != old.content or not self._is_like(new.head, old.head)
+        return new.content != old.content or not self._same_metadata(new.meta, old.meta)
 
 
-class Walk:
-    """Goes through the keys that only the target has, then all of the source."""
+class KeyScan:
+    """Scans the keys that only the target has, then all keys of the source."""
 
     def __init__(self, comparison: Comparison, database: int | None) -> None:
-        """:param database: the only one; None: all."""
+        """:param database: the only database to scan; None scans all."""
         self._source = comparison.source
         numbers = range(DATABASES) if database is None else [database]
         stores = comparison.target, comparison.source
-        self._left = [(store, db) for store in stores for db in numbers]
+        self._remaining = [(store, db) for store in stores for db in numbers]
         self._cursor = ""
         self.count = 0
         """How many keys of the source it has returned; a scan may repeat some."""
 
     @property
     def has_ended(self) -> bool:
-        return not self._left
+        return not self._remaining
 
     def next(self) -> list[Key]:
-        """Return some keys, or none; after an error, the walk is where it was."""
-        store, db = self._left[0]
+        """Return some keys, or none; after an error, the cursor has not moved."""
+        store, db = self._remaining[0]
         names, cursor = store.scan(db, self._cursor)
         if store is self._source:
             self.count += len(names)
@@ -281,9 +297,10 @@ class Walk:
             names = [name for name in names if found[name] == 0]
         self._cursor = cursor
         if not cursor:
-            del self._left[0]
-            if self._left and not names:
-                # Most databases are empty, and a step of a busy follower is long.
+            del self._remaining[0]
+            if self._remaining and not names:
+                # Go on at once: most databases are empty, and a busy follower is slow
+                # to call again.
                 return self.next()
         return [(db, name) for name in names]
 
@@ -295,23 +312,23 @@ def _ask_each(
     return dict(zip(commands, replies, strict=True))
 
 
-def _heads(store: Store, db: int, names: Sequence[bytes]) -> dict[bytes, Any]:
-    """Return the ``_Head`` of each key, or an error reply."""
+def _read_metadata(store: Store, db: int, names: Sequence[bytes]) -> dict[bytes, Any]:
+    """Return the ``_Metadata`` of each key, or an error reply."""
     expiry = b"PEXPIRETIME" if store.has_exact_expiry else b"PTTL"
     # Take the time before the server answers, so that no TTL becomes longer.
     base_ms = 0 if store.has_exact_expiry else time.time_ns() // 1_000_000
     commands = [[verb, name] for name in names for verb in (b"TYPE", expiry)]
     replies = iter(store.ask(db, commands, writes=False))
-    heads: dict[bytes, Any] = {}
+    metas: dict[bytes, Any] = {}
     for name, kind, ms in zip(names, replies, replies, strict=True):
         if not (isinstance(kind, bytes) and isinstance(ms, int)):
-            heads[name] = ms if isinstance(kind, bytes) else kind
+            metas[name] = ms if isinstance(kind, bytes) else kind
         elif ms == -2:
-            heads[name] = _Head(_NONE, 0)
+            metas[name] = _Metadata(_NONE, 0)
         else:
             at_ms = min(base_ms + ms, EXPIRES_MAX_US // 1000)
-            heads[name] = _Head(kind, at_ms if ms >= 0 else 0)
-    return heads
+            metas[name] = _Metadata(kind, at_ms if ms >= 0 else 0)
+    return metas
 
 
 def _expiring(
@@ -341,10 +358,10 @@ def _state(reader: KeyReader, kind: ValueKind) -> Iterator[object]:
             yield from items.items()
 
 
-def _known(head: _Head) -> _Head:
-    if head.type not in TYPES:
-        raise KeyRefused(f"it is a {str(head.type, 'latin-1')}")
-    return head
+def _supported(meta: _Metadata) -> _Metadata:
+    if meta.type not in TYPES:
+        raise KeyRefused(f"it is a {str(meta.type, 'latin-1')}")
+    return meta
 
 
 def _read(name: bytes, type_name: bytes) -> Words:
@@ -352,11 +369,11 @@ def _read(name: bytes, type_name: bytes) -> Words:
     return [of.read, name, *([b"0", b"-1"] if of.kind.is_sequence else of.arguments)]
 
 
-def _content(head: _Head, reply: Any) -> Any:
-    """Return a small value in a form that is equal in all stores; None: it has none."""
+def _content(meta: _Metadata, reply: Any) -> Any:
+    """Return a small value in a form that is equal in all stores; None if empty."""
     if reply in (None, []) or isinstance(reply, Refusal | TooLarge):
         return None
-    kind = TYPES[head.type].kind
+    kind = TYPES[meta.type].kind
     return items_of(kind, reply) if kind.is_collection else reply
 
 
@@ -367,24 +384,27 @@ def _same(one: Any, other: Any) -> bool:
     return bool(one == other)
 
 
-def _expire(name: bytes, head: _Head) -> Words:
-    at = b"%d" % head.expires_ms
-    return [b"PEXPIREAT", name, at] if head.expires_ms else [b"PERSIST", name]
+def _expire(name: bytes, meta: _Metadata) -> Words:
+    at = b"%d" % meta.expires_ms
+    return [b"PEXPIREAT", name, at] if meta.expires_ms else [b"PERSIST", name]
 
 
-def _replacement(name: bytes, head: _Head, content: Any) -> list[Words]:
-    kind = TYPES[head.type].kind
+def _replacement(name: bytes, meta: _Metadata, content: Any) -> list[Words]:
+    kind = TYPES[meta.type].kind
     if content is None:
         return [[b"DEL", name]]
     if kind is ValueKind.STRING:
-        expiry = [b"PXAT", b"%d" % head.expires_ms] if head.expires_ms else []
+        expiry = [b"PXAT", b"%d" % meta.expires_ms] if meta.expires_ms else []
         return [[b"SET", name, content, *expiry]]
     is_list = kind is ValueKind.LIST
-    write = [b"RPUSH", name, *content] if is_list else _addition(name, kind, content)
-    return [[b"DEL", name], write, *([_expire(name, head)] if head.expires_ms else [])]
+    write = (
+        [b"RPUSH", name, *content] if is_list else addition_command(name, kind, content)
+    )
+    return [[b"DEL", name], write, *([_expire(name, meta)] if meta.expires_ms else [])]
 
 
-def _addition(name: bytes, kind: ValueKind, items: Items) -> Words:
+def addition_command(name: bytes, kind: ValueKind, items: Items) -> Words:
+    """Return the command that adds items to a hash, set or sorted set."""
     if kind is ValueKind.SET:
         return [b"SADD", name, *items]
     if kind is ValueKind.HASH:
@@ -399,14 +419,14 @@ def _collection_repairs(source: KeyReader, target: KeyReader, of: bytes) -> Repa
         hashes = {name: list(found)} if kind is ValueKind.HASH else {}
         if _expiring(target.store, target.key[0], hashes):
             found = {}  # HSET ends the TTL of a field.
-        wrong = {item: x for item, x in items.items() if found.get(item) != x}
-        yield [_addition(name, kind, wrong)] if wrong else []
+        different = {item: x for item, x in items.items() if found.get(item) != x}
+        yield [addition_command(name, kind, different)] if different else []
     if source.ask(count, name) == target.ask(count, name):
         return
     for items in _portions(target, kind):
         found = _look_up(source, kind, list(items))
         surplus = [item for item in items if item not in found]
-        yield [[_ITEMS[kind][1], name, *surplus]] if surplus else []
+        yield [[_ITEM_COMMANDS[kind][1], name, *surplus]] if surplus else []
 
 
 def _portions(reader: KeyReader, kind: ValueKind) -> Iterator[Items]:
@@ -417,12 +437,11 @@ def _portions(reader: KeyReader, kind: ValueKind) -> Iterator[Items]:
 
 
 def _look_up(reader: KeyReader, kind: ValueKind, names: list[bytes]) -> Items:
-    """Return those of some items that a collection has."""
-    [reply] = reader.pipeline([[_ITEMS[kind][0], reader.name, *names]])
+    """Return the named items that a collection has."""
+    [reply] = reader.pipeline([[_ITEM_COMMANDS[kind][0], reader.name, *names]])
     if isinstance(reply, TooLarge) and (half := len(names) // 2):
-        return _look_up(reader, kind, names[:half]) | _look_up(
-            reader, kind, names[half:]
-        )
+        first = _look_up(reader, kind, names[:half])
+        return first | _look_up(reader, kind, names[half:])
     pairs = zip(names, checked(reply), strict=True)
     if kind is ValueKind.SET:
         return {name: b"" for name, is_member in pairs if is_member}

@@ -1,12 +1,12 @@
 """
 Keeps a target equal to a source that its clients go on changing.
 
-The source names changed keys before a walk through all keys begins.  Each named key is
+The source names changed keys before a scan of all keys begins.  Each named key is
 compared after it was named, so the last comparison of a key sees its last change.  If
-names may be missing, as after a lost connection, the walk begins again.
+names may be missing, as after a lost connection, the scan begins again.
 
 Invariant: a key leaves its queue only when its comparison begins, and returns if that
-fails.  So the copy is exact when the walk has ended, the queues are empty, and the
+fails.  So the copy is exact when the scan has ended, the queues are empty, and the
 ``Audit`` finds that the target still has what was written.
 """
 
@@ -32,41 +32,42 @@ from twisted_kvs.core.keys.databases import DATABASES
 from .audit import Audit
 from .comparison import (
     BATCH_KEYS,
-    ROUGH_MS,
     SLICE_S,
+    TTL_TOLERANCE_MS,
     Comparison,
+    KeyScan,
     Large,
-    Walk,
+    cooldown_s,
     groups_hash,
-    rest_s,
 )
 from .key_reader import KeyChanged, KeyRefused, Repairs, checked
 
 POLL_S = 0.1
 """How often an idle follower asks for changes."""
 READY_S = 1.0
-"""One can switch once the walk has ended, and small values lag by less than this."""
+"""Clients can switch once the scan has ended, and small values lag by less than
+this."""
 QUIET_S, FINISH_S = 0.25, 5.0
 """At the end, the source must be quiet for so long, and within so many seconds."""
 GROUPS_S, STREAM_S = 1.0, 0.05
-"""Consumer groups are compared at this interval, and later for each stream, even if the
+"""Consumer groups are compared at this interval, plus this time per stream, even if the
 source names no change: a node of 0.5.0 names none for a new consumer."""
 LIBRARIES_S = 5.0
 """No store names a change of its functions, so they are compared at this interval."""
 RETRY_S, GIVE_UP_S = 1.0, 600.0
 """The pause after a store has failed, and for how long it may fail."""
 QUEUE_BYTES_MAX, _KEY_BYTES = 64 * 2**20, 200
-"""The memory limit for changed keys that wait, and what one takes beside its name.
-Beyond it they are dropped, and the walk begins again."""
-WALK_AHEAD = 1000
-"""The walk pauses while this many keys wait for their first look."""
+"""The memory limit for changed keys that wait, and the overhead of a key beside its
+name.  Beyond the limit the keys are dropped, and the scan begins again."""
+SCAN_AHEAD = 1000
+"""The scan pauses while this many keys wait for their first comparison."""
 TRACKED_MAX = 100_000
 """Limit for the streams, for the large values that wait, and for the keys left out."""
 _INTERRUPTED = "interrupted before all keys were copied"
 
 
 def _first_names(store: Store, db: int) -> list[bytes]:
-    """Return the first page of a database that has keys; empty if there is none."""
+    """Return the first keys that a scan finds; empty only for an empty database."""
     names, cursor = store.scan(db, "")
     while cursor and not names:
         names, cursor = store.scan(db, cursor)
@@ -74,7 +75,7 @@ def _first_names(store: Store, db: int) -> list[bytes]:
 
 
 class _Interrupted(KVSError):
-    """No store has failed, so nothing is tried again."""
+    """The user has ended the copy early; no store has failed, so nothing is retried."""
 
 
 @define(eq=False, repr=False, slots=False)
@@ -83,7 +84,7 @@ class Follower:
 
     _comparison: Comparison
     _database: int | None
-    """The only one to copy; None: all."""
+    """The only database to copy; None copies all."""
     _progress: Progress
     _move: Move
     """Names the keys that are left out."""
@@ -91,26 +92,25 @@ class Follower:
     _sleep: Callable[[float], object] = time.sleep
 
     def __attrs_post_init__(self) -> None:
-        self._databases = (
-            range(DATABASES) if self._database is None else [self._database]
-        )
+        only_db = self._database
+        self._databases = range(DATABASES) if only_db is None else [only_db]
         self._source, self._target = self._comparison.source, self._comparison.target
-        self._walk = Walk(self._comparison, self._database)
-        self._walked_at: float | None = None
+        self._scan = KeyScan(self._comparison, self._database)
+        self._scanned_at: float | None = None
         self._copied_at: float | None = None
-        """When all keys of the walk were copied."""
-        self._audit = Audit(self._comparison, self._now, self._keep_hearing)
-        self._hears_target = True
+        """When all keys of the scan were copied."""
+        self._audit = Audit(self._comparison, self._now, self._poll_if_due)
+        self._watches_target = True
         self._failed_at: float | None = None
         self._changed: dict[Key, float] = {}
         """The keys to compare, oldest first, each with the time when it was named."""
         self._changed_bytes = 0
         self._large: dict[Key, tuple[float, bool]] = {}
         """The same for large values; True if only consumer groups may differ."""
-        self._rests: dict[Key, float] = {}
+        self._cooldown_until: dict[Key, float] = {}
         self._streams: dict[Key, int | None] = {}
-        """Each with the ``groups_hash`` of the target after its last copy."""
-        self._heard_at, self._has_heard_all = self._now(), False
+        """For each stream, the ``groups_hash`` of the target after its last copy."""
+        self._polled_at, self._has_all_changes = self._now(), False
         self._groups_due_at = self._libraries_due_at = 0.0
         self._is_ready = self._was_ready = self._is_ending = False
         self._refused_libraries: list[Library] = []
@@ -124,11 +124,11 @@ class Follower:
 
         :raises BadRequest: if the target has keys, unless these may be replaced.
         """
-        self._target.settle()
+        self._target.catch_up()
         try:
             self._target.watch(is_source=False)
         except BadRequest as error:
-            self._hears_target = False
+            self._watches_target = False
             self._progress.warn(f"writes of other clients may go unnoticed: {error}")
         for db in () if replaces else self._databases:
             if _first_names(self._target, db):
@@ -136,16 +136,18 @@ class Follower:
                     f"{self._target} is not empty: it has keys in database {db}; with "
                     "--replace they are overwritten or deleted"
                 )
-        own = [] if replaces else self._target.libraries() or []
-        if lost := {x.name for x in own} & {x.name for x in self._library_changes()}:
+        existing = [] if replaces else self._target.libraries() or []
+        if overwritten := {x.name for x in existing} & {
+            x.name for x in self._library_changes()
+        }:
             raise BadRequest(
-                f"{self._target} is not empty: it has the library {min(lost)}; with "
-                "--replace that is overwritten or deleted"
+                f"{self._target} is not empty: it has the library {min(overwritten)}; "
+                "with --replace that is overwritten or deleted"
             )
         # Raises for a replica that has never reached its master, and so has no keys.
-        self._source.settle()
+        self._source.catch_up()
         self._source.watch()
-        self._target.news()
+        self._target.poll()
 
     def end(self) -> None:
         """Let ``run`` copy the last changes and return; safe in a signal handler."""
@@ -159,7 +161,7 @@ class Follower:
         """
         while not self._is_ending:
             try:
-                is_busy = self.step()
+                is_busy = self.advance()
             except KVSError as error:
                 if error.status not in (503, 504):
                     raise
@@ -168,7 +170,7 @@ class Follower:
                     self._progress.warn(f"{error}; do not switch now, trying again")
                 if self._now() - self._failed_at > GIVE_UP_S:
                     raise
-                self._show()
+                self._show_progress()
                 self._sleep(RETRY_S)
                 continue
             self._failed_at = None
@@ -178,20 +180,20 @@ class Follower:
             raise _Interrupted(_INTERRUPTED)
         return self._finish()
 
-    def step(self) -> bool:
+    def advance(self) -> bool:
         """Do a bounded piece of work; return whether more is waiting."""
-        self._hear()
+        self._poll()
         for key in islice(self._changed, BATCH_KEYS):
             self._audit.forget(key)
-        is_due = self._audit.step()
-        if not self._walk.has_ended and len(self._large) < TRACKED_MAX:
-            self._enqueue(self._walk.next() if len(self._changed) < WALK_AHEAD else ())
-            self._walked_at = self._heard_at if self._walk.has_ended else None
+        has_more = self._audit.compare_some()
+        if not self._scan.has_ended and len(self._large) < TRACKED_MAX:
+            self._enqueue(self._scan.next() if len(self._changed) < SCAN_AHEAD else ())
+            self._scanned_at = self._polled_at if self._scan.has_ended else None
         if self._now() >= self._libraries_due_at:
             self._copy_libraries()
         self._copy_small()
-        is_due |= self._copy_large()
-        if not self._is_ready and self._is_close():
+        has_more |= self._copy_large()
+        if not self._is_ready and self._is_caught_up():
             if evictions := self._target.evictions():
                 raise BadRequest(evictions)
             self._is_ready = self._was_ready = True
@@ -199,49 +201,51 @@ class Follower:
                 "all keys are copied, and changes follow; to switch, stop the clients "
                 "and press Ctrl-C"
             )
-        return is_due or self._is_behind()
+        return has_more or self._is_behind()
 
     def _is_behind(self) -> bool:
-        return bool(self._changed) or not (self._walk.has_ended and self._has_heard_all)
+        return bool(self._changed) or not (
+            self._scan.has_ended and self._has_all_changes
+        )
 
-    def _is_close(self) -> bool:
-        """Whether all keys of the walk are copied and audited, and few changes lag."""
-        if self._walked_at is None or self._oldest() <= self._walked_at:
+    def _is_caught_up(self) -> bool:
+        """Whether all keys of the scan are copied and audited, and few changes lag."""
+        if self._scanned_at is None or self._oldest_named_at() <= self._scanned_at:
             return False
         if self._copied_at is None:
-            # The audit sees the last writes in the next step.
+            # The audit sees the last writes in the next call.
             self._copied_at = self._now() + POLL_S
-        if min(self._heard_at, self._audit.oldest()) <= self._copied_at:
+        if min(self._polled_at, self._audit.waiting_since()) <= self._copied_at:
             return False
         oldest = next(iter(self._changed.values()), self._now())
-        return self._now() - oldest < READY_S and self._has_heard_all
+        return self._now() - oldest < READY_S and self._has_all_changes
 
     def _finish(self) -> list[str]:
         self._progress.warn("copying the last changes")
-        lacking, self._groups_due_at = self._source.settle(), 0.0
+        missing_data, self._groups_due_at = self._source.catch_up(), 0.0
         until: float | None = None
         quiet_since = self._now()
         while True:
-            self._hear()
-            written, began = self.written, self._heard_at
+            self._poll()
+            written, began = self.written, self._polled_at
             # What the source names from now on is for the next round.
-            while not self._walk.has_ended or self._oldest() <= began:
-                self.step()
-            waits = self._changed or not all(x for _, x in self._large.values())
-            is_quiet = self.written == written and self._has_heard_all
+            while not self._scan.has_ended or self._oldest_named_at() <= began:
+                self.advance()
+            has_backlog = self._changed or not all(x for _, x in self._large.values())
+            is_quiet = self.written == written and self._has_all_changes
             if not is_quiet:
                 # A claim that was slow to arrive has left a wrong idle time.
                 quiet_since, self._groups_due_at = self._now(), 0.0
-            elif began - quiet_since >= QUIET_S and not waits:
+            elif began - quiet_since >= QUIET_S and not has_backlog:
                 break
             until = until or self._now() + FINISH_S
-            if began > until and (waits or not is_quiet):
+            if began > until and (has_backlog or not is_quiet):
                 return [f"{self._source} still changes; stop all its clients first"]
             self._sleep(QUIET_S / 5)
         self._copy_libraries()
-        for one in lacking:
+        for one in missing_data:
             self._move.leave_out(one)
-        flaws = [f"it lacks {one.what}" for one in lacking]
+        flaws = [f"it lacks {one.what}" for one in missing_data]
         flaws += [f"the library {x.name} differs" for x in self._library_changes()]
         flaws += [f"keys left out: {len(self.left_out)}"] if self.left_out else []
         if evictions := self._target.evictions():
@@ -250,22 +254,22 @@ class Follower:
 
     def _end_audit(self) -> list[str]:
         """Return a sentence if keys differ although the source is quiet."""
-        for db in () if self._hears_target else self._databases:
-            self._note((db, name) for name in _first_names(self._source, db))
-        self._target.settle()
+        for db in () if self._watches_target else self._databases:
+            self._audit_later((db, name) for name in _first_names(self._source, db))
+        self._target.catch_up()
         until = self._now() + FINISH_S
-        self._hear()
-        while not self._has_heard_all and self._now() < until:
-            self._hear()
-        has_heard_all = self._has_heard_all
+        self._poll()
+        while not self._has_all_changes and self._now() < until:
+            self._poll()
+        has_all_changes = self._has_all_changes
         different = self._audit_all()
         if different:
             # A key may expire a moment earlier in one store.
-            self._sleep(ROUGH_MS / 1000)
+            self._sleep(TTL_TOLERANCE_MS / 1000)
             different = self._audit_all()
         for key, how in islice(different.items(), NAMED_MAX):
             self._progress.warn(f"{LeftOut.key(*key, how).what}: {how}")
-        if not different and has_heard_all and self._walk.has_ended:
+        if not different and has_all_changes and self._scan.has_ended:
             return []
         count = f"{len(different)} keys differ" if different else "keys may differ"
         return [
@@ -275,51 +279,54 @@ class Follower:
 
     def _audit_all(self) -> dict[Key, str]:
         # Nothing is copied any more, so what the source has named since is audited.
-        self._audit.note([*self._audit.different, *self._changed])
-        self._audit.step(is_last=True)
+        self._audit.enqueue([*self._audit.different, *self._changed])
+        self._audit.compare_some(is_last=True)
         return self._audit.different
 
-    def _oldest(self) -> float:
+    def _oldest_named_at(self) -> float:
         """Return when the key that has waited longest was named."""
-        times = [
-            *islice(self._changed.values(), 1),
-            *[x for x, _ in self._large.values()],
-        ]
+        times = [named_at for named_at, _ in self._large.values()]
+        times += islice(self._changed.values(), 1)
         return min(times, default=float("inf"))
 
     # What has changed.
 
-    def _hear(self) -> None:
-        asked_at, self._has_heard_all = self._now(), False
-        echo = self._target.news()
-        if echo.upset:
-            self._begin_again(echo.upset)
-        self._note(key for key in echo.keys if self._database in (None, key[0]))
-        news = self._source.news()
-        self._heard_at, self._has_heard_all = asked_at, news.is_all and echo.is_all
-        self._enqueue(key for key in news.keys if self._database in (None, key[0]))
-        if news.groups or asked_at >= self._groups_due_at:
+    def _poll(self) -> None:
+        asked_at, self._has_all_changes = self._now(), False
+        in_target = self._target.poll()
+        if in_target.reset_reason:
+            self._restart_scan(in_target.reset_reason)
+        self._audit_later(
+            key for key in in_target.keys if self._database in (None, key[0])
+        )
+        in_source = self._source.poll()
+        self._polled_at, self._has_all_changes = (
+            asked_at,
+            in_source.is_complete and in_target.is_complete,
+        )
+        self._enqueue(key for key in in_source.keys if self._database in (None, key[0]))
+        if in_source.groups or asked_at >= self._groups_due_at:
             self._groups_due_at = asked_at + GROUPS_S + STREAM_S * len(self._streams)
             for key in self._streams:
                 self._large.setdefault(key, (asked_at, True))
-        if news.upset:
-            self._begin_again(news.upset)
+        if in_source.reset_reason:
+            self._restart_scan(in_source.reset_reason)
         elif (
             self._changed_bytes > QUEUE_BYTES_MAX or len(self._large) > 2 * TRACKED_MAX
         ):
-            self._begin_again(f"{self._source} changes faster than it is copied")
-        self._show()
+            self._restart_scan(f"{self._source} changes faster than it is copied")
+        self._show_progress()
 
-    def _keep_hearing(self) -> None:
+    def _poll_if_due(self) -> None:
         if self._is_ending and not self._was_ready:
             raise _Interrupted(_INTERRUPTED)
         # Redis closes the connection of a subscriber that reads nothing.
-        if self._now() - self._heard_at > READY_S:
-            self._hear()
+        if self._now() - self._polled_at > READY_S:
+            self._poll()
 
-    def _note(self, keys: Iterable[Key]) -> None:
+    def _audit_later(self, keys: Iterable[Key]) -> None:
         """Let the audit compare keys of the target, unless they are copied anyway."""
-        self._audit.note(
+        self._audit.enqueue(
             key
             for key in keys
             if key not in self._changed
@@ -327,12 +334,12 @@ class Follower:
             and self._large.get(key, (0.0, True))[1]
         )
 
-    def _show(self) -> None:
+    def _show_progress(self) -> None:
         if self._failed_at is not None:
             self._progress.show(f"failing for {self._now() - self._failed_at:.0f} s")
             return
-        lag_s = max(self._now() - self._oldest(), 0.0)
-        read = "" if self._walk.has_ended else f"{self._walk.count:,} keys read, "
+        lag_s = max(self._now() - self._oldest_named_at(), 0.0)
+        read = "" if self._scan.has_ended else f"{self._scan.count:,} keys read, "
         waiting = len(self._changed) + len(self._large)
         self._progress.show(
             f"{read}{self.written:,} written, {waiting:,} waiting, lag {lag_s:.1f} s"
@@ -341,13 +348,13 @@ class Follower:
     def _enqueue(self, keys: Iterable[Key]) -> None:
         for key in keys:
             if key not in self._changed:
-                self._changed[key] = self._heard_at
+                self._changed[key] = self._polled_at
                 self._changed_bytes += _KEY_BYTES + len(key[1])
 
-    def _begin_again(self, why: str) -> None:
+    def _restart_scan(self, why: str) -> None:
         self._progress.warn(f"{why}; comparing all keys again, do not switch now")
-        self._walk, self._is_ready = Walk(self._comparison, self._database), False
-        self._changed, self._changed_bytes, self._walked_at = {}, 0, None
+        self._scan, self._is_ready = KeyScan(self._comparison, self._database), False
+        self._changed, self._changed_bytes, self._scanned_at = {}, 0, None
         self._large, self._streams, self.left_out = {}, {}, {}
         self._copied_at = None
 
@@ -379,13 +386,13 @@ class Follower:
             }
             commands = [*chain(*repairs.values())]
             replies = iter(self._target.ask(db, commands, writes=True))
-            for key, some in repairs.items():
+            for key, key_commands in repairs.items():
                 try:
-                    for reply in list(islice(replies, len(some))):
+                    for reply in list(islice(replies, len(key_commands))):
                         checked(reply)
                     self.written += 1
                 except (KeyChanged, KeyRefused):
-                    # Page by page it may fit.
+                    # Try again as a large value, which is written in parts.
                     verdicts[key] = Large()
         for key, verdict in verdicts.items():
             if isinstance(verdict, KeyRefused):
@@ -404,15 +411,17 @@ class Follower:
                 self._large.pop(key, None)
                 if isinstance(verdict, list):
                     self.left_out.pop(key, None)
-                    self._note([key] if verdict else [])
+                    self._audit_later([key] if verdict else [])
 
     def _copy_large(self) -> bool:
-        """Copy the large values that have rested; return whether more are due."""
+        """Copy the large values past their cooldown; return whether more wait."""
         began = self._now()
-        rests = self._rests = {k: at for k, at in self._rests.items() if at > began}
+        cooldowns = self._cooldown_until = {
+            k: at for k, at in self._cooldown_until.items() if at > began
+        }
         for key, (named_at, _) in list(self._large.items()):
-            is_urgent = self._is_ending or named_at <= (self._walked_at or 0.0)
-            if key in rests and not is_urgent:
+            is_urgent = self._is_ending or named_at <= (self._scanned_at or 0.0)
+            if key in cooldowns and not is_urgent:
                 continue
             if (at := self._now()) - began > SLICE_S:
                 return True
@@ -424,15 +433,15 @@ class Follower:
             except KeyChanged:
                 self._enqueue([key])
             except KVSError:
-                # Groups are compared again anyway.
+                # Consumer groups are compared again anyway.
                 self._enqueue([] if only_groups else [key])
                 raise
-            rests[key] = self._now() + rest_s(self._now() - at)
+            cooldowns[key] = self._now() + cooldown_s(self._now() - at)
         return False
 
     def _copy_one(self, key: Key, *, only_groups: bool) -> None:
         comparison = self._comparison
-        if only_groups and (key in self.left_out or not self._groups_lag(key)):
+        if only_groups and (key in self.left_out or not self._consumer_groups_lag(key)):
             return
         try:
             self._repair(
@@ -448,18 +457,18 @@ class Follower:
                 return
         self.left_out.pop(key, None)
         if key in self._streams:
-            self._streams[key] = groups_hash(self._target, key, self._keep_hearing)
+            self._streams[key] = groups_hash(self._target, key, self._poll_if_due)
 
-    def _groups_lag(self, key: Key) -> bool:
-        """Whether groups differ; if only the target has changed, audit them instead."""
-        hear, copied = self._keep_hearing, self._streams.get(key)
-        if not self._comparison.difference(key, Large(only_groups=True), hear):
+    def _consumer_groups_lag(self, key: Key) -> bool:
+        """Whether consumer groups differ; audit them if only the target has changed."""
+        poll, copied = self._poll_if_due, self._streams.get(key)
+        if not self._comparison.difference(key, Large(only_groups=True), poll):
             return False
         if (
-            groups_hash(self._source, key, hear) == copied
-            and groups_hash(self._target, key, hear) != copied
+            groups_hash(self._source, key, poll) == copied
+            and groups_hash(self._target, key, poll) != copied
         ):
-            self._note([key])
+            self._audit_later([key])
             return False
         return True
 
@@ -469,15 +478,15 @@ class Follower:
             if commands:
                 self.written, is_first = self.written + is_first, False
                 self._write(key[0], commands)
-                self._note([key])
-            self._keep_hearing()
+                self._audit_later([key])
+            self._poll_if_due()
 
     def _write(self, db: int, commands: Sequence[Words]) -> None:
         for reply in self._target.ask(db, commands, writes=True):
             checked(reply)
 
     def _leave_out(self, key: Key, why: str) -> None:
-        """Name a key that cannot be copied, and delete its outdated or partial copy."""
+        """Name a key that cannot be copied, and delete its old or partial copy."""
         self._target.ask(key[0], [[b"DEL", key[1]]], writes=True)
         self._audit.forget(key)
         if key not in self.left_out:

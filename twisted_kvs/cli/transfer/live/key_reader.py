@@ -1,4 +1,4 @@
-"""Reads one key of a ``Store`` page by page, for a comparison."""
+"""Reads one key of a ``Store`` in parts, for a comparison."""
 
 from __future__ import annotations
 
@@ -63,18 +63,18 @@ class Pager:
 
     def __init__(self, reader: KeyReader) -> None:
         self._reader = reader
-        self._next = FIRST_COUNT
+        self._next_count = FIRST_COUNT
 
     def read(self, command: Callable[[int], Words]) -> tuple[Any, int]:
         """Return the reply to a command for some count, and that count."""
         while True:
-            count = self._next
+            count = self._next_count
             [reply] = self._reader.pipeline([command(count)])
             if not isinstance(reply, TooLarge) or count == 1:
                 fitting = count * PAGE_BYTES // (1 + size_of(checked(reply)))
-                self._next = min(1 + fitting, PAGE_ITEMS)
+                self._next_count = min(1 + fitting, PAGE_ITEMS)
                 return reply, count
-            self._next = max(count // 10, 1)
+            self._next_count = max(count // 10, 1)
 
 
 def size_of(reply: object) -> int:

@@ -10,11 +10,11 @@ from __future__ import annotations
 from array import array
 from typing import NamedTuple
 
-RUN = 4
-"""So many equal elements in a row count as the same part of both lists."""
+MATCH_MIN = 4
+"""This many consecutive equal elements count as the same part of both lists."""
 INNER_MAX = 200
-"""How many elements are edited between others.  Each such edit goes through the list,
-so beyond this number the rest of the list is written anew."""
+"""How many elements may be edited away from the ends.  Each such edit goes through the
+list, so beyond this number the rest of the list is written anew."""
 
 
 class Edit(NamedTuple):
@@ -26,44 +26,50 @@ class Edit(NamedTuple):
 
 def edits(old: array[int], new: array[int]) -> list[Edit]:
     """Return the edits from left to right; equal elements lie between any two."""
-    found: list[Edit] = []
-    texts = old.tobytes(), new.tobytes()
-    at = to = inner = 0
+    result: list[Edit] = []
+    digests = old.tobytes(), new.tobytes()
+    old_at = new_at = inner_count = 0
     while True:
-        while at < len(old) and to < len(new) and old[at] == new[to]:
-            at, to = at + 1, to + 1
-        if (ends := _next_run(texts, at, to, old.itemsize)) is None:
+        while old_at < len(old) and new_at < len(new) and old[old_at] == new[new_at]:
+            old_at, new_at = old_at + 1, new_at + 1
+        if (ends := _next_match(digests, old_at, new_at, old.itemsize)) is None:
             break
-        stop, end = ends
-        while stop > at and end > to and old[stop - 1] == new[end - 1]:
-            stop, end = stop - 1, end - 1
-        inner += max(stop - at, end - to) if at else 0
-        if inner > INNER_MAX:
+        old_end, new_end = ends
+        while (
+            old_end > old_at
+            and new_end > new_at
+            and old[old_end - 1] == new[new_end - 1]
+        ):
+            old_end, new_end = old_end - 1, new_end - 1
+        inner_count += max(old_end - old_at, new_end - new_at) if old_at else 0
+        if inner_count > INNER_MAX:
             break
-        found.append(Edit(range(at, stop), range(to, end)))
-        at, to = stop, end
-    last = Edit(range(at, len(old)), range(to, len(new)))
-    return [*found, last] if any(last) else found
+        result.append(Edit(range(old_at, old_end), range(new_at, new_end)))
+        old_at, new_at = old_end, new_end
+    last = Edit(range(old_at, len(old)), range(new_at, len(new)))
+    return [*result, last] if any(last) else result
 
 
-def _next_run(
-    texts: tuple[bytes, bytes], at: int, to: int, size: int
+def _next_match(
+    digests: tuple[bytes, bytes], old_at: int, new_at: int, size: int
 ) -> tuple[int, int] | None:
-    """Return the indexes of a run that both lists have soon after these places."""
-    (old, new), skip = texts, 0
+    """Return where both lists have equal elements again, soon after two indexes."""
+    (old, new), skip = digests, 0
 
     def find(text: bytes, start: int, other: bytes, index: int) -> int | None:
-        run = other[index * size : (index + RUN) * size]
-        place = text.find(run, start * size) if len(run) == RUN * size else -1
-        return place // size if place >= 0 and not place % size else None
+        needle = other[index * size : (index + MATCH_MIN) * size]
+        offset = (
+            text.find(needle, start * size) if len(needle) == MATCH_MIN * size else -1
+        )
+        return offset // size if offset >= 0 and not offset % size else None
 
-    while (at + skip) * size < len(old) and (to + skip) * size < len(new):
-        runs = []
-        if (end := find(new, to, old, at + skip)) is not None:
-            runs.append((at + skip, end))
-        if (stop := find(old, at, new, to + skip)) is not None:
-            runs.append((stop, to + skip))
-        if runs:
-            return min(runs, key=sum)
+    while (old_at + skip) * size < len(old) and (new_at + skip) * size < len(new):
+        matches = []
+        if (new_end := find(new, new_at, old, old_at + skip)) is not None:
+            matches.append((old_at + skip, new_end))
+        if (old_end := find(old, old_at, new, new_at + skip)) is not None:
+            matches.append((old_end, new_at + skip))
+        if matches:
+            return min(matches, key=sum)
         skip = 2 * skip or 1
     return None

@@ -16,7 +16,7 @@ from typing import IO
 from twisted_kvs.cli.transfer.redis_connection import Words
 
 from .key_reader import PAGE_BYTES, PAGE_ITEMS, KeyReader, Pager, Repairs
-from .list_edits import RUN, Edit, edits
+from .list_edits import MATCH_MIN, Edit, edits
 
 MEMORY_BYTES = 16 * 2**20
 """A longer list goes to the temporary file."""
@@ -33,8 +33,8 @@ class _Elements:
         self._file.write(b"".join(page))
         # Python's hash has 64 bits, and a random key in each process.
         self.digests.extend(map(hash, page))
-        for one in page:
-            self._starts.append(self._starts[-1] + len(one))
+        for element in page:
+            self._starts.append(self._starts[-1] + len(element))
 
     def __getitem__(self, at: int) -> bytes:
         self._file.seek(self._starts[at])
@@ -61,7 +61,7 @@ def list_repairs(source: KeyReader, target: KeyReader) -> Repairs:
         for page in list_pages(target):
             old.extend(map(hash, page))
             yield []
-        # From the right, so that the indexes of the other edits stay valid.
+        # Edit from the right, so that the indexes of the other edits stay valid.
         for edit in reversed(edits(old, new.digests)):
             yield from _commands(source.name, edit, new, len(old))
 
@@ -70,13 +70,13 @@ def list_pages(reader: KeyReader) -> Iterator[list[bytes]]:
     """
     Yield the elements of a list.
 
-    Pushes and pops at the left end shift the indexes, so pages overlap, and each goes
-    on behind the last elements of the one before it.  That only keeps the repairs few:
-    a list that changes is compared again.
+    Pushes and pops at the left end shift the indexes, so pages overlap, and each page
+    continues behind the last elements of the previous page.  That only keeps the
+    repairs few: a list that changes is compared again.
     """
     pager, at, last = Pager(reader), 0, list[bytes]()
-    # A list that grows as fast as it is read would never end.
-    left = 2 * reader.ask(b"LLEN", reader.name)
+    # Limit the read: a list that grows as fast as it is read would never end.
+    remaining = 2 * reader.ask(b"LLEN", reader.name)
 
     def first(count: int) -> int:
         return max(at - 1 - count // 4, 0)
@@ -84,23 +84,23 @@ def list_pages(reader: KeyReader) -> Iterator[list[bytes]]:
     def command(count: int) -> Words:
         return [b"LRANGE", reader.name, b"%d" % first(count), b"%d" % (at + count - 1)]
 
-    while left > 0:
+    while remaining > 0:
         page, count = pager.read(command)
         start = first(count)
-        skip = _behind(last[start - at :] if at else [], page, at - start)
+        skip = _index_after(last[start - at :] if at else [], page, at - start)
         yield page[skip:]
         if len(page) < at + count - start:
             return
-        at, last, left = at + count, page[-2 * RUN :], left - count
+        at, last, remaining = at + count, page[-2 * MATCH_MIN :], remaining - count
 
 
-def _behind(run: list[bytes], page: list[bytes], expected: int) -> int:
-    """Return the index behind a run in a page, the nearest to the expected one."""
-    if page[expected - len(run) : expected] == run:
+def _index_after(overlap: list[bytes], page: list[bytes], expected: int) -> int:
+    """Return the index after ``overlap`` in a page; the nearest to ``expected``."""
+    if page[expected - len(overlap) : expected] == overlap:
         return expected
-    ends = range(len(run), len(page) + 1)
-    found = [end for end in ends if page[end - len(run) : end] == run]
-    return min(found, key=lambda end: abs(end - expected), default=expected)
+    ends = range(len(overlap), len(page) + 1)
+    matches = [end for end in ends if page[end - len(overlap) : end] == overlap]
+    return min(matches, key=lambda end: abs(end - expected), default=expected)
 
 
 def _commands(name: bytes, edit: Edit, new: _Elements, length: int) -> Repairs:
@@ -122,7 +122,7 @@ def _commands(name: bytes, edit: Edit, new: _Elements, length: int) -> Repairs:
 
 def _inner_commands(name: bytes, edit: Edit, new: _Elements) -> Repairs:
     """Edit between other elements; Redis inserts and removes by value, not by index."""
-    old, mark = edit.old, secrets.token_hex(16).encode()
+    old, marker = edit.old, secrets.token_hex(16).encode()
 
     def put(at: int, element: bytes) -> Words:
         return [b"LSET", name, b"%d" % at, element]
@@ -131,9 +131,9 @@ def _inner_commands(name: bytes, edit: Edit, new: _Elements) -> Repairs:
         yield [put(at, new[to])]
     if removed := old[len(edit.new) :]:
         count = b"%d" % len(removed)
-        yield [*[put(at, mark) for at in removed], [b"LREM", name, count, mark]]
+        yield [*[put(at, marker) for at in removed], [b"LREM", name, count, marker]]
     if added := edit.new[len(old) :]:
-        yield [put(old.stop, mark)]
+        yield [put(old.stop, marker)]
         for to in added:
-            yield [[b"LINSERT", name, b"BEFORE", mark, new[to]]]
+            yield [[b"LINSERT", name, b"BEFORE", marker, new[to]]]
         yield [put(old.stop + len(added), new[added.stop])]

@@ -1,12 +1,12 @@
 """
 Compares a stream and its consumer groups in two stores, and writes only what differs.
 
-An *orphan* is a pending entry that the stream no longer has.  Only an entry that exists
-can be claimed, so a placeholder is appended, claimed and deleted.  If the target is
-past its id, the stream is written anew for that.
+A consumer group may have a pending entry that is deleted from the stream.  Only an
+existing entry can be claimed, so a placeholder is appended, claimed and deleted.  If
+the target is already past that id, the stream is written anew.
 
 The times of consumers are not compared, since no command sets them.  Nor is the idle
-time of an orphan: any claim drops it.
+time of a deleted pending entry: any claim drops such an entry.
 """
 
 from __future__ import annotations
@@ -33,12 +33,12 @@ from .key_reader import (
 )
 
 PLACEHOLDER = b"", b""
-"""The field and value of the entry that stands for an orphan."""
+"""The field and value of the entry that stands for a deleted pending entry."""
 IDLE_SLACK_S = 2.0
 """The idle times of pending entries count as equal if they differ by less."""
 CLAIMS_MAX = 100
-"""Limit for the claims of a batch: the time that it takes is lost from idle times."""
-_Rows = Iterator[tuple[int, Any]]
+"""Limit for the claims of a batch: the batch's duration is lost from idle times."""
+_Records = Iterator[tuple[int, Any]]
 """Entries or pending entries, each with its id, in the order of the ids."""
 _Attempt = Generator[Sequence[Words], None, bool]
 """Repairs that return False if the stream must be written anew."""
@@ -97,44 +97,49 @@ def _edits(source: KeyReader, target: KeyReader) -> _Attempt:
 
 
 def group_state(reader: KeyReader) -> Iterator[object]:
-    """Yield the last id and the groups, with hashes that are equal in an exact copy."""
+    """Yield the last id and the consumer groups; an exact copy has equal hashes."""
     yield id_text(end := last_id(reader))
     for group, last in _groups(reader).items():
-        place = reader.store.delivered(reader.key, group, last)
-        yield group, id_text(place), frozenset(_consumers(reader, group))
+        delivered_id = reader.store.delivered(reader.key, group, last)
+        yield group, id_text(delivered_id), frozenset(_consumers(reader, group))
         pending = _pending(reader, group)
-        yield from ((group, id_text(at), one) for at, one in pending if at <= end)
+        yield from (
+            (group, id_text(at), delivery) for at, delivery in pending if at <= end
+        )
 
 
 def stream_state(reader: KeyReader) -> Iterator[object]:
-    """Yield all that is compared; last the latest delivery, as hashes lack times."""
+    """Yield all that is compared, and then the latest delivery: hashes omit times."""
     yield (end := last_id(reader))
     yield from ((at, *fields) for at, fields in _range(reader, end))
     newest = _Delivery(b"", 0, -1e18, -1e18)
     for group, last in _groups(reader).items():
         yield group, last, frozenset(_consumers(reader, group))
-        for at, one in _pending(reader, group):
-            yield group, at, one
-            earliest = max(one.earliest, newest.earliest)
-            newest = _Delivery(b"", 0, earliest, max(one.latest, newest.latest))
+        for at, delivery in _pending(reader, group):
+            yield group, at, delivery
+            earliest = max(delivery.earliest, newest.earliest)
+            newest = _Delivery(b"", 0, earliest, max(delivery.latest, newest.latest))
     yield newest
 
 
-def _with_placeholders(source: KeyReader, end: int, after: int) -> _Rows:
-    """Yield the entries up to an id, and a placeholder for each orphan after one."""
+def _with_placeholders(source: KeyReader, end: int, after: int) -> _Records:
+    """
+    Yield the entries up to ``end``, and placeholders for the deleted pending entries
+    after ``after``.
+    """
     groups = _groups(source) if after < end else {}
     pending = [_pending(source, group, id_text(after + 1)) for group in groups]
     # Of equal ids, the entry comes first.
-    merged = heapq.merge(_range(source, end), *pending, key=lambda row: row[0])
-    for at, rows in groupby(merged, key=lambda row: row[0]):
+    merged = heapq.merge(_range(source, end), *pending, key=lambda record: record[0])
+    for at, records in groupby(merged, key=lambda record: record[0]):
         if at > end:
             return
-        _, row = next(rows)
-        yield at, PLACEHOLDER if isinstance(row, _Delivery) else row
+        _, record = next(records)
+        yield at, PLACEHOLDER if isinstance(record, _Delivery) else record
 
 
 def _entries(
-    rows: _Rows, target: KeyReader, new: dict[bytes, Any], after: int = 0
+    records: _Records, target: KeyReader, new: dict[bytes, Any], after: int = 0
 ) -> _Attempt:
     """Yield the repairs of the entries after an id, and of the last id."""
     name, end = target.name, parse_id(new[b"last-generated-id"])
@@ -147,7 +152,7 @@ def _entries(
         first = new[b"first-entry"][0]
         if parse_id(old[b"first-entry"][0]) < parse_id(first):
             yield [[b"XTRIM", name, b"MINID", first]]
-    for page in _joined(rows, _range(target, last, after)):
+    for page in _differences(records, _range(target, last, after)):
         if any(fields and at <= last for at, fields in page):
             return False
         yield [
@@ -167,16 +172,16 @@ def group_repairs(source: KeyReader, target: KeyReader) -> _Attempt:
     new, old, is_done = _groups(source), _groups(target), True
     yield [[b"XGROUP", b"DESTROY", name, group] for group in old if group not in new]
     for group, last in new.items():
-        place = source.store.delivered(source.key, group, last)
-        if old.get(group) != place:
+        delivered_id = source.store.delivered(source.key, group, last)
+        if old.get(group) != delivered_id:
             verb = b"SETID" if group in old else b"CREATE"
-            yield [[b"XGROUP", verb, name, group, id_text(place)]]
-        wanted, found = _consumers(source, group), _consumers(target, group)
+            yield [[b"XGROUP", verb, name, group, id_text(delivered_id)]]
+        expected, existing = _consumers(source, group), _consumers(target, group)
         yield [
             [b"XGROUP", verb, name, group, one]
             for verb, names in (
-                (b"DELCONSUMER", found - wanted),
-                (b"CREATECONSUMER", wanted - found),
+                (b"DELCONSUMER", existing - expected),
+                (b"CREATECONSUMER", expected - existing),
             )
             for one in sorted(names)
         ]
@@ -186,13 +191,13 @@ def group_repairs(source: KeyReader, target: KeyReader) -> _Attempt:
 
 def _pending_repairs(source: KeyReader, target: KeyReader, group: bytes) -> _Attempt:
     name, is_done = source.name, True
-    for page in _joined(_pending(source, group), _pending(target, group)):
+    for page in _differences(_pending(source, group), _pending(target, group)):
         yield [[b"XACK", name, group, id_text(at)] for at, new in page if new is None]
         claims = {at: new for at, new in page if new is not None}
-        if lacking := {at: claims.pop(at) for at in _lacking(target, list(claims))}:
-            is_done = is_done and _has_orphans(target, group, lacking)
-        left = iter(claims.items())
-        while batch := list(islice(left, CLAIMS_MAX)):
+        if lacking := {at: claims.pop(at) for at in _missing_ids(target, list(claims))}:
+            is_done = is_done and _has_pending(target, group, lacking)
+        remaining = iter(claims.items())
+        while batch := list(islice(remaining, CLAIMS_MAX)):
             yield [_claim(name, group, at, new) for at, new in batch]
     return is_done
 
@@ -205,45 +210,49 @@ def _claim(name: bytes, group: bytes, at: int, new: _Delivery) -> Words:
     ]
 
 
-def _has_orphans(target: KeyReader, group: bytes, wanted: dict[int, _Delivery]) -> bool:
+def _has_pending(
+    target: KeyReader, group: bytes, expected: dict[int, _Delivery]
+) -> bool:
     """Whether the target has these pending entries, whatever their idle times."""
     # Later ids have come after the entries were compared.
     end = last_id(target)
-    due = {id_text(at): one for at, one in wanted.items() if at <= end}
-    reads = [[b"XPENDING", target.name, group, at, at, b"1"] for at in due]
+    by_id = {id_text(at): delivery for at, delivery in expected.items() if at <= end}
+    reads = [[b"XPENDING", target.name, group, at, at, b"1"] for at in by_id]
     return all(
-        [(who, count) for _, who, _, count in checked(reply)]
-        == [(one.consumer, one.count)]
-        for one, reply in zip(due.values(), target.pipeline(reads), strict=True)
+        [(consumer, count) for _, consumer, _, count in checked(reply)]
+        == [(delivery.consumer, delivery.count)]
+        for delivery, reply in zip(by_id.values(), target.pipeline(reads), strict=True)
     )
 
 
-def _lacking(reader: KeyReader, ids: list[int]) -> list[int]:
-    """Return those of some ids that no entry has."""
+def _missing_ids(reader: KeyReader, ids: list[int]) -> list[int]:
+    """Return the given ids that no entry has."""
     reads = [[b"XRANGE", reader.name, at, at] for at in map(id_text, ids)]
     return [at for at, x in zip(ids, reader.pipeline(reads), strict=True) if x == []]
 
 
-def _joined(new: _Rows, old: _Rows) -> Iterator[list[tuple[int, Any]]]:
-    """Yield the ids whose rows differ, page by page, each with the new row or None."""
+def _differences(new: _Records, old: _Records) -> Iterator[list[tuple[int, Any]]]:
+    """
+    Yield the ids whose records differ, in batches, each with the new record or None.
+    """
     page: list[tuple[int, Any]] = []
     count = size = 0
     left, right = next(new, None), next(old, None)
     while left or right:
         at = min(one[0] for one in (left, right) if one)
-        rows = [one[1] if one and one[0] == at else None for one in (left, right)]
-        if rows[0] != rows[1]:
-            page.append((at, rows[0]))
-        count, size = count + 1, size + size_of(rows[0])
+        records = [one[1] if one and one[0] == at else None for one in (left, right)]
+        if records[0] != records[1]:
+            page.append((at, records[0]))
+        count, size = count + 1, size + size_of(records[0])
         if count == PAGE_ITEMS or size >= PAGE_BYTES:
             yield page
             page, count, size = [], 0, 0
-        left = left if rows[0] is None else next(new, None)
-        right = right if rows[1] is None else next(old, None)
+        left = left if records[0] is None else next(new, None)
+        right = right if records[1] is None else next(old, None)
     yield page
 
 
-def _range(reader: KeyReader, end: int, after: int = 0) -> _Rows:
+def _range(reader: KeyReader, end: int, after: int = 0) -> _Records:
     """Yield the entries after one id, up to another."""
     pager, last = Pager(reader), after
 
@@ -252,7 +261,7 @@ def _range(reader: KeyReader, end: int, after: int = 0) -> _Rows:
         return [b"XRANGE", reader.name, *span, b"COUNT", b"%d" % (count + 1)]
 
     while True:
-        # A page begins with the last entry again, which shows a second one with its id.
+        # A page begins with the last entry again, to detect a duplicate id.
         page, count = pager.read(command)
         for number, (text, fields) in enumerate(page):
             if (at := parse_id(text)) != last:
@@ -266,15 +275,15 @@ def _range(reader: KeyReader, end: int, after: int = 0) -> _Rows:
             return
 
 
-def _pending(reader: KeyReader, group: bytes, first: bytes = b"-") -> _Rows:
+def _pending(reader: KeyReader, group: bytes, first: bytes = b"-") -> _Records:
     """Yield the pending entries of a group, from an id on."""
     while True:
         count, asked_at = b"%d" % PAGE_ITEMS, clock.seconds()
         page = reader.ask(b"XPENDING", reader.name, group, first, b"+", count)
         moments = asked_at, clock.seconds()
-        for text, who, idle_ms, deliveries in page:
+        for text, consumer, idle_ms, deliveries in page:
             bounds = [at - idle_ms / 1000 for at in moments]
-            yield parse_id(text), _Delivery(who, max(deliveries, 0), *bounds)
+            yield parse_id(text), _Delivery(consumer, max(deliveries, 0), *bounds)
         if len(page) < PAGE_ITEMS:
             return
         first = b"(" + page[-1][0]
@@ -292,5 +301,5 @@ def _consumers(reader: KeyReader, group: bytes) -> set[bytes]:
 
 def last_id(reader: KeyReader) -> int:
     """Return the greatest id that a stream has had."""
-    facts = as_dict(reader.ask(b"XINFO", b"STREAM", reader.name))
-    return parse_id(facts[b"last-generated-id"])
+    fields = as_dict(reader.ask(b"XINFO", b"STREAM", reader.name))
+    return parse_id(fields[b"last-generated-id"])

@@ -3,8 +3,9 @@ Compares all keys of a source and its copy, also while the copy follows the sour
 
 A key that differs is compared again for some seconds, since the copy may only lag.  If
 it still differs, it counts as different unless the source has changed it meanwhile.
-The source's news only hint at that: Redis names no database, and no stream whose groups
-have changed.  So the key must also have been seen in two states.
+The source's ``RecentChanges`` only hint at a change: Redis names no database, and no
+stream whose consumer groups have changed.  So the key must also have been seen in two
+states.
 """
 
 from __future__ import annotations
@@ -20,10 +21,18 @@ from twisted_kvs.cli.transfer.progress import Progress
 from twisted_kvs.cli.transfer.stores import Key
 from twisted_kvs.core.errors import Unanswered
 
-from .comparison import BATCH_KEYS, REST, Comparison, Fingerprint, Large, Verdict, Walk
+from .comparison import (
+    BATCH_KEYS,
+    COOLDOWN_FACTOR,
+    Comparison,
+    Fingerprint,
+    KeyScan,
+    Large,
+    Verdict,
+)
 from .following import READY_S
 
-PATIENCE_S, PATIENCE_MAX_S = 3.0, 60.0
+RECHECK_S, RECHECK_MAX_S = 3.0, 60.0
 """For how long keys that differ are compared again; longer if they are large."""
 DIFFERENT_MAX = 10_000
 """With this many keys that differ, the verification ends."""
@@ -34,11 +43,11 @@ class Verified(NamedTuple):
 
     compared: int
     different: dict[Key, str]
-    """Each with how it differs."""
+    """How each key differs."""
     changing: list[Key]
     """The keys that were never seen equal, but kept changing at the source."""
     is_complete: bool
-    """False if it has ended early, because so many keys differ."""
+    """False if the verification has ended early, because so many keys differ."""
 
 
 @define(eq=False, repr=False, slots=False)
@@ -54,19 +63,20 @@ class Verification:
         self._different: dict[Key, str] = {}
         self._streams: set[Key] = set()
         self._changing: set[Key] = set()
-        self._hinted: set[Key] = set()
+        self._maybe_changed: set[Key] = set()
         self._states: dict[Key, Fingerprint | int] = {}
-        """Of each key that differs; for a small value, the hash of its repairs."""
-        self._heard_at = self._now()
-        self._patience_s = PATIENCE_S
+        """The source's state of each key that differs; for a small value, the hash of
+        its repairs."""
+        self._polled_at = self._now()
+        self._recheck_s = RECHECK_S
 
     def run(self, database: int | None) -> Verified:
-        """:param database: the only one to compare; None: all."""
+        """:param database: the only database to compare; None compares all."""
         self._comparison.source.watch()
-        walk = Walk(self._comparison, database)
-        while not walk.has_ended:
-            self._compare(walk.next())
-            self._progress.show(f"{walk.count:,} keys, {len(self._different):,} differ")
+        scan = KeyScan(self._comparison, database)
+        while not scan.has_ended:
+            self._compare(scan.next())
+            self._progress.show(f"{scan.count:,} keys, {len(self._different):,} differ")
             if len(self._different) >= DIFFERENT_MAX:
                 self._compare_again()
                 if len(self._different) >= DIFFERENT_MAX // 2:
@@ -77,52 +87,52 @@ class Verification:
         different = {
             k: x for k, x in self._different.items() if k not in self._changing
         }
-        return Verified(walk.count, different, changing, walk.has_ended)
+        return Verified(scan.count, different, changing, scan.has_ended)
 
     def _compare_again(self) -> None:
-        # A change during the walk is no excuse: the copy has had time for it.
-        self._hear()
-        for key in self._hinted | self._changing:
+        # Forget the changes during the scan: the copy has had time for them.
+        self._poll()
+        for key in self._maybe_changed | self._changing:
             self._states.pop(key, None)
         self._changing.clear()
         self._compare([key for key in self._different if key not in self._states])
-        until = self._now() + self._patience_s
+        until = self._now() + self._recheck_s
         while self._different and self._now() < until:
-            self._sleep(self._patience_s / 10)
+            self._sleep(self._recheck_s / 10)
             self._compare(list(self._different))
-        self._hear()
+        self._poll()
 
     def _compare(self, keys: Sequence[Key]) -> None:
         for start in range(0, len(keys), BATCH_KEYS):
-            self._hear()
+            self._poll()
             batch = keys[start : start + BATCH_KEYS]
             for key, verdict in self._comparison.small(batch).items():
                 began = self._now()
-                if how := self._comparison.difference(key, verdict, self._keep_hearing):
+                if how := self._comparison.difference(key, verdict, self._poll_if_due):
                     self._different[key] = how
-                    self._note_state(key, verdict)
-                    # A follower lets a large value rest.
-                    rest_s = PATIENCE_S + 2 * REST * (self._now() - began)
-                    self._patience_s = min(
-                        max(self._patience_s, rest_s), PATIENCE_MAX_S
-                    )
+                    self._record_state(key, verdict)
+                    # Wait longer for a large value, which a follower gives a cooldown.
+                    wait_s = RECHECK_S + 2 * COOLDOWN_FACTOR * (self._now() - began)
+                    self._recheck_s = min(max(self._recheck_s, wait_s), RECHECK_MAX_S)
                 else:
                     self._different.pop(key, None)
                     self._states.pop(key, None)
 
-    def _note_state(self, key: Key, verdict: Verdict) -> None:
+    def _record_state(self, key: Key, verdict: Verdict) -> None:
         """Count a key that differs as changing if the source has another state now."""
         comparison = self._comparison
-        if key in self._changing or (key in self._states and key not in self._hinted):
+        if key in self._changing or (
+            key in self._states and key not in self._maybe_changed
+        ):
             return
-        self._hinted.discard(key)
+        self._maybe_changed.discard(key)
         if verdict == Large(is_stream=True):
             self._streams.add(key)
         new: Fingerprint | int
         if isinstance(verdict, list) and comparison.source.has_exact_expiry:
             new = hash(repr(verdict))
         else:
-            new = comparison.fingerprint(key, self._keep_hearing)
+            new = comparison.fingerprint(key, self._poll_if_due)
         old = self._states.setdefault(key, new)
         if isinstance(new, int) or isinstance(old, int):
             has_changed = new != old
@@ -131,14 +141,14 @@ class Verification:
         if has_changed:
             self._changing.add(key)
 
-    def _keep_hearing(self) -> None:
-        if self._now() - self._heard_at > READY_S:
-            self._hear()
+    def _poll_if_due(self) -> None:
+        if self._now() - self._polled_at > READY_S:
+            self._poll()
 
-    def _hear(self) -> None:
-        news, self._heard_at = self._comparison.source.news(), self._now()
-        if news.upset:
-            raise Unanswered(f"{news.upset}; verify again")
-        self._hinted.update(filter(self._different.__contains__, news.keys))
-        if news.groups:
-            self._hinted |= self._streams
+    def _poll(self) -> None:
+        changes, self._polled_at = self._comparison.source.poll(), self._now()
+        if changes.reset_reason:
+            raise Unanswered(f"{changes.reset_reason}; verify again")
+        self._maybe_changed.update(filter(self._different.__contains__, changes.keys))
+        if changes.groups:
+            self._maybe_changed |= self._streams

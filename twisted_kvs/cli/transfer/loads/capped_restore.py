@@ -4,8 +4,8 @@ Restores backups into a cluster that may have a cap.
 A backup is a log in the order of the change feed, where a value may precede the deletes
 that made room for it.  To replay it would exceed the cap, and evict other keys.
 
-Invariant: only lines of the backups are sent, and of each key only the last value or
-delete.  Their order lets the data first shrink, and then grow to its final size.
+Invariant: only lines of the backups are sent, and only the last value or delete of each
+key.  Their order lets the data first shrink, and then grow to its final size.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from typing import IO
 from twisted_kvs.cli.transfer.backups.files import (
     PIECE_BYTES,
     BackupChain,
-    is_increment_head,
+    is_increment_header,
     is_reset,
 )
 from twisted_kvs.cli.transfer.backups.index import (
@@ -38,11 +38,13 @@ from twisted_kvs.client.copying import expiries
 from twisted_kvs.client.results import Loaded
 from twisted_kvs.web.bulk.lines import LINE_BYTES_MAX, LineSplitter
 
-from .resumed_loads import SECTION_BYTES, Load, continued
+from .resumed_loads import LOAD_BYTES, Load, add_load
 from .target_status import TargetStatus
 
-GONE = "keys are gone: clients have deleted them meanwhile, or a cap has evicted them"
-SKEW_S = 5.0
+KEYS_GONE = (
+    "keys are gone: clients have deleted them meanwhile, or a cap has evicted them"
+)
+EXPIRY_MARGIN_S = 5.0
 """A value that expires this soon is not missed: a node's clock may be ahead."""
 
 
@@ -54,7 +56,7 @@ class CappedRestore:
     status: TargetStatus
     load: Load
     _: KW_ONLY
-    keeps: bool
+    only_new: bool
     """Whether ``load`` skips keys that have a value."""
     warn: Callable[[str], object]
     missing: int = 0
@@ -73,8 +75,8 @@ class CappedRestore:
             with indexed(read()) as index:
                 room = self.status.room_for(index.stored_bytes)
                 prefix = index.covering(prefix)
-                # No failed read stops the restore: a token may only write.
-                if room.is_taken and not self.keeps:
+                # Ignore failed reads: the token may lack the right to read.
+                if room.is_exceeded and not self.only_new:
                     with suppress(KVSError):
                         index.compare(
                             backup.export(self.client, prefix, warn=lambda _: None)
@@ -82,7 +84,7 @@ class CappedRestore:
                 if room.may_evict and not is_full:
                     with suppress(KVSError):
                         index.expect(expiries(self.client, prefix))
-                loaded = self._load_stages(index, read)
+                loaded = self._load_phases(index, read)
                 if room.may_evict:
                     self._count_missing(index, prefix)
                 return loaded
@@ -95,30 +97,30 @@ class CappedRestore:
         pipe, total = _Pipe(pieces), Loaded(0, 0, 0)
         while line := pipe.peek(waits=True):
             is_full = is_reset(line) and not total.lines
-            if not (is_full or is_increment_head(line)):
-                return self._stream(total, pipe.rest())
+            if not (is_full or is_increment_header(line)):
+                return self._stream(total, pipe.remaining())
             with closing(_Spool()) as spool:
                 prefix = pipe.save_backups(spool)
                 if spool.error:
                     self._warn_of_disk(spool.error)
-                    return self._stream(total, chain(spool.read(), pipe.rest()))
+                    return self._stream(total, chain(spool.read(), pipe.remaining()))
                 restore = partial(self.backups, spool.read, prefix, is_full=is_full)
-                total = continued(total, restore)
+                total = add_load(total, restore)
         return total
 
-    def _stream(self, total: Loaded, rest: Iterable[bytes]) -> Loaded:
+    def _stream(self, total: Loaded, remaining: Iterable[bytes]) -> Loaded:
         if total.lines:
-            # A load would accept a reset as its first line.
+            # Begin with a skipped line, or the load would accept a reset as its first.
             total = Loaded(total.lines - 1, total.written, total.skipped - 1)
-            rest = chain([SKIPPED], rest)
-        return continued(total, partial(self.load, rest))
+            remaining = chain([SKIPPED], remaining)
+        return add_load(total, partial(self.load, remaining))
 
-    def _load_stages(
+    def _load_phases(
         self, index: BackupIndex, read: Callable[[], Iterable[bytes]]
     ) -> Loaded:
-        stages = index.stages(time.time())
+        phases = index.stages(time.time())
         try:
-            *first, last = [self.load(index.only(one, read())) for one in stages]
+            *first, last = [self.load(index.only(one, read())) for one in phases]
         except KVSError as error:
             if error.at is not None and error.at <= index.end:
                 self.warn(
@@ -126,17 +128,22 @@ class CappedRestore:
                     "missing, too; import all of them again"
                 )
             raise
-        early = sum(one.written for one in first)
-        return Loaded(last.lines, last.written + early, max(last.skipped - early, 0))
+        written_earlier = sum(one.written for one in first)
+        return Loaded(
+            last.lines,
+            last.written + written_earlier,
+            max(last.skipped - written_earlier, 0),
+        )
 
     def _count_missing(self, index: BackupIndex, prefix: str) -> None:
-        # The counts of evictions may be hidden, out of reach, or lost in a restart.
+        # List the keys, since the counts of evictions may be hidden, out of reach, or
+        # lost in a restart.
         try:
             index.find(expiries(self.client, prefix))
-            now = time.time() + SKEW_S
+            now = time.time() + EXPIRY_MARGIN_S
             self.missing += index.missing(now, restored=True)
             if others := index.missing(now, restored=False):
-                self.warn(f"{others} {GONE}")
+                self.warn(f"{others} {KEYS_GONE}")
         except (KVSError, *DISK_ERRORS) as error:
             self.warn(f"cannot check whether all keys are there: {error}")
 
@@ -148,7 +155,7 @@ class CappedRestore:
 
 
 class _Pipe:
-    """Chunks, of which an empty one is a pause, with a look at their next line."""
+    """The chunks of a pipe, with a peek at the next line; an empty chunk is a pause."""
 
     def __init__(self, pieces: Iterable[bytes]) -> None:
         self._pieces, self._splitter = iter(pieces), LineSplitter()
@@ -173,21 +180,21 @@ class _Pipe:
         """Spool backups while they follow at once; return their key prefix."""
         backups = BackupChain()
         while line := self.peek(waits=not backups.is_complete):
-            if backups.is_complete and line.strip() and not is_increment_head(line):
+            if backups.is_complete and line.strip() and not is_increment_header(line):
                 break
             spool.write(line)
-            backups.take(self._lines.popleft())
+            backups.check_line(self._lines.popleft())
             if spool.error:
                 break
         return backups.prefix
 
-    def rest(self) -> Iterator[bytes]:
+    def remaining(self) -> Iterator[bytes]:
         yield b"\n".join([*self._lines, b"".join(self._splitter.end())])
         yield from self._pieces
 
 
 class _Spool:
-    """Lines in memory, and if they are many in a file.  A full disk loses none."""
+    """Buffers lines in memory, and many in a file.  A full disk loses no line."""
 
     def __init__(self) -> None:
         self._file: IO[bytes] = BytesIO()
@@ -201,12 +208,12 @@ class _Spool:
         if len(self._chunks[-1]) < PIECE_BYTES:
             return
         try:
-            while sum(map(len, self._chunks)) > SECTION_BYTES:
+            while sum(map(len, self._chunks)) > LOAD_BYTES:
                 if not self._sizes:
                     self._file = TemporaryFile(buffering=0)  # noqa: SIM115 - see close
-                rest = bytes(self._chunks[0])
-                while rest:
-                    rest = rest[self._file.write(rest) :]
+                remaining = bytes(self._chunks[0])
+                while remaining:
+                    remaining = remaining[self._file.write(remaining) :]
                 self._sizes.append(len(self._chunks.popleft()))
         except OSError as error:
             self.error = error

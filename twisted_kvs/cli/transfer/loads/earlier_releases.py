@@ -2,7 +2,7 @@
 Leaves out of a bulk load what the nodes of an earlier release would refuse.
 
 Invariant: a line that is left out becomes a delete or a checkpoint, so an error of the
-node still has the number of its line.  One that cannot be read is sent as it is.
+node still has the number of its line.  A line that cannot be parsed is sent as it is.
 """
 
 from __future__ import annotations
@@ -25,13 +25,14 @@ from .migration import LeftOut
 RELEASES = {3: "0.1.0", 4: "0.2.0", 5: "0.3.0", 6: "0.4.0"}
 """The releases that cannot hold all keys, by their protocol version."""
 _CRDTS, _SEQUENCES = 5, 6
-"""The first protocol versions with CRDTs, databases and hidden versions; with lists."""
+"""The first protocol versions with CRDTs, databases and hidden versions, and with
+lists."""
 _LINE_BYTES = {4: 2**24 + 128 * 1024}
 """The longest line that a release takes, if that is less than a value needs."""
 _STORED_BYTES, _FIRST_STORED_BYTES = 2**24, 2**20 + 2
 """Limits for a value with its quotes or media type: up to 0.4.0, and in 0.1.0."""
 _COLLECTIONS = "hash", "set", "zset"
-_NOTHING = b'{"type":"checkpoint"}\n'
+_SKIPPED = b'{"type":"checkpoint"}\n'
 """A line that nodes skip; 0.1.0 refuses an empty one."""
 _decode = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
@@ -53,72 +54,72 @@ class Downgrade:
     def __init__(self, protocol: int, leave_out: Callable[[LeftOut], object]) -> None:
         self._protocol, self._leave_out = protocol, leave_out
         self._release = RELEASES.get(protocol, "this release")
-        self._held: _Line | None = None
-        """A hash, set or sorted set, until the next line shows whether it goes on."""
+        self._buffered: _Line | None = None
+        """The line of a hash, set or sorted set, until the next line shows whether the
+        value continues."""
         self._has_groups = False
 
     def pieces(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
         """Yield a chunk of whole lines for each chunk."""
         splitter = LineSplitter()
         for piece in pieces:
-            yield b"".join(map(self._take, splitter.feed(piece)))
+            yield b"".join(map(self._convert, splitter.feed(piece)))
             if splitter.begun_bytes > 2 * LINE_BYTES_MAX:
                 break  # The node refuses such a line.
-        yield b"".join(map(self._take, splitter.end())) + self._release_held(None)
+        yield b"".join(map(self._convert, splitter.end())) + self._flush(None)
 
-    def _take(self, text: bytes) -> bytes:
+    def _convert(self, text: bytes) -> bytes:
         if name := _library_in(text):
             why = "releases before 0.7.0 have no functions"
             self._leave_out(LeftOut(f"the library {name}", why, 0))
-        text = text if name is None else _NOTHING[:-1]
+        text = text if name is None else _SKIPPED[:-1]
         line = _parse(text) if self._protocol <= max(RELEASES) else None
-        before = self._release_held(line)
+        before = self._flush(line)
         if line is None:
             return before + text + b"\n"
-        if why := self._lack(line):
-            return before + (_NOTHING if line.offset else self._drop(line, why))
+        if why := self._why_unsupported(line):
+            return before + (_SKIPPED if line.offset else self._drop(line, why))
         if line.kind in _COLLECTIONS:
-            self._held = None if line.offset else line
-            return before + _NOTHING * bool(line.offset)
+            self._buffered = None if line.offset else line
+            return before + _SKIPPED * bool(line.offset)
         return before + self._encode(line)
 
-    def _release_held(self, following: _Line | None) -> bytes:
-        held, self._held = self._held, None
-        if held is None:
+    def _flush(self, following: _Line | None) -> bytes:
+        buffered, self._buffered = self._buffered, None
+        if buffered is None:
             return b""
         if following is None or not following.offset:
-            return self._encode(held)
+            return self._encode(buffered)
         why = f"{self._release} has no value above {ITEMS_MAX} items or 4 MiB"
-        return self._drop(held, why)
+        return self._drop(buffered, why)
 
     def _drop(self, line: _Line, why: str) -> bytes:
         """Name a key, and delete it: an earlier backup may have an older value."""
         self._leave_out(LeftOut.key(line.db, line.name, why))
-        if not self._has_name(line):
-            return _NOTHING
+        if not self._supports_name(line):
+            return _SKIPPED
         names = "type", "db", "key", "key_base64"
         fields = {name: line.fields[name] for name in names if name in line.fields}
         return self._encode(line._replace(fields=fields | {"deleted": True}))
 
-    def _lack(self, line: _Line) -> str:
+    def _why_unsupported(self, line: _Line) -> str:
         """Return why the release cannot hold a key; empty if it can."""
         release = self._release
-        if not self._knows(line.kind):
+        if not self._has_kind(line.kind):
             return f"{release} has no {line.kind}"
-        if not self._has_name(line):
+        if not self._supports_name(line):
             return f"{release} has only the keys of HTTP clients, in database 0"
         is_long = line.size > _LINE_BYTES.get(self._protocol, line.size)
-        limit = (
-            _FIRST_STORED_BYTES if self._protocol == min(RELEASES) else _STORED_BYTES
-        )
+        is_first = self._protocol == min(RELEASES)
+        limit = _FIRST_STORED_BYTES if is_first else _STORED_BYTES
         if is_long or (not line.kind and _stored_bytes(line.fields) > limit):
             return f"the value is too large for {release}"
         return ""
 
-    def _has_name(self, line: _Line) -> bool:
+    def _supports_name(self, line: _Line) -> bool:
         return self._protocol >= _CRDTS or not is_marked(stored_key(line.db, line.name))
 
-    def _knows(self, kind: str) -> bool:
+    def _has_kind(self, kind: str) -> bool:
         first = _SEQUENCES if kind in ("list", "stream") else _CRDTS
         return not kind or self._protocol >= first
 
@@ -128,7 +129,7 @@ class Downgrade:
         follows_group, self._has_groups = self._has_groups, "group" in fields
         if fields.pop("group", None) is not None:
             if follows_group and line.offset:
-                return _NOTHING
+                return _SKIPPED
             why = f"{self._release} has none"
             self._leave_out(LeftOut(f"the consumer groups of {key}", why, 0))
         if self._protocol < _CRDTS:
@@ -136,9 +137,9 @@ class Downgrade:
             fields.pop("db", None)
         if "hidden" in fields:
             hidden = msgspec.json.decode(fields.pop("hidden"), type=list[msgspec.Raw])
-            kept = [x for x in hidden if self._knows(_kind(_decode(x)))]
-            if kept and self._protocol >= _CRDTS:
-                fields["hidden"] = kept
+            supported = [x for x in hidden if self._has_kind(_kind(_decode(x)))]
+            if supported and self._protocol >= _CRDTS:
+                fields["hidden"] = supported
             if hidden != fields.get("hidden", []):
                 why = f"{self._release} cannot import them; reads do not show them"
                 self._leave_out(LeftOut(f"concurrent versions of {key}", why, 0))
@@ -163,9 +164,8 @@ def _parse(text: bytes) -> _Line | None:
             name = msgspec.json.decode(fields["key_base64"], type=bytes)
         db, offset = (int(bytes(fields.get(one, b"0"))) for one in ("db", "offset"))
         stored_key(db, name)
-        for one in msgspec.json.decode(
-            fields.get("hidden", b"[]"), type=list[msgspec.Raw]
-        ):
+        hidden = fields.get("hidden", b"[]")
+        for one in msgspec.json.decode(hidden, type=list[msgspec.Raw]):
             _kind(_decode(one))
         return _Line(fields, db, name, _kind(fields), offset, len(text))
     except (msgspec.MsgspecError, KVSError, KeyError, ValueError, RecursionError):

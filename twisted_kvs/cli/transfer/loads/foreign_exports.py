@@ -80,10 +80,9 @@ def read_export(
             "saved in another encoding"
         ) from None
     if text.startswith("{"):
-        return _of_etcd(name, _decode(name, "etcd", text, _EtcdAnswer))
-    is_answer = re.search(r'"Key"\s*:', text[:4096])
+        return _etcd_keys(name, _decode(name, "etcd", text, _EtcdAnswer))
     keys: Sequence[_ConsulKey]
-    if is_answer:
+    if re.search(r'"Key"\s*:', text[:4096]):
         keys = _decode(name, "Consul", text, list[_ConsulAnswer])
     else:
         keys = _decode(name, "Consul", text, list[_ConsulKey])
@@ -93,7 +92,7 @@ def read_export(
         if not any(values):
             raise BadRequest(f"{name} is no export of Consul: it has no values")
         warn(f"{name} is taken for an export of Consul, whose values are base64")
-    return _of_consul(keys, values)
+    return _consul_keys(keys, values)
 
 
 def _decode(name: str, store: str, text: str, form: type[_T]) -> _T:
@@ -108,9 +107,8 @@ def _consul_values(name: str, keys: Sequence[_ConsulKey]) -> list[bytes]:
     for one in keys:
         try:
             # The program base64 breaks its lines, and Consul reads that.
-            values.append(
-                b64decode(re.sub("[\r\n]", "", one.value or ""), validate=True)
-            )
+            text = re.sub("[\r\n]", "", one.value or "")
+            values.append(b64decode(text, validate=True))
         except ValueError:
             raise BadRequest(
                 f"{name} is no export of Consul: the value of {one.key[:200]!r} is not "
@@ -119,7 +117,7 @@ def _consul_values(name: str, keys: Sequence[_ConsulKey]) -> list[bytes]:
     return values
 
 
-def _of_consul(keys: Sequence[_ConsulKey], values: list[bytes]) -> Iterator[Outcome]:
+def _consul_keys(keys: Sequence[_ConsulKey], values: list[bytes]) -> Iterator[Outcome]:
     for one, value in zip(keys, values, strict=True):
         name = one.key.encode()
         if {one.namespace, one.partition} - {"", "default"}:
@@ -130,7 +128,7 @@ def _of_consul(keys: Sequence[_ConsulKey], values: list[bytes]) -> Iterator[Outc
         yield _moved(name, value)
 
 
-def _of_etcd(name: str, answer: _EtcdAnswer) -> Iterator[Outcome]:
+def _etcd_keys(name: str, answer: _EtcdAnswer) -> Iterator[Outcome]:
     if answer.more:
         raise BadRequest(f"{name} has only some keys; export again without --limit")
     if answer.kvs and all(one.value is None for one in answer.kvs):

@@ -2,7 +2,7 @@
 Imports the keys of Redis, Consul or etcd as bulk loads, and reports skipped data.
 
 Invariant: a key is one line, so it is written completely or not at all.  Only a large
-value has several, which are all in one load.
+value has several lines, which are all in one load.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class Moved(NamedTuple):
     """In microseconds since the epoch; 0: never."""
     offset: int = 0
     """For a part of a large value: how many items or elements precede it."""
-    goes_on: bool = False
+    has_more: bool = False
     """Whether another part of the value follows."""
     group: GroupPart | None = None
 
@@ -89,7 +89,7 @@ class Move:
         self._warn = warn
         self._names_all = names_all
         self._reasons: Counter[str] = Counter()
-        self._has_found = self._goes_on = False
+        self._source_has_data = self._is_within_value = False
         self.left_out = 0
         """The number of skipped keys."""
         self.error: KVSError | None = None
@@ -100,7 +100,7 @@ class Move:
         """Whether the import has skipped nothing."""
         return not self._reasons
 
-    def sum_up(self, database: int | None = None) -> None:
+    def print_summary(self, database: int | None = None) -> None:
         """
         Print how much the import has skipped, for each reason that occurred often.
 
@@ -108,9 +108,9 @@ class Move:
         """
         for why, count in self._reasons.most_common():
             if count > NAMED_MAX:
-                rest = "" if self._names_all else "; --verbose names all"
-                self._warn(f"left out {count} in all: {why}{rest}")
-        if not (self._has_found or self.error):
+                hint = "" if self._names_all else "; --verbose names all"
+                self._warn(f"left out {count} in all: {why}{hint}")
+        if not (self._source_has_data or self.error):
             where = "" if database is None else f" in database {database}"
             self._warn(f"the source has no keys{where}")
 
@@ -128,7 +128,7 @@ class Move:
     def _rest_of_load(self, pieces: Iterator[bytes]) -> Iterator[bytes]:
         for count, piece in enumerate(pieces, 2):
             yield piece
-            if count >= _PIECES_MAX and not self._goes_on:
+            if count >= _PIECES_MAX and not self._is_within_value:
                 return
 
     def _pieces(self, outcomes: Iterable[Outcome]) -> Iterator[bytes]:
@@ -144,17 +144,20 @@ class Move:
         yield bytes(piece)
 
     def _line(self, outcome: Outcome) -> bytes:
-        self._has_found = True
+        self._source_has_data = True
         if isinstance(outcome, Library):
             return to_json(outcome)
         if isinstance(outcome, Moved):
-            database, name, value, expires, offset, self._goes_on, group = outcome
+            database, name, value, expires, offset, self._is_within_value, group = (
+                outcome
+            )
             try:
                 key = stored_key(database, name)
             except KVSError as error:
                 left_out = LeftOut.key(database, name, str(error))
                 return b"" if offset else self._line(left_out)
-            # With an ETag, as in a backup: KVS_VALUE_BYTES_MAX does not end the load.
+            # Add an ETag, as a backup has, so that KVS_VALUE_BYTES_MAX does not end the
+            # load.
             entry = Entry(key, value, min(expires, COUNTER_MAX), "moved")
             line = to_json(state_of(entry, KeyLine))
             if group:
@@ -165,7 +168,7 @@ class Move:
 
     def leave_out(self, outcome: LeftOut) -> None:
         """Count skipped data, and name it unless its reason was named often."""
-        self._has_found = True
+        self._source_has_data = True
         # Values that are too large have one reason, whatever their sizes.
         why = re.sub("(?<=has )[0-9]+|(?<=they are )[0-9]+", "N", outcome.why)
         self._reasons[why] += 1

@@ -1,9 +1,9 @@
 """
 Sends a bulk load again if its node stalls, restarts or drops the connection.
 
-The lines go in *sections*, each a load of its own, which is kept until its answer.  To
-send a section twice does no harm, since it has all lines of each of its values, and the
-first one replaces the key.
+The lines are split into several bulk loads, and each load is buffered until its answer.
+Sending a load twice does no harm: it has all lines of each of its values, and the first
+line replaces the key.
 """
 
 from __future__ import annotations
@@ -21,35 +21,40 @@ from twisted_kvs.cli.transfer.backups.files import PIECE_BYTES
 from twisted_kvs.client import KVSError
 from twisted_kvs.client.results import Loaded
 
-SECTION_BYTES = 32 * 2**20
-"""A section ends with the value that reaches this size.  One of twice the size goes
-from memory to a temporary file."""
+LOAD_BYTES = 32 * 2**20
+"""A bulk load ends with the value that reaches this size.  A load of twice the size
+goes from memory to a temporary file."""
 RETRY_S, PAUSE_S = 30.0, 1.0
-"""For how long after its first failure a section is sent again, and how often."""
-_CONTINUES = re.compile(rb'"offset"|"reset"')
-"""Matches each line that must not be the first of a load, and some others."""
+"""For how long after its first failure a load is sent again, and how often."""
+_CONTINUATION = re.compile(rb'"offset"|"reset"')
+"""Matches each line that must not be the first of a load, and some other lines."""
 
 Load: TypeAlias = Callable[[Iterable[bytes]], Loaded]
 
 
-def load_patiently(
-    load: Load, pieces: Iterable[bytes], *, keeps: bool, warn: Callable[[str], object]
+def load_with_retries(
+    load: Load,
+    pieces: Iterable[bytes],
+    *,
+    only_new: bool,
+    warn: Callable[[str], object],
 ) -> Loaded:
     """
     Bulk-load chunks of lines as ``load`` does, and outlast a node that fails.
 
-    :param keeps: whether ``load`` skips keys that have a value.  It would skip the rest
-        of a value that was begun, so a section with one is not sent again.
+    :param only_new: whether ``load`` skips keys that have a value.  It would skip the
+        rest of a value that was begun, so a load that may have such a value is not sent
+        again.
     """
-    sections, total = _Sections(pieces), Loaded(0, 0, 0)
-    while not sections.has_ended:
-        with SpooledTemporaryFile(2 * SECTION_BYTES) as sent:
-            section = _Section(sections.next(), sent)
-            total = continued(total, partial(_send, load, section, keeps, warn))
+    splitter, total = _LoadSplitter(pieces), Loaded(0, 0, 0)
+    while not splitter.has_ended:
+        with SpooledTemporaryFile(2 * LOAD_BYTES) as sent:
+            replayable = _ReplayableLoad(splitter.next(), sent)
+            total = add_load(total, partial(_send, load, replayable, only_new, warn))
     return total
 
 
-def continued(total: Loaded, load: Callable[[], Loaded]) -> Loaded:
+def add_load(total: Loaded, load: Callable[[], Loaded]) -> Loaded:
     """Run a further load; its counts, or the line of its error, add to ``total``."""
     try:
         return Loaded(*map(sum, zip(total, load(), strict=True)))
@@ -60,39 +65,41 @@ def continued(total: Loaded, load: Callable[[], Loaded]) -> Loaded:
         raise type(error)(f"line {at}: {why}", at=at) from None
 
 
-class _Sections:
+class _LoadSplitter:
     def __init__(self, pieces: Iterable[bytes]) -> None:
-        self._pieces, self._rest = iter(pieces), b""
+        self._pieces, self._carried_over = iter(pieces), b""
         self.has_ended = False
 
     def next(self) -> Iterator[bytes]:
-        """Yield the chunks of the next section."""
-        size, begun = 0, bytearray(self._rest)
+        """Yield the chunks of the next bulk load."""
+        size, buffer = 0, bytearray(self._carried_over)
         for piece in self._pieces:
-            begun += piece
-            if size < SECTION_BYTES:
-                size, piece, begun = size + len(begun), bytes(begun), bytearray()
+            buffer += piece
+            if size < LOAD_BYTES:
+                size, piece, buffer = size + len(buffer), bytes(buffer), bytearray()
                 yield piece
                 continue
             # The first line break ends a line whose beginning is already sent.
-            start = begun.find(b"\n") + 1 if b"\n" in piece else 0
-            while start and (end := begun.find(b"\n", start) + 1):
+            start = buffer.find(b"\n") + 1 if b"\n" in piece else 0
+            while start and (end := buffer.find(b"\n", start) + 1):
                 if (
-                    not _CONTINUES.search(begun, start, end)
-                    and begun[start:end].strip()
+                    not _CONTINUATION.search(buffer, start, end)
+                    and buffer[start:end].strip()
                 ):
-                    self._rest = bytes(begun[start:])
-                    yield bytes(begun[:start])
+                    self._carried_over = bytes(buffer[start:])
+                    yield bytes(buffer[:start])
                     return
                 start = end
-            keep = max(start - 1, 0) if len(begun) < 2 * SECTION_BYTES else len(begun)
-            yield bytes(begun[:keep])
-            del begun[:keep]
+            ready_bytes = (
+                max(start - 1, 0) if len(buffer) < 2 * LOAD_BYTES else len(buffer)
+            )
+            yield bytes(buffer[:ready_bytes])
+            del buffer[:ready_bytes]
         self.has_ended = True
-        yield bytes(begun)
+        yield bytes(buffer)
 
 
-class _Section:
+class _ReplayableLoad:
     """Chunks that can be read again from the first."""
 
     def __init__(self, pieces: Iterator[bytes], sent: IO[bytes]) -> None:
@@ -119,14 +126,17 @@ class _Section:
 
 
 def _send(
-    load: Load, section: _Section, keeps: bool, warn: Callable[[str], object]
+    load: Load,
+    replayable: _ReplayableLoad,
+    only_new: bool,
+    warn: Callable[[str], object],
 ) -> Loaded:
     until: float | None = None
     while True:
         try:
-            return load(section)
+            return load(replayable)
         except KVSError as error:
-            is_unsafe = section.has_failed or (keeps and section.has_parts)
+            is_unsafe = replayable.has_failed or (only_new and replayable.has_parts)
             if error.status not in (503, 504) or is_unsafe:
                 raise
             if until is None:

@@ -1,7 +1,8 @@
 """
 Reads a large hash, set or sorted set of a running Redis by HSCAN, SSCAN or ZSCAN.
 
-A scan returns each item that stays meanwhile.  It may repeat one, which does no harm.
+A scan returns each item that exists throughout.  It may repeat an item, which does no
+harm.
 """
 
 from __future__ import annotations
@@ -20,13 +21,15 @@ from twisted_kvs.core.pages.paths import path_of
 from .sequences import FIRST_COUNT
 
 SORTED_ITEMS, SORTED_BYTES = 200_000, 16 * 2**20
-"""So much is sorted by page at a time.  In the order of Redis, each item would make the
-node write another page."""
+"""This many items or bytes are sorted by page at a time.  In the order of Redis, each
+item would make the node write another page."""
 _SCANS = {ValueKind.HASH: b"HSCAN", ValueKind.SET: b"SSCAN", ValueKind.ZSET: b"ZSCAN"}
 
 
 def items_of(kind: ValueKind, words: list[bytes]) -> Items:
-    """Convert the members in a reply of Redis, or its names and contents in turns."""
+    """
+    Convert the members in a reply of Redis, or its alternating names and contents.
+    """
     if kind is ValueKind.SET:
         return dict.fromkeys(words, b"")
     contents = words[1::2]
@@ -48,7 +51,7 @@ class SourceCollection:
     def parts(self) -> Iterator[Portion]:
         """Yield the items; ``after`` is 0 only in the last portion."""
         part, size = Portion(self._kind, {}), 0
-        for items in self._runs():
+        for items in self._sort_batches():
             for name in sorted(items, key=path_of):
                 if len(part.items) == ELEMENTS_MAX or size >= PORTION_BYTES:
                     yield part._replace(after=1)
@@ -58,21 +61,21 @@ class SourceCollection:
         if part.items:
             yield part
 
-    def _runs(self) -> Iterator[Items]:
+    def _sort_batches(self) -> Iterator[Items]:
         """Yield the items, as many at a time as are sorted together."""
-        run: Items = {}
+        batch: Items = {}
         size = 0
         for items in self._pages():
             for name, content in items.items():
                 if len(name) + len(content) > BYTES_MAX:
                     self.flaws[f"a field or member is above {BYTES_MAX} bytes"] = None
                     continue
-                run[name] = content
+                batch[name] = content
                 size += len(name) + len(content)
-            if len(run) >= SORTED_ITEMS or size >= SORTED_BYTES:
-                yield run
-                run, size = {}, 0
-        yield run
+            if len(batch) >= SORTED_ITEMS or size >= SORTED_BYTES:
+                yield batch
+                batch, size = {}, 0
+        yield batch
 
     def _pages(self) -> Iterator[Items]:
         cursor, count = b"0", FIRST_COUNT

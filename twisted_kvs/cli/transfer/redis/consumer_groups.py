@@ -2,7 +2,7 @@
 Reads the consumer groups of a stream of a running Redis, part by part.
 
 The order is that of ``commands/sequences/group_pages.py``, for the same reason: first
-the entries, then where a group reads on, then its pending entries.
+the entries, then a consumer group's last delivered id, then its pending entries.
 """
 
 from __future__ import annotations
@@ -23,7 +23,8 @@ from twisted_kvs.commands.sequences.copies import PART_MAX, FlatGroup
 from twisted_kvs.commands.sequences.stream_ids import ID_BYTES, id_text, parse_id
 
 STAND_IN = b"imported"
-"""Gets the pending entries of the consumers that exceed a limit of this store."""
+"""The consumer that gets the pending entries of consumers that exceed a limit of this
+store."""
 
 
 class SourceGroups:
@@ -40,10 +41,9 @@ class SourceGroups:
     def _inspect(self) -> tuple[bool, int]:
         """Return whether the stream may have groups, and its last id or 0."""
         [reply] = self._ask([[b"XINFO", b"STREAM", self._name]])
-        facts = as_dict(reply) if isinstance(reply, list) else {}
-        return facts.get(b"groups") != 0, parse_id(
-            facts.get(b"last-generated-id", b"0")
-        )
+        fields = as_dict(reply) if isinstance(reply, list) else {}
+        last_id = parse_id(fields.get(b"last-generated-id", b"0"))
+        return fields.get(b"groups") != 0, last_id
 
     def _list(self, *words: bytes) -> list[Any]:
         [reply] = self._ask([words])
@@ -65,10 +65,10 @@ class SourceGroups:
             if end < last <= newest:
                 last = end  # The copy may give these ids to other entries.
             name, read = group[b"name"], group.get(b"entries-read")
-            for consumers, pending in self._members(name, end):
+            for consumers, pending in self._consumers_and_pending(name, end):
                 yield name, FlatGroup(last.to_bytes(ID_BYTES), read, consumers, pending)
 
-    def _members(
+    def _consumers_and_pending(
         self, group: bytes, end: int
     ) -> Iterator[tuple[list[Consumer], dict[bytes, Pending]]]:
         """Yield the consumers and pending entries of a group, in at least one part."""
@@ -82,11 +82,13 @@ class SourceGroups:
             page = self._list(b"XPENDING", self._name, group, *span)
             pending = {
                 parse_id(text).to_bytes(ID_BYTES): Pending(
-                    STAND_IN if who in surplus or len(who) > NAME_BYTES_MAX else who,
+                    STAND_IN
+                    if consumer in surplus or len(consumer) > NAME_BYTES_MAX
+                    else consumer,
                     _ago(idle_ms),
                     max(deliveries, 0),
                 )
-                for text, who, idle_ms, deliveries in page
+                for text, consumer, idle_ms, deliveries in page
             }
             yield consumers, pending
             if len(page) < PART_MAX:
@@ -98,20 +100,20 @@ class SourceGroups:
         """Return the consumers that fit, and the names of the others."""
         listed = [*map(as_dict, self._list(b"XINFO", b"CONSUMERS", self._name, group))]
         listed.sort(key=lambda one: (not one[b"pending"], one[b"idle"]))
-        kept: list[Consumer] = []
+        fitting: list[Consumer] = []
         for one in listed:
             # Before 7.2, Redis has one time for both.
             name, inactive_ms = one[b"name"], one.get(b"inactive", one[b"idle"])
-            if len(kept) < CONSUMERS_MAX and len(name) <= NAME_BYTES_MAX:
+            if len(fitting) < CONSUMERS_MAX and len(name) <= NAME_BYTES_MAX:
                 active_ms = -1 if inactive_ms < 0 else _ago(inactive_ms)
-                kept.append(Consumer(name, _ago(one[b"idle"]), active_ms))
-        surplus = {one[b"name"] for one in listed} - {one.name for one in kept}
+                fitting.append(Consumer(name, _ago(one[b"idle"]), active_ms))
+        surplus = {one[b"name"] for one in listed} - {one.name for one in fitting}
         if surplus:
             self._flaws[
                 "a group has too many consumers, or too long names; the consumer "
                 f"{STAND_IN.decode()!r} gets their pending entries"
             ] = None
-        return kept, surplus
+        return fitting, surplus
 
 
 def _ago(ms: int) -> int:

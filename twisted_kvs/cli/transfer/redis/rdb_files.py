@@ -23,7 +23,7 @@ from tempfile import TemporaryDirectory
 
 from twisted_kvs import clock
 from twisted_kvs.cli.transfer.backups.files import content_of
-from twisted_kvs.cli.transfer.backups.foreign_files import HEAD_BYTES
+from twisted_kvs.cli.transfer.backups.foreign_files import PREVIEW_BYTES
 from twisted_kvs.cli.transfer.backups.output import exiting_on_signals
 from twisted_kvs.cli.transfer.redis_connection import RedisTls, RedisUrl
 from twisted_kvs.core.errors import BadRequest, Unanswered
@@ -42,7 +42,7 @@ _OPTIONS = (
 )
 _RELAXED = "--rdb-version-check", "relaxed"
 """Valkey then reads an unknown format, and fails only at a type that it lacks."""
-_BASE = b"\xfa\x08aof-base\xc0\x01"
+_AOF_BASE = b"\xfa\x08aof-base\xc0\x01"
 """The field by which a snapshot says that append-only files continue it."""
 _END_AND_COMMAND = re.compile(rb"\xff.{8}(#TS:\d+\r\n)?\*\d+\r\n\$", re.DOTALL)
 """A snapshot ends with this byte and a checksum."""
@@ -67,21 +67,21 @@ def serving(path: str, warn: Callable[[str], object]) -> Iterator[RedisUrl]:
         )
     faults: dict[str, str] = {}
     with exiting_on_signals(), TemporaryDirectory(prefix="kvs-") as directory:
-        place = Path(directory)
-        _put(path, place / "dump.rdb")
-        url = RedisUrl(str(place / "socket"), 0, False, (), None)
-        _check_later_writes(Path(path), place / "dump.rdb", warn)
+        folder = Path(directory)
+        _copy_or_link(path, folder / "dump.rdb")
+        url = RedisUrl(str(folder / "socket"), 0, False, (), None)
+        _check_later_writes(Path(path), folder / "dump.rdb", warn)
         for options, program in product([(), _RELAXED], programs):
             name = Path(program).name
             if options and "format version" not in faults[name]:
                 continue
-            with _started(program, place, options) as server:
-                if _has_loaded(server, url, (place / "dump.rdb").stat().st_size):
+            with _started(program, folder, options) as server:
+                if _has_loaded(server, url, (folder / "dump.rdb").stat().st_size):
                     yield url
                     return
             # A server that lacks an option logs nothing.
             ended = faults.get(name, f"exit status {server.returncode}")
-            faults[name] = _fault(place / "log") or ended
+            faults[name] = _fault(folder / "log") or ended
     raise BadRequest(
         f"{path} is damaged, or needs a newer server or a module; nothing was imported "
         f"({'; '.join(map(': '.join, faults.items()))})"
@@ -94,15 +94,15 @@ def _check_later_writes(path: Path, dump: Path, warn: Callable[[str], object]) -
         dump.open("rb") as file,
         mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content,
     ):
-        is_base = _BASE in content[:HEAD_BYTES]
+        is_base = _AOF_BASE in content[:PREVIEW_BYTES]
         # A value may have such bytes too, so the end of the file decides first.
         is_snapshot = content[-9:-8] == b"\xff" and content[-2:] != b"\r\n"
-        goes_on = not is_snapshot and bool(_END_AND_COMMAND.search(content))
+        has_more = not is_snapshot and bool(_END_AND_COMMAND.search(content))
     named = re.match(r"(.+)\.[0-9]+\.base\.rdb", path.name)
     logs = [*path.parent.glob(f"{glob.escape(named[1])}.*.incr.aof*")] if named else []
-    # To replay them here would let a file run any command, such as CONFIG SET.
-    if goes_on or any(one.stat().st_size for one in logs):
-        where = "its commands" if goes_on else "the *.incr.aof beside it"
+    # Do not replay the commands: a file could run any command, such as CONFIG SET.
+    if has_more or any(one.stat().st_size for one in logs):
+        where = "its commands" if has_more else "the *.incr.aof beside it"
         raise BadRequest(
             f"{path} is an append-only file of Redis, whose snapshot lacks the later "
             f"writes in {where}; start a Redis with it and --appendonly yes, and run: "
@@ -115,25 +115,25 @@ def _check_later_writes(path: Path, dump: Path, warn: Callable[[str], object]) -
         )
 
 
-def _put(path: str, place: Path) -> None:
+def _copy_or_link(path: str, folder: Path) -> None:
     with open(path, "rb") as file:
         is_packed = file.read(2) == gzip.compress(b"")[:2]
     if is_packed:
-        with place.open("wb") as unpacked:
+        with folder.open("wb") as unpacked:
             unpacked.writelines(content_of(path))
     else:
-        place.symlink_to(Path(path).resolve())
+        folder.symlink_to(Path(path).resolve())
 
 
 @contextmanager
 def _started(
-    program: str, place: Path, options: Sequence[str]
+    program: str, folder: Path, options: Sequence[str]
 ) -> Iterator[subprocess.Popen[bytes]]:
-    (place / "log").write_bytes(b"")
+    (folder / "log").write_bytes(b"")
     quiet = subprocess.DEVNULL
     with subprocess.Popen(  # noqa: S603  # one of PROGRAMS, with fixed options
         [Path(program).absolute(), *_OPTIONS, *options],
-        cwd=place,
+        cwd=folder,
         stdin=quiet,
         stdout=quiet,
         stderr=quiet,

@@ -1,8 +1,8 @@
 """
 Reads a list or stream of a running Redis page by page.
 
-Redis reads a list only by index.  So each page checks that the element before it is
-still in its place, and the import reports a list that has shifted.
+Redis reads a list only by index.  So each page checks that the element before it still
+has its index, and the import reports a list that has shifted.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from twisted_kvs.core.errors import TooLarge
 from .consumer_groups import SourceGroups
 
 FIRST_COUNT = 50
-"""The elements of the first page; their size decides that of the next one."""
+"""How many elements the first read asks for; their size decides the next count."""
 
 
 class SourceSequence:

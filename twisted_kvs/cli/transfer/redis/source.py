@@ -2,7 +2,8 @@
 Reads all keys of a running Redis, Valkey or KeyDB, or of all masters of a cluster.
 
 Invariants: nothing is written to the source.  The size of a value is asked first, so
-that a huge one does not block the server.  Of a large value, only a part is in memory.
+that a huge value does not block the server.  Of a large value, only a part is in
+memory.
 
 There is no ``MULTI``: a Redis at ``maxmemory`` refuses even reads in it, and a cluster
 refuses keys of several slots.
@@ -40,7 +41,7 @@ from .collections import SourceCollection, items_of
 from .sequences import SourceSequence
 
 SCAN_COUNT = b"500"
-GROUP_BYTES = 2**20
+PIPELINE_BYTES = 2**20
 """About how many bytes one pipeline reads; the source Redis buffers its replies."""
 _GONE = -2
 """The reply of ``PTTL`` for a key without a value."""
@@ -60,7 +61,7 @@ Redis count from 1970, and newer ones report -1.
 """
 _OTHER_TYPE = "its type has changed meanwhile"
 _REREADS = 2
-_OF_ONE_KEY = {
+_KEY_ERRORS = {
     "WRONGTYPE": _OTHER_TYPE,
     "MOVED |ASK ": "it is moving to another node of the cluster",
     "NOPERM .*(?i:to access)": "this user may not read it",
@@ -93,7 +94,7 @@ TYPES = {
 
 def read_redis(url: RedisUrl, tls: RedisTls) -> Iterator[Outcome]:
     """
-    Yield the keys of a Redis server or cluster: of all databases, or the URL's one.
+    Yield the keys of a Redis server or cluster: of all databases, or the URL's.
     Its libraries of functions come last.
 
     :raises KVSError: if a server fails or refuses, or may lack the data.
@@ -101,14 +102,14 @@ def read_redis(url: RedisUrl, tls: RedisTls) -> Iterator[Outcome]:
     libraries: list[Outcome] = []
     for redis, info in masters(url, tls):
         with answering(redis.url):
-            for one in databases_in(redis.url, info):
-                if isinstance(one, LeftOut):
-                    yield one
+            for db in databases_in(redis.url, info):
+                if isinstance(db, LeftOut):
+                    yield db
                     continue
-                if one:
-                    redis.ask(b"SELECT", b"%d" % one)
-                yield from _scan(redis, one)
-            # Each master of a cluster has them.
+                if db:
+                    redis.ask(b"SELECT", b"%d" % db)
+                yield from _scan(redis, db)
+            # Skip duplicates: each master of a cluster has all libraries.
             found = [x for x in read_libraries(redis, info) if x not in libraries]
             libraries += found
     yield from libraries
@@ -232,10 +233,10 @@ def ask_about_keys(redis: RedisSocket, commands: Sequence[Words]) -> Iterator[An
     """
     for words, reply in zip(commands, redis.pipeline(commands), strict=True):
         if isinstance(reply, Refusal):
-            whys = [y for x, y in _OF_ONE_KEY.items() if re.match(x, reply.message)]
-            if not whys:
+            reasons = [y for x, y in _KEY_ERRORS.items() if re.match(x, reply.message)]
+            if not reasons:
                 raise redis.refused(words[0], reply)
-            yield Refusal(whys[0])
+            yield Refusal(reasons[0])
         else:
             yield reply
 
@@ -246,7 +247,7 @@ def _read_keys(
     """Yield some keys; start again with those whose type changes before the read."""
     for _ in range(_REREADS):
         changed = set()
-        for one in _page(redis, database, names):
+        for one in _read_once(redis, database, names):
             if isinstance(one, LeftOut) and one.keys and one.why == _OTHER_TYPE:
                 changed.add(one)
             else:
@@ -254,10 +255,12 @@ def _read_keys(
         if not changed:
             return
         names = [n for n in names if LeftOut.key(database, n, _OTHER_TYPE) in changed]
-    yield from _page(redis, database, names)
+    yield from _read_once(redis, database, names)
 
 
-def _page(redis: RedisSocket, database: int, names: list[bytes]) -> Iterator[Outcome]:
+def _read_once(
+    redis: RedisSocket, database: int, names: list[bytes]
+) -> Iterator[Outcome]:
     typed = []
     types = list(ask_about_keys(redis, [[b"TYPE", name] for name in names]))
     for name, type_name in zip(names, types, strict=True):
@@ -268,7 +271,7 @@ def _page(redis: RedisSocket, database: int, names: list[bytes]) -> Iterator[Out
         elif type_name != b"none":
             yield LeftOut.key(database, name, f"it is a {str(type_name, 'latin-1')}")
     counts = list(ask_about_keys(redis, [[t.measure, n] for n, t in typed]))
-    group: list[tuple[bytes, RedisType]] = []
+    batch: list[tuple[bytes, RedisType]] = []
     size = 0
     for (name, of), count in zip(typed, counts, strict=True):
         # After a refusal, reading the value reports the error.
@@ -281,11 +284,11 @@ def _page(redis: RedisSocket, database: int, names: list[bytes]) -> Iterator[Out
             yield LeftOut.key(database, name, why)
             continue
         size += length if of is _STRING else length * _ITEM_BYTES
-        group.append((name, of))
-        if size >= GROUP_BYTES:
-            yield from _values(redis, database, group)
-            group, size = [], 0
-    yield from _values(redis, database, group)
+        batch.append((name, of))
+        if size >= PIPELINE_BYTES:
+            yield from _values(redis, database, batch)
+            batch, size = [], 0
+    yield from _values(redis, database, batch)
 
 
 def _in_parts(
@@ -305,11 +308,11 @@ def _in_parts(
             if of.kind is ValueKind.STREAM:
                 source.inspect(redis.pipeline)
         for part in source.parts():
-            goes_on, group = part.after > 0, None
+            has_more, group = part.after > 0, None
             if isinstance(part, Excerpt) and part.groups:
                 group, part = GroupPart.of(*part.groups[0]), part._replace(groups=())
             value, expires = part._replace(after=0).pack(), _expiry(now_us, ttl_ms)
-            yield Moved(database, name, value, expires, part.before, goes_on, group)
+            yield Moved(database, name, value, expires, part.before, has_more, group)
         for why in source.flaws:
             yield LeftOut(f"a part of {LeftOut.key(database, name, why).what}", why, 0)
 
@@ -319,16 +322,16 @@ def _expiry(now_us: int, ttl_ms: int) -> int:
 
 
 def _values(
-    redis: RedisSocket, database: int, group: list[tuple[bytes, RedisType]]
+    redis: RedisSocket, database: int, batch: list[tuple[bytes, RedisType]]
 ) -> Iterator[Outcome]:
     commands: list[Words] = []
-    for name, of in group:
+    for name, of in batch:
         # In this order, a key that expires in between is not kept for ever.
         commands += [of.read, name, *of.arguments], [b"PTTL", name]
     # Take the time before the server answers, so that no TTL becomes longer here.
     now_us = time.time_ns() // 1000
     replies, large = ask_about_keys(redis, commands), []
-    for (name, of), reply, ttl_ms in zip(group, replies, replies, strict=True):
+    for (name, of), reply, ttl_ms in zip(batch, replies, replies, strict=True):
         if refusals := [one for one in (reply, ttl_ms) if isinstance(one, Refusal)]:
             yield LeftOut.key(database, name, refusals[0].message)
         elif reply not in (None, []) and ttl_ms != _GONE:

@@ -3,7 +3,7 @@ A Redis or Valkey as a ``Store``.
 
 Broadcast tracking names the changed keys, which needs neither the rights of a replica
 nor a setting.  It names no database, and misses ``SWAPDB`` and the changes of consumer
-groups; the counts in ``INFO commandstats`` show these.
+groups; the counts in ``INFO commandstats`` show these two.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from twisted_kvs.cli.transfer.redis_connection import (
     Refusal,
     Words,
 )
-from twisted_kvs.cli.transfer.stores import Key, News, SourceLost
+from twisted_kvs.cli.transfer.stores import Key, RecentChanges, SourceLost
 from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge, Unanswered
 from twisted_kvs.core.formats.functions import Library
 from twisted_kvs.core.keys.databases import DATABASES
@@ -30,18 +30,19 @@ from twisted_kvs.core.keys.databases import DATABASES
 from .source import FIELDS_EXPIRE, SCAN_COUNT, databases_in, fields_of, logged_in
 
 ASK_BYTES_MAX = 32 * 2**20
-"""Once the replies of one pipeline have this many bytes, the others are discarded."""
+"""Once the replies of one pipeline have this many bytes, later replies are
+discarded."""
 NAMES_MAX = 100_000
-"""``news`` returns after the message that reaches this many names."""
-_OLDEST = 6, 2
+"""``poll`` returns after the message that reaches this many names."""
+_VERSION_MIN = 6, 2
 """The first version with ``SMISMEMBER``, ``ZMSCORE`` and ``XTRIM MINID``."""
-_OF_ONE_KEY = re.compile(
+_KEY_ERRORS = re.compile(
     "WRONGTYPE|NOGROUP|BUSYGROUP|NOPERM .*(?i:to access)|ERR (?!unknown command)"
 )
-_PASSES = re.compile("LOADING|BUSY |TRYAGAIN|MASTERDOWN|UNKNOWN|ERR max number")
-_FLUSHES = re.compile("^cmdstat_(?:flushall|flushdb|swapdb):calls=([0-9]+)", re.M)
-_INFOS = re.compile("^cmdstat_info:calls=([0-9]+)", re.M)
-_GROUPS = re.compile(
+_TRANSIENT = re.compile("LOADING|BUSY |TRYAGAIN|MASTERDOWN|UNKNOWN|ERR max number")
+_FLUSH_CALLS = re.compile("^cmdstat_(?:flushall|flushdb|swapdb):calls=([0-9]+)", re.M)
+_INFO_CALLS = re.compile("^cmdstat_info:calls=([0-9]+)", re.M)
+_CONSUMER_GROUP_CALLS = re.compile(
     "^cmdstat_x(?:readgroup|ack|claim|autoclaim|group|setid)[^:]*:calls=([0-9]+)", re.M
 )
 
@@ -52,22 +53,23 @@ class RedisStore:
     def __init__(self, url: RedisUrl, tls: RedisTls) -> None:
         """:raises KVSError: if the server does not answer, or is of the wrong kind."""
         self._url, self._tls = url, tls
-        self._links = ExitStack()
-        self._link: RedisSocket | None = None
+        self._exit_stack = ExitStack()
+        self._connection: RedisSocket | None = None
         self._listener: RedisSocket | None = None
         self._is_watched = self._is_source = self._has_field_ttls = False
         self._selected = 0
-        self._used: set[int] = set()
+        self._used_dbs: set[int] = set()
         """The databases in which a changed name is looked up."""
-        self._run_id = self._upset = ""
+        self._run_id = self._reset_reason = ""
         self._counts: tuple[list[str], list[str]] | None = None
-        self._asked = 0
-        """The calls of INFO; fewer show that the other counts were reset."""
+        """The last counts of flushes, and of commands on consumer groups."""
+        self._info_calls = 0
+        """How often INFO was called; a decrease shows a reset of the statistics."""
         with self._connected():
             info = self._info(b"default")
         fields = fields_of(info)
         version = tuple(map(int, re.findall("[0-9]+", fields.get("redis_version", ""))))
-        if fields.get("cluster_enabled") == "1" or version < _OLDEST:
+        if fields.get("cluster_enabled") == "1" or version < _VERSION_MIN:
             self.close()
             raise BadRequest(
                 f"--follow and --verify need a Redis 6.2 or later, or Valkey, without "
@@ -75,20 +77,20 @@ class RedisStore:
                 f"cluster_enabled:{fields.get('cluster_enabled', 0)}"
             )
         self.has_exact_expiry = version >= (7,)
-        self._evicted = fields.get("evicted_keys")
+        self._evicted_at_start = fields.get("evicted_keys")
 
     def __str__(self) -> str:
         return f"Redis at {self._url}"
 
     def ask(self, db: int, commands: Sequence[Words], *, writes: bool) -> list[Any]:
         replies: list[Any] = []
-        self._used.add(db)
-        with self._connected(db) as link:
-            limit = link.received + ASK_BYTES_MAX
-            for words, reply in zip(commands, link.pipeline(commands), strict=True):
-                if isinstance(reply, Refusal) and not _OF_ONE_KEY.match(reply.message):
-                    raise _error(link, words[0], reply)
-                is_kept = link.received <= limit or isinstance(reply, int | Refusal)
+        self._used_dbs.add(db)
+        with self._connected(db) as redis:
+            limit = redis.received + ASK_BYTES_MAX
+            for words, reply in zip(commands, redis.pipeline(commands), strict=True):
+                if isinstance(reply, Refusal) and not _KEY_ERRORS.match(reply.message):
+                    raise _error(redis, words[0], reply)
+                is_kept = redis.received <= limit or isinstance(reply, int | Refusal)
                 replies.append(reply if is_kept else TooLarge("the value is too large"))
         return replies
 
@@ -96,8 +98,8 @@ class RedisStore:
         # A server may have fewer databases.
         if not cursor and f"\ndb{db}:" not in self._info(b"keyspace"):
             return [], ""
-        with self._connected(db) as link:
-            page = _ask(link, b"SCAN", (cursor or "0").encode(), b"COUNT", SCAN_COUNT)
+        with self._connected(db) as redis:
+            page = _ask(redis, b"SCAN", (cursor or "0").encode(), b"COUNT", SCAN_COUNT)
             following, names = page
             return names, "" if following == b"0" else following.decode()
 
@@ -110,19 +112,19 @@ class RedisStore:
         return readable if readable == found else None
 
     def _libraries(self) -> list[Library | LeftOut]:
-        with self._connected() as link:
-            return list(read_libraries(link, self._info(b"server", b"memory")))
+        with self._connected() as redis:
+            return list(read_libraries(redis, self._info(b"server", b"memory")))
 
     def put_libraries(self, libraries: list[Library]) -> None:
-        with self._connected() as link:
-            # First, as a function may have moved to another library.
-            list(link.pipeline([Library(x.name, None).command() for x in libraries]))
+        with self._connected() as redis:
+            # Delete first, since a function may have moved to another library.
+            list(redis.pipeline([Library(x.name, None).command() for x in libraries]))
             # Of two libraries with the same function, the later one must get it.
             loads = [one.command() for one in reversed(libraries) if one.code]
-            replies = list(link.pipeline(loads))
+            replies = list(redis.pipeline(loads))
         for reply in replies:
             if isinstance(reply, Refusal):
-                raise _error(link, b"FUNCTION", reply)
+                raise _error(redis, b"FUNCTION", reply)
 
     def has_field_ttls(self) -> bool:
         return self._has_field_ttls
@@ -131,51 +133,62 @@ class RedisStore:
         with self._connected():
             self._listen()
         self._is_watched, self._is_source = True, is_source
-        self.news()
+        self.poll()
 
-    def news(self) -> News:
+    def poll(self) -> RecentChanges:
         with self._connected():
             names, is_all = self._changed_names()
-            # After the names, so that it has the database of each that still exists.
+            # Read INFO after the names, so that it lists the database of each name that
+            # still exists.
             info = self._info(b"keyspace", b"commandstats")
-        self._used.update(map(int, re.findall("^db([0-9]+):", info, re.MULTILINE)))
-        counts = _FLUSHES.findall(info), _GROUPS.findall(info)
-        before, self._counts = self._counts or counts, counts
-        asked, self._asked = self._asked, sum(map(int, _INFOS.findall(info)))
-        if self._asked < asked:
-            self._upset = self._upset or f"{self} has reset its statistics"
-        elif counts[0] != before[0]:
-            self._upset = f"{self} was flushed, or has swapped databases"
-        upset, self._upset = self._upset, ""
-        wanted = (
-            range(DATABASES) if self._url.database is None else [self._url.database]
+        self._used_dbs.update(map(int, re.findall("^db([0-9]+):", info, re.MULTILINE)))
+        counts = _FLUSH_CALLS.findall(info), _CONSUMER_GROUP_CALLS.findall(info)
+        old_flushes, old_group_calls = self._counts or counts
+        flushes, group_calls = self._counts = counts
+        info_calls, self._info_calls = (
+            self._info_calls,
+            sum(map(int, _INFO_CALLS.findall(info))),
         )
-        keys = [(db, name) for db in wanted if db in self._used for name in names]
-        groups = counts[1] != before[1] or "cmdstat_" not in info
-        return News(keys, is_all, groups, upset)
+        if self._info_calls < info_calls:
+            self._reset_reason = (
+                self._reset_reason or f"{self} has reset its statistics"
+            )
+        elif flushes != old_flushes:
+            self._reset_reason = f"{self} was flushed, or has swapped databases"
+        reset_reason, self._reset_reason = self._reset_reason, ""
+        only_db = self._url.database
+        databases = range(DATABASES) if only_db is None else [only_db]
+        keys = [
+            (db, name) for db in databases if db in self._used_dbs for name in names
+        ]
+        groups = group_calls != old_group_calls or "cmdstat_" not in info
+        return RecentChanges(keys, is_all, groups, reset_reason)
 
-    def settle(self) -> list[LeftOut]:
+    def catch_up(self) -> list[LeftOut]:
         found = *databases_in(self._url, self._info(b"default")), *self._libraries()
         return [one for one in found if isinstance(one, LeftOut)]
 
     def evictions(self) -> str:
-        if fields_of(self._info(b"stats")).get("evicted_keys") == self._evicted:
+        if (
+            fields_of(self._info(b"stats")).get("evicted_keys")
+            == self._evicted_at_start
+        ):
             return ""
         return f"{self} has evicted keys meanwhile; raise its maxmemory"
 
     def close(self) -> None:
-        self._links.close()
-        self._link = self._listener = None
+        self._exit_stack.close()
+        self._connection = self._listener = None
 
     @contextmanager
     def _connected(self, db: int | None = None) -> Iterator[RedisSocket]:
-        """Yield the connection for commands; close all if its user fails."""
+        """Yield the connection for commands; on an error, close all connections."""
         try:
-            link = self._link or self._connect()
+            redis = self._connection or self._connect()
             if db not in (None, self._selected):
-                _ask(link, b"SELECT", b"%d" % (db or 0))
+                _ask(redis, b"SELECT", b"%d" % (db or 0))
                 self._selected = db or 0
-            yield link
+            yield redis
         except (TypeError, ValueError):
             self.close()
             raise BadRequest(f"{self._url} does not answer as Redis does") from None
@@ -184,76 +197,82 @@ class RedisStore:
             raise
 
     def _connect(self) -> RedisSocket:
-        link, info = self._log_in()
-        self._link, self._selected = link, 0
+        redis, info = self._log_in()
+        self._connection, self._selected = redis, 0
         run_id = fields_of(info).get("run_id", "")
         if self._run_id not in ("", run_id):
-            self._upset = f"{self} has restarted, or another server has its address"
+            self._reset_reason = (
+                f"{self} has restarted, or another server has its address"
+            )
             if self._is_source:
-                raise SourceLost.after(self._upset)
+                raise SourceLost.after(self._reset_reason)
         elif self._is_watched:
-            self._upset = f"the changes of {self} were not received for a while"
+            self._reset_reason = f"the changes of {self} were not received for a while"
         if self._is_watched:
             self._listen()
         self._run_id = run_id
-        return link
+        return redis
 
     def _log_in(self) -> tuple[RedisSocket, str]:
         try:
-            return self._links.enter_context(logged_in(self._url, self._tls))
+            return self._exit_stack.enter_context(logged_in(self._url, self._tls))
         except BadRequest as error:
-            if _PASSES.search(str(error)):
+            if _TRANSIENT.search(str(error)):
                 raise Unanswered(str(error)) from None
             raise
 
     def _listen(self) -> None:
-        link, _ = self._log_in()
-        own = b"%d" % _ask(link, b"CLIENT", b"ID")
-        _ask(link, b"CLIENT", b"TRACKING", b"ON", b"REDIRECT", own, b"BCAST")
-        _ask(link, b"SUBSCRIBE", b"__redis__:invalidate")
-        self._listener = link
+        redis, _ = self._log_in()
+        client_id = b"%d" % _ask(redis, b"CLIENT", b"ID")
+        _ask(redis, b"CLIENT", b"TRACKING", b"ON", b"REDIRECT", client_id, b"BCAST")
+        _ask(redis, b"SUBSCRIBE", b"__redis__:invalidate")
+        self._listener = redis
 
     def _changed_names(self) -> tuple[dict[bytes, None], bool]:
         """Return the names that tracking has sent, and whether these are all."""
         names: dict[bytes, None] = {}
-        if (link := self._listener) is None:
+        if (redis := self._listener) is None:
             return names, True
         # Redis sends names at the end of a turn of its event loop, maybe after the
         # reply to a PING of the same turn.  The second PING is of a later turn.
         for _ in range(2):
-            mark = b"%d" % link.received
-            link.send([[b"PING", mark]])
-            while (message := link.receive()) != [b"pong", mark]:
+            mark = b"%d" % redis.received
+            redis.send([[b"PING", mark]])
+            while (message := redis.receive()) != [b"pong", mark]:
                 match message:
                     case [b"message", _, list() as some]:
                         names.update(dict.fromkeys(map(bytes, some)))
                     case [b"message", _, None]:
-                        self._upset = f"{self} was flushed, or has swapped databases"
+                        self._reset_reason = (
+                            f"{self} was flushed, or has swapped databases"
+                        )
                     case TooLarge():
-                        self._upset = f"{self} has changed very many keys at once"
+                        self._reset_reason = (
+                            f"{self} has changed very many keys at once"
+                        )
                     case Refusal():
-                        raise _error(link, b"PING", message)
+                        raise _error(redis, b"PING", message)
                 if len(names) >= NAMES_MAX:
                     return names, False
         return names, True
 
     def _info(self, *sections: bytes) -> str:
-        with self._connected() as link:
+        with self._connected() as redis:
             # Before 7.0, INFO takes one section.
-            texts = [_ask(link, b"INFO", one) for one in sections]
+            texts = [_ask(redis, b"INFO", one) for one in sections]
             info = b"".join(texts).decode(errors="replace")
         if "# Keyspace" in info:
             self._has_field_ttls = bool(FIELDS_EXPIRE.search(info))
         return info
 
 
-def _ask(link: RedisSocket, *words: bytes) -> Any:
-    [reply] = link.pipeline([words])
+def _ask(redis: RedisSocket, *words: bytes) -> Any:
+    [reply] = redis.pipeline([words])
     if isinstance(reply, Refusal):
-        raise _error(link, words[0], reply)
+        raise _error(redis, words[0], reply)
     return reply
 
 
-def _error(link: RedisSocket, command: bytes, refusal: Refusal) -> KVSError:
-    error = link.refused(command, refusal)
-    return Unanswered(str(error)) if _PASSES.match(refusal.message) else error
+def _error(redis: RedisSocket, command: bytes, refusal: Refusal) -> KVSError:
+    error = redis.refused(command, refusal)
+    return Unanswered(str(error)) if _TRANSIENT.match(refusal.message) else error
