@@ -14,7 +14,7 @@ from twisted_kvs.client import Client, Value
 from twisted_kvs.client.results import encode_key
 
 _ESCAPE = re.compile(rb"\\x([0-9A-Fa-f]{2})")
-_UNPRINTABLE = re.compile(r"[\x00-\x1f\x7f-\x9f\udc80-\udcff]|\\(?=x[0-9A-Fa-f]{2})")
+_TO_ESCAPE = re.compile(r"[\x00-\x1f\x7f-\x9f\udc80-\udcff]|\\(?=x[0-9A-Fa-f]{2})")
 
 
 def unescape(text: str) -> str:
@@ -27,9 +27,7 @@ def escape(client: Client, name: str) -> str:
     r"""Return a name for printing; with ``--db``, unprintable bytes become ``\xHH``."""
     if client.db is None:
         return name
-    return _UNPRINTABLE.sub(
-        lambda one: "".join(f"\\x{b:02x}" for b in _raw(one[0])), name
-    )
+    return _TO_ESCAPE.sub(lambda m: "".join(f"\\x{b:02x}" for b in _raw(m[0])), name)
 
 
 def for_url(client: Client, name: str) -> str | bytes:

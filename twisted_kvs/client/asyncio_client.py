@@ -32,11 +32,9 @@ _T = TypeVar("_T")
 _P = TypeVar("_P", bound=asyncio.BaseProtocol)
 
 
-def _as_coroutine(
-    actions: ActionsMethod, result: Any
-) -> tuple[Callable[..., Any], Any]:
+def _as_coroutine(call: ActionsMethod, result: Any) -> tuple[Callable[..., Any], Any]:
     async def method(self: AsyncClient, /, *args: Any, **kwargs: Any) -> Any:
-        return await self._run(actions(self, *args, **kwargs))
+        return await self._run(call(self, *args, **kwargs))
 
     return method, result
 

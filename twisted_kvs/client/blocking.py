@@ -405,9 +405,8 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
 
         def look_up() -> None:
             with suppress(OSError):
-                resolved.extend(
-                    addresses(self._look_up(action.host, action.port, **options))
-                )
+                results = self._look_up(action.host, action.port, **options)
+                resolved.extend(addresses(results))
 
         # The system's resolver has no time limit, and cannot be stopped.  As a daemon,
         # the thread does not keep the program from ending.
@@ -451,10 +450,8 @@ class BlockingConnection:
         """Wait for the rest of a response."""
         response = Response()
         while True:
-            piece, self._early_bytes = (
-                self._early_bytes or self._socket.recv(PIECE_BYTES),
-                b"",
-            )
+            piece = self._early_bytes or self._socket.recv(PIECE_BYTES)
+            self._early_bytes = b""
             if not piece:
                 if response.end():
                     return response

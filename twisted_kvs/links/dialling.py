@@ -71,10 +71,8 @@ class _Connections:
         endpoint: Any = HostnameEndpoint(self._reactor, host, uri.port, CONNECT_S)
         endpoint = _Endpoint(endpoint, self._open)
         if uri.scheme == b"https":
-            protocols = [b"http/1.1", PATIENT]
-            options = optionsForClientTLS(
-                host, self._root, acceptableProtocols=protocols
-            )
+            alpn = [b"http/1.1", PATIENT]
+            options = optionsForClientTLS(host, self._root, acceptableProtocols=alpn)
             endpoint = wrapClientTLS(options, endpoint)
         return cast(IStreamClientEndpoint, endpoint)
 
@@ -224,9 +222,7 @@ class RemoteOffice:
         response.deliverBody(reply.body)
         if response.code == 200:
             self._why_refused = ""
-            with suppress(
-                ValueError, IndexError
-            ):  # A proxy may send a bad date or none.
+            with suppress(ValueError, IndexError):  # A proxy may send no valid date.
                 [date] = response.headers.getRawHeaders(b"date", [])
                 self._on_date(stringToDatetime(date))
             return reply

@@ -62,8 +62,6 @@ class Splitter:
             data = self._inflater.unused_data
             if self._inflater.eof:
                 texts.append(bytes(self._text))
-                self._inflater, self._text = (
-                    zlib.decompressobj(_GZIP_WBITS),
-                    bytearray(),
-                )
+                self._inflater = zlib.decompressobj(_GZIP_WBITS)
+                self._text = bytearray()
         return texts

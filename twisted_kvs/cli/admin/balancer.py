@@ -87,7 +87,7 @@ class Balancer:
     _: KW_ONLY
     now: Callable[[], float]
     sleep: Callable[[float], object]
-    print_progress: Callable[[str], object]
+    announce: Callable[[str], object]
     """Prints a line of progress for the operator."""
 
     def balance(self, leaving: str | None = None) -> Balanced:
@@ -105,7 +105,7 @@ class Balancer:
         for number, move in enumerate(moves, 1):
             what = f"move {number} of {len(moves)}: group {move.group}"
             what = what if len(groups) > 1 else "moving the replica"
-            self.print_progress(f"{what} from {move.old} to {move.new}")
+            self.announce(f"{what} from {move.old} to {move.new}")
             group = groups[move.group]
             for name in move.members_to_put_last(group.view, k, sites):
                 update_view(self.client, "last", name, group.group)
@@ -138,13 +138,11 @@ class Balancer:
                 return True
             if waited_s >= SILENCE_S:
                 risk = "" if all(map(_has_serving_replica, groups)) else _NO_COPY
-                self.print_progress(
-                    f"{name} does not answer, so it hands nothing over{risk}"
-                )
+                self.announce(f"{name} does not answer, so it hands nothing over{risk}")
                 return False
             self.sleep(POLL_S)
 
-    def NOPE(self, name: str) -> NodeStatus:
+    def wait_for_site(self, name: str) -> NodeStatus:
         """Wait up to ``SILENCE_S`` for the site of a new member; return the status."""
         began = self.now()
         while True:
@@ -178,7 +176,7 @@ class Balancer:
                     raise NotMoved(f"{waiting}; see its log")
                 if now - printed_at >= PROGRESS_S:
                     printed_at = now
-                    self.print_progress(waiting)
+                    self.announce(waiting)
             else:
                 return groups
             self.sleep(POLL_S)

@@ -58,7 +58,7 @@ def make_ca(key: Key, now: datetime) -> bytes:
     """Return the self-signed certificate of a new CA, as PEM."""
     name = _name("kvs CA")
     return (
-        _new_builder(name, key, now)
+        _builder(name, key, now)
         .issuer_name(name)
         .not_valid_after(now + CA_LIFE)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
@@ -87,22 +87,21 @@ class Authority:
         matching = [one for one in parsed if one.public_key() == key.public_key()]
         if not matching:
             raise BadConfiguration("expected the CA's certificate as PEM, for its key")
-        self._certificate = max(matching, key=lambda one: one.not_valid_after_utc)
+        self._ca_cert = max(matching, key=lambda one: one.not_valid_after_utc)
         self._key = key
         self._now = now
-        if self._certificate.not_valid_after_utc <= now:
+        if self._ca_cert.not_valid_after_utc <= now:
             raise BadConfiguration("the CA has expired; replace it")
 
     def certify(self, key: Key, hosts: Iterable[str]) -> bytes:
         """Return a node's certificate for these host names and IP addresses."""
         names = [_general_name(host) for host in dict.fromkeys(hosts)]
+        expires = min(self._now + NODE_LIFE, self._ca_cert.not_valid_after_utc)
         usage = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH])
         return (
-            _new_builder(_name("kvs node"), key, self._now)
-            .issuer_name(self._certificate.subject)
-            .not_valid_after(
-                min(self._now + NODE_LIFE, self._certificate.not_valid_after_utc)
-            )
+            _builder(_name("kvs node"), key, self._now)
+            .issuer_name(self._ca_cert.subject)
+            .not_valid_after(expires)
             .add_extension(x509.BasicConstraints(False, None), critical=True)
             .add_extension(_key_usage(is_ca=False), critical=True)
             .add_extension(usage, critical=False)
@@ -126,9 +125,7 @@ class Authority:
         client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         client.check_hostname = False
         client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-        client.load_verify_locations(
-            cadata=self._certificate.public_bytes(_PEM).decode()
-        )
+        client.load_verify_locations(cadata=self._ca_cert.public_bytes(_PEM).decode())
         try:
             shake_hands(server, client)
         except ssl.SSLCertVerificationError as error:
@@ -140,15 +137,12 @@ class Authority:
         Return the CA's own key identifier, if any: there are many ways to derive it.
         """
         try:
-            extension = self._certificate.extensions.get_extension_for_class(
-                x509.SubjectKeyIdentifier
-            )
+            extensions = self._ca_cert.extensions
+            key_id = extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
         except x509.ExtensionNotFound:
             public = self._key.public_key()
             return x509.AuthorityKeyIdentifier.from_issuer_public_key(public)
-        return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(
-            extension.value
-        )
+        return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(key_id)
 
 
 def names_host(pem: bytes, host: str) -> bool:
@@ -162,9 +156,7 @@ def names_host(pem: bytes, host: str) -> bool:
     return _general_name(host) in list(names.value)
 
 
-def _new_builder(
-    subject: x509.Name, key: Key, now: datetime
-) -> x509.CertificateBuilder:
+def _builder(subject: x509.Name, key: Key, now: datetime) -> x509.CertificateBuilder:
     public = key.public_key()
     return (
         x509.CertificateBuilder()

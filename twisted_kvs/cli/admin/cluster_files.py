@@ -188,16 +188,14 @@ class ClusterFiles:
         self._make(top / CLIENT_ENV, lambda: self._client_settings(list(redis_ports)))
         all_sites = {**sites, **self.read_sites()}
         for site in sorted({*all_sites.values()} - {""}) or [""]:
-            site_ports = {
+            ports = {
                 n: p for n, p in redis_ports.items() if all_sites.get(n, "") == site
             }
             if site:
-                settings = partial(self._site_settings, site, site_ports)
+                settings = partial(self._site_settings, site, ports)
                 self._make(self.client_file(site), settings)
             # With groups, Redis clients find the primaries themselves.
-            if plan.groups == 1 and (
-                served := {n: p for n, p in site_ports.items() if p}
-            ):
+            if plan.groups == 1 and (served := {n: p for n, p in ports.items() if p}):
                 name = f"haproxy-{site}.cfg" if site else "haproxy.cfg"
                 self._generate(top / name, haproxy_config(served))
 
@@ -449,9 +447,8 @@ class ClusterFiles:
                 )
         self._make(folder / NODE_KEY, make_key)
         hosts += [host for host in LOCAL_HOSTS if not authority.objection([host])]
-        self._new[folder / NODE_CERT] = authority.certify(
-            self._key(folder / NODE_KEY), hosts
-        )
+        node_key = self._key(folder / NODE_KEY)
+        self._new[folder / NODE_CERT] = authority.certify(node_key, hosts)
 
     def _original(self, name: str) -> bytes:
         """
@@ -490,8 +487,8 @@ class ClusterFiles:
             "KVS_CA": str(self._directory.absolute() / CA_CERT),
             "KVS_TOKEN": self.issue("operator", RIGHTS)[1],
         }
-        comment = "# For the shell of an operator: the token has all rights."
-        return _exports(comment, settings)
+        title = "# For the shell of an operator: the token has all rights."
+        return _exports(title, settings)
 
     def _site_settings(self, site: str, redis_ports: Mapping[Name, int]) -> bytes:
         settings = {
@@ -500,10 +497,8 @@ class ClusterFiles:
         }
         if redis := _redis_addresses(redis_ports):
             settings["REDIS_NODES"] = ",".join(redis)
-        comment = (
-            f"# For the applications at {site}; each also needs its own KVS_TOKEN."
-        )
-        return _exports(comment, settings)
+        title = f"# For the applications at {site}; each also needs its own KVS_TOKEN."
+        return _exports(title, settings)
 
     def _make(self, path: Path, make: Callable[[], bytes]) -> None:
         if not path.exists():
@@ -533,9 +528,9 @@ def _redis_addresses(ports: Mapping[Name, int]) -> list[str]:
     return [f"{node.rpartition(':')[0]}:{port}" for node, port in ports.items() if port]
 
 
-def _exports(comment: str, settings: Mapping[str, str]) -> bytes:
+def _exports(title: str, settings: Mapping[str, str]) -> bytes:
     lines = [f"export {name}={shlex.quote(text)}" for name, text in settings.items()]
-    return os.fsencode("\n".join([comment, *lines, ""]))
+    return os.fsencode("\n".join([title, *lines, ""]))
 
 
 def parse_host(text: str) -> str:

@@ -211,10 +211,8 @@ def _identify(given: str, auth: AuthSecrets) -> tuple[str, str]:
             raise BadConfiguration(
                 "no secret of this auth file has signed the token; is it complete?"
             ) from None
-        what = (
-            f"the token of {issued.name} that expires at {_utc_text(issued.expires_s)}"
-        )
-        return token_id(issued.name, text), what
+        name, end = issued.name, _utc_text(issued.expires_s)
+        return token_id(name, text), f"the token of {name} that expires at {end}"
     check_name(given)
     return given, f"every token with the name {given}"
 

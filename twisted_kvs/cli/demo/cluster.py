@@ -73,7 +73,7 @@ class Demo:
 
     def __post_init__(self) -> None:
         self._children: list[Child] = []
-        self._partitioned: frozenset[int] = frozenset()
+        self._isolated: frozenset[int] = frozenset()
         """The numbers of the nodes on one side of the partition, if there is one."""
         self._is_up = self._has_failed = self._is_stopping = False
         self._stopped: Deferred[None] = Deferred()
@@ -100,7 +100,7 @@ class Demo:
         """The numbers of the nodes that are partitioned off, and of those that run."""
         shops = [node.number for node in self.nodes if node.shop]
         running = [child.node.number for child in self._children if child.alive]
-        state = {"cut": sorted(self._partitioned), "running": running}
+        state = {"cut": sorted(self._isolated), "running": running}
         return state | {"shops": shops} if shops else state
 
     def order(self, text: str) -> Deferred[str]:
@@ -173,15 +173,15 @@ class Demo:
         return child
 
     def _cut_off(self, numbers: Iterable[int]) -> None:
-        self._partitioned = frozenset(numbers)
-        self.on_cut(self._partitioned)
+        self._isolated = frozenset(numbers)
+        self.on_cut(self._isolated)
         for child in self._children:
             self._send_partition(child)
 
     def _send_partition(self, child: Child) -> None:
-        side = child.node.number in self._partitioned
+        side = child.node.number in self._isolated
         child.cut_off(
-            n.name for n in self.nodes if (n.number in self._partitioned) != side
+            n.name for n in self.nodes if (n.number in self._isolated) != side
         )
 
     def stop(self) -> Deferred[None]:
@@ -268,12 +268,8 @@ def run_demo(
         if final_plan.port != plan.port:
             usual, new = (f"{p.port} to {p.page_port}" for p in (plan, final_plan))
             echo(f"a port from {usual} is in use: the demo takes {new}")
-        return _run(
-            final_plan,
-            directory,
-            echo,
-            is_default=is_default_cluster(final_plan, is_free=is_free),
-        )
+        is_default = is_default_cluster(final_plan, is_free=is_free)
+        return _run(final_plan, directory, echo, is_default=is_default)
     finally:
         if plan.directory is None:
             shutil.rmtree(directory, ignore_errors=True)

@@ -88,10 +88,8 @@ def _additions(
         yield from _Stream(name).additions(x for x in parts if isinstance(x, Excerpt))
         return
     for part in parts:
-        if isinstance(part, Excerpt):
-            yield [[b"RPUSH", name, *part.contents]]
-        else:
-            yield [addition_command(name, kind, part.items)]
+        items = part.contents if isinstance(part, Excerpt) else part.items
+        yield [addition_command(name, kind, items)]
 
 
 class _Stream:

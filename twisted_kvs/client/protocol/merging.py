@@ -61,11 +61,8 @@ def run(
     headers: tuple[str, ...] = ()
     if acks is not None:
         # The id is for retries of pops, and for gateways that repeat requests.
-        ack_count = whole_number("acks", acks)
-        headers = (
-            f"Idempotency-Key: {os.urandom(12).hex()}",
-            f"KVS-Acks: {ack_count:d}",
-        )
+        acks = whole_number("acks", acks)
+        headers = (f"Idempotency-Key: {os.urandom(12).hex()}", f"KVS-Acks: {acks:d}")
     key = commands[0][1] if len(commands[0]) > 1 else ""
     in_db = {} if session.db is None else {"db": session.db}
     is_name = isinstance(key, Text if in_db else str)
@@ -148,9 +145,8 @@ def change(
         words = [word for pair in words.items() for word in pair[::order]]
     if not words:
         return 0
-    return int(
-        (yield from run_one(session, name, key, [*words], acks=acks, ttl_s=ttl_s))
-    )
+    count = yield from run_one(session, name, key, [*words], acks=acks, ttl_s=ttl_s)
+    return int(count)
 
 
 def members(session: Session, key: Text) -> Actions[set[Value]]:
@@ -189,10 +185,8 @@ def _read_all(
     items: list[Value] = []
     cursor, scans = "0", 0
     while cursor != "0" or not scans:
-        cursor, scanned = yield from run_one(
-            session, scan, key, (cursor, "COUNT", 5000)
-        )
-        items += scanned
+        cursor, part = yield from run_one(session, scan, key, (cursor, "COUNT", 5000))
+        items += part
         scans += 1
     if scans > 1 and len(items) <= _ATOMIC_MAX * (2 if scan == "ZSCAN" else 1):
         with suppress(TooLarge):

@@ -140,13 +140,11 @@ class Reports:
         ]
         lengths: dict[tuple[str, Rule], int] = {}
         for start in range(0, len(lists), LENGTHS_MAX):
-            chunk = lists[start : start + LENGTHS_MAX]
-            commands: list[Command] = [
-                (r.db, [b"LLEN", r.name_at(n)]) for n, r in chunk
-            ]
+            some = lists[start : start + LENGTHS_MAX]
+            commands: list[Command] = [(r.db, [b"LLEN", r.name_at(n)]) for n, r in some]
             await self.store.node.runtime.turn.keep()
             with suppress(KVSError):  # The rule reports a key of another type.
-                lengths.update(zip(chunk, await self.store.run(*commands), strict=True))
+                lengths.update(zip(some, await self.store.run(*commands), strict=True))
         return lengths
 
 

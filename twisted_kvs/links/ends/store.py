@@ -173,9 +173,7 @@ class Store:
             _check_fresh(done)
         return cast(list[Any], replies)
 
-    async def list_keys(
-        self, prefix: str, after: str, *, values: bool = False
-    ) -> Listed:
+    async def listing(self, prefix: str, after: str, *, values: bool = False) -> Listed:
         """List some keys with a stored prefix; the result's ``next`` is a cursor."""
         selection = Selection(
             prefix=prefix, after=after_cursor(after), limit=LISTED_MAX, values=values
@@ -190,7 +188,7 @@ class Store:
         """Return all keys with a stored prefix, with values; they may be stale."""
         entries, after = list[Entry](), cast(str | None, "")
         while after is not None:
-            listed = await self.list_keys(prefix, after, values=True)
+            listed = await self.listing(prefix, after, values=True)
             entries, after = entries + listed.entries, listed.next
         return entries
 

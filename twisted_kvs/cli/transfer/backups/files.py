@@ -185,9 +185,8 @@ def _examine(path: str) -> Backup:
         raise BadRequest(f"{path} {fault or error}") from None
     checkpoint, live = _checkpoint(last)
     if not live:
-        raise BadRequest(
-            f"{path} {_why_incomplete(path, first, last, has_reset=reset_line > 0)}"
-        )
+        why = _why_incomplete(path, first, last, has_reset=reset_line > 0)
+        raise BadRequest(f"{path} {why}")
     if chain.gap:
         raise BadRequest(f"{path} {chain.gap}")
     return Backup(path, reset_line, count, _checkpoint(first)[0], checkpoint)
@@ -251,12 +250,10 @@ def preview_of(path: str) -> bytes:
         return in_utf_8(file.read(PREVIEW_BYTES))
 
 
-def in_utf_8(preview: bytes) -> bytes:
+def in_utf_8(start: bytes) -> bytes:
     """Convert the first bytes of a text file from its detected encoding to UTF-8."""
-    encoding = encoding_of(preview)
-    return (
-        preview if encoding == "utf-8" else preview.decode(encoding, "replace").encode()
-    )
+    encoding = encoding_of(start)
+    return start if encoding == "utf-8" else start.decode(encoding, "replace").encode()
 
 
 def encoding_of(preview: bytes) -> str:

@@ -119,9 +119,7 @@ class BackupIndex:
         flags = self._flags(phase)
         for piece in pieces:
             lines = zip(BytesIO(piece), flags, strict=False)
-            yield b"".join(
-                line if is_in_phase else SKIPPED for line, is_in_phase in lines
-            )
+            yield b"".join(line if is_sent else SKIPPED for line, is_sent in lines)
 
     def _flags(self, phase: Phase) -> Iterator[bool]:
         """Yield whether each line is in this phase, up to the phase's last line."""
@@ -160,14 +158,12 @@ def _rows(
     for number, text in enumerate(chain.from_iterable(map(BytesIO, pieces)), 1):
         try:
             list(check_line_nesting(text))
-            parsed = parse_line(
-                text, first=number == 1, value_bytes_max=VALUE_BYTES_MAX
-            )
-            if parsed is None:
+            entry = parse_line(text, first=number == 1, value_bytes_max=VALUE_BYTES_MAX)
+            if entry is None:
                 continue
-            if isinstance(parsed, Library):
+            if isinstance(entry, Library):
                 # A library has no database or expiry: it is never deleted or missed.
-                yield -1, parsed.name.encode(), number, number, None, len(text)
+                yield -1, entry.name.encode(), number, number, None, len(text)
                 continue
             line = _decode(text.removeprefix(BOM_UTF8))
             expires = 0 if line.deleted else float(line.expires or math.inf)
@@ -178,8 +174,8 @@ def _rows(
             first, size, key = number, _KEY_BYTES + len(name), (line.db, name)
         elif key != (line.db, name):
             return
-        size += len(parsed.write.value or b"")
-        size += sum(len(sibling.value or b"") for sibling in parsed.hidden)
+        size += len(entry.write.value or b"")
+        size += sum(len(sibling.value or b"") for sibling in entry.hidden)
         if line.kind:
             size += _ITEM_BYTES * (_STRING.sub(b"", bytes(line.value)).count(b",") + 1)
         yield line.db, name, first, number, expires, size

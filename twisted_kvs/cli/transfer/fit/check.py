@@ -70,9 +70,7 @@ _OTHER_LIBRARIES = {
 }
 """The libraries that need no setting, each with a regular expression for its keys."""
 _MARKERS = tuple(re.compile(f"{one.marker}|{one.idle_marker}") for one in LIBRARIES)
-_OTHER_MARKERS = tuple(
-    (name, re.compile(one)) for name, one in _OTHER_LIBRARIES.items()
-)
+_OTHER_MARKERS = {name: re.compile(keys) for name, keys in _OTHER_LIBRARIES.items()}
 
 
 @dataclass
@@ -228,11 +226,8 @@ def _calls(redis: RedisSocket) -> dict[str, int]:
 
 def _scan(redis: RedisSocket, *, fraction: float) -> Iterator[list[bytes]]:
     """Yield keys of the selected database; pause as long as each batch has taken."""
-    cursor, keys_left, until = (
-        b"0",
-        KEYS_MAX * fraction,
-        clock.seconds() + SCAN_S * fraction,
-    )
+    cursor, keys_left = b"0", KEYS_MAX * fraction
+    until = clock.seconds() + SCAN_S * fraction
     while keys_left > 0 and (began := clock.seconds()) < until:
         page: Any = redis.ask(b"SCAN", cursor, b"COUNT", _SCAN_COUNT)
         cursor, names = page
@@ -280,7 +275,7 @@ def _has_few_groups(redis: RedisSocket, name: bytes) -> bool:
 
 
 def _recognize(fit: Fit, name: str) -> None:
-    for library, marker in _OTHER_MARKERS:
+    for library, marker in _OTHER_MARKERS.items():
         if marker.fullmatch(name):
             fit.libraries[library] = None
     for queue, marker in zip(LIBRARIES, _MARKERS, strict=True):

@@ -98,10 +98,8 @@ class ClusterStore:
     def delivered(self, key: Key, group: bytes, last: int) -> int:
         # An entry of another site may have arrived behind the last delivered id (R50).
         # This cursor names the group, and a point behind its pending entries.
-        after_pending = b"p" + b"\xff" * ID_BYTES
-        cursor = b":".join(
-            [id_text(last), *[x.hex().encode() for x in (group, after_pending)]]
-        )
+        end = b"p" + b"\xff" * ID_BYTES
+        cursor = b":".join([id_text(last), *[x.hex().encode() for x in (group, end)]])
         command = [b"KVS.ELEMENTS", key[1], b"groups", cursor]
         [reply] = self.ask(key[0], [command], writes=False)
         fields = as_dict(reply[1]) if isinstance(reply, list) else {}
@@ -136,9 +134,8 @@ class ClusterStore:
             raise KVSError(f"{event}; to go on, run --follow with --replace")
         if changes.reset:
             self.watch(is_source=self._is_source)
-            return RecentChanges(
-                reset_reason="the cluster no longer knows which keys have changed"
-            )
+            why = "the cluster no longer knows which keys have changed"
+            return RecentChanges(reset_reason=why)
         self._checkpoint = changes.checkpoint
         keys = [key for key in changes.keys if not key[1].startswith(_LINK_RECORDS)]
         return RecentChanges(keys, changes.live)

@@ -14,7 +14,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import chain
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple, TypeAlias, cast
 
 from twisted_kvs.cli.transfer.redis.collections import SourceCollection, items_of
 from twisted_kvs.cli.transfer.redis.source import TYPES
@@ -103,12 +103,12 @@ class Comparison:
     """Compares the keys of a source with those of a target."""
 
     def __init__(
-        self, source: Store, target: Store, *, may_use_ttls: bool = False
+        self, source: Store, target: Store, *, from_ttls: bool = False
     ) -> None:
-        """:param may_use_ttls: whether the target's expiry times may come from TTLs."""
+        """:param from_ttls: whether the target's expiry times may come from TTLs."""
         self.source, self.target = source, target
         is_exact = source.has_exact_expiry and target.has_exact_expiry
-        self._tolerance_ms = 0 if is_exact and not may_use_ttls else TTL_TOLERANCE_MS
+        self._tolerance_ms = 0 if is_exact and not from_ttls else TTL_TOLERANCE_MS
 
     def small(self, keys: Sequence[Key]) -> dict[Key, Verdict]:
         """Compare up to ``BATCH_KEYS`` keys, as far as their values are small."""
@@ -120,18 +120,15 @@ class Comparison:
 
     def _small(self, db: int, names: list[bytes]) -> dict[bytes, Verdict]:
         verdicts: dict[bytes, Verdict] = {}
-        new, old = (
-            _read_metadata(self.source, db, names),
-            _read_metadata(self.target, db, names),
-        )
+        new = _read_metadata(self.source, db, names)
+        old = _read_metadata(self.target, db, names)
         metas: dict[bytes, _Metadata] = {}
         for name in names:
             try:
                 if checked(new[name]).type == _NONE:
-                    has_value = (
-                        isinstance(old[name], _Metadata) and old[name].type != _NONE
-                    )
-                    verdicts[name] = [[b"DEL", name]] if has_value else []
+                    is_readable = isinstance(old[name], _Metadata)
+                    exists = is_readable and old[name].type != _NONE
+                    verdicts[name] = [[b"DEL", name]] if exists else []
                     continue
                 checked(old[name])
                 metas[name] = _supported(new[name])
@@ -187,13 +184,12 @@ class Comparison:
 
         :raises KeyChanged, KeyRefused: as their classes say.
         """
-        (db, name), source = key, KeyReader(self.source, key)
-        target = KeyReader(self.target, key)
-        new = checked(_read_metadata(self.source, db, [name])[name])
+        source, target = KeyReader(self.source, key), KeyReader(self.target, key)
+        name, new = source.name, _metadata_of(source)
         if new.type == _NONE:
             raise KeyChanged
         kind = TYPES[_supported(new).type].kind
-        old = checked(_read_metadata(self.target, db, [name])[name])
+        old = _metadata_of(target)
         if kind is ValueKind.STRING:
             if (size := source.ask(b"STRLEN", name)) > VALUE_BYTES_MAX:
                 why = f"the value has {size} bytes; the limit is {VALUE_BYTES_MAX}"
@@ -211,9 +207,7 @@ class Comparison:
             yield from stream_repairs(source, target)
         else:
             yield from _collection_repairs(source, target, new.type)
-        if not self._same_metadata(
-            new, checked(_read_metadata(self.target, db, [name])[name])
-        ):
+        if not self._same_metadata(new, _metadata_of(target)):
             yield [_expire(name, new)]
 
     def groups(self, key: Key) -> Repairs:
@@ -254,10 +248,8 @@ class Comparison:
         """Read a key of the source whole; ``poll`` is as for ``difference``."""
         meta, total, last = _Metadata(_NONE, 0), 0, None
         try:
-            meta = _supported(
-                checked(_read_metadata(self.source, key[0], [key[1]])[key[1]])
-            )
-            for last in _state(KeyReader(self.source, key), TYPES[meta.type].kind):
+            meta = _supported(_metadata_of(source := KeyReader(self.source, key)))
+            for last in _state(source, TYPES[meta.type].kind):
                 total += hash(last)
                 poll()
         except (KeyChanged, KeyRefused) as error:
@@ -331,6 +323,11 @@ def _read_metadata(store: Store, db: int, names: Sequence[bytes]) -> dict[bytes,
     return metas
 
 
+def _metadata_of(reader: KeyReader) -> _Metadata:
+    db, name = reader.key
+    return cast(_Metadata, checked(_read_metadata(reader.store, db, [name])[name]))
+
+
 def _expiring(
     store: Store, db: int, hashes: Mapping[bytes, list[bytes]]
 ) -> list[bytes]:
@@ -396,15 +393,14 @@ def _replacement(name: bytes, meta: _Metadata, content: Any) -> list[Words]:
     if kind is ValueKind.STRING:
         expiry = [b"PXAT", b"%d" % meta.expires_ms] if meta.expires_ms else []
         return [[b"SET", name, content, *expiry]]
-    is_list = kind is ValueKind.LIST
-    write = (
-        [b"RPUSH", name, *content] if is_list else addition_command(name, kind, content)
-    )
+    write = addition_command(name, kind, content)
     return [[b"DEL", name], write, *([_expire(name, meta)] if meta.expires_ms else [])]
 
 
-def addition_command(name: bytes, kind: ValueKind, items: Items) -> Words:
-    """Return the command that adds items to a hash, set or sorted set."""
+def addition_command(name: bytes, kind: ValueKind, items: Any) -> Words:
+    """Return the command that adds elements to a list, or items to a collection."""
+    if kind is ValueKind.LIST:
+        return [b"RPUSH", name, *items]
     if kind is ValueKind.SET:
         return [b"SADD", name, *items]
     if kind is ValueKind.HASH:

@@ -107,10 +107,11 @@ class Follower:
         self._changed_bytes = 0
         self._large: dict[Key, tuple[float, bool]] = {}
         """The same for large values; True if only consumer groups may differ."""
-        self._cooldown_until: dict[Key, float] = {}
+        self._cooldowns: dict[Key, float] = {}
         self._streams: dict[Key, int | None] = {}
         """For each stream, the ``groups_hash`` of the target after its last copy."""
-        self._polled_at, self._has_all_changes = self._now(), False
+        self._polled_at, self._is_current = self._now(), False
+        """When the stores were last polled, and whether they named all changes."""
         self._groups_due_at = self._libraries_due_at = 0.0
         self._is_ready = self._was_ready = self._is_ending = False
         self._refused_libraries: list[Library] = []
@@ -204,9 +205,7 @@ class Follower:
         return has_more or self._is_behind()
 
     def _is_behind(self) -> bool:
-        return bool(self._changed) or not (
-            self._scan.has_ended and self._has_all_changes
-        )
+        return bool(self._changed) or not (self._scan.has_ended and self._is_current)
 
     def _is_caught_up(self) -> bool:
         """Whether all keys of the scan are copied and audited, and few changes lag."""
@@ -218,7 +217,7 @@ class Follower:
         if min(self._polled_at, self._audit.waiting_since()) <= self._copied_at:
             return False
         oldest = next(iter(self._changed.values()), self._now())
-        return self._now() - oldest < READY_S and self._has_all_changes
+        return self._now() - oldest < READY_S and self._is_current
 
     def _finish(self) -> list[str]:
         self._progress.warn("copying the last changes")
@@ -232,7 +231,7 @@ class Follower:
             while not self._scan.has_ended or self._oldest_named_at() <= began:
                 self.advance()
             has_backlog = self._changed or not all(x for _, x in self._large.values())
-            is_quiet = self.written == written and self._has_all_changes
+            is_quiet = self.written == written and self._is_current
             if not is_quiet:
                 # A claim that was slow to arrive has left a wrong idle time.
                 quiet_since, self._groups_due_at = self._now(), 0.0
@@ -259,9 +258,9 @@ class Follower:
         self._target.catch_up()
         until = self._now() + FINISH_S
         self._poll()
-        while not self._has_all_changes and self._now() < until:
+        while not self._is_current and self._now() < until:
             self._poll()
-        has_all_changes = self._has_all_changes
+        is_current = self._is_current
         different = self._audit_all()
         if different:
             # A key may expire a moment earlier in one store.
@@ -269,7 +268,7 @@ class Follower:
             different = self._audit_all()
         for key, how in islice(different.items(), NAMED_MAX):
             self._progress.warn(f"{LeftOut.key(*key, how).what}: {how}")
-        if not different and has_all_changes and self._scan.has_ended:
+        if not different and is_current and self._scan.has_ended:
             return []
         count = f"{len(different)} keys differ" if different else "keys may differ"
         return [
@@ -292,25 +291,23 @@ class Follower:
     # What has changed.
 
     def _poll(self) -> None:
-        asked_at, self._has_all_changes = self._now(), False
-        in_target = self._target.poll()
-        if in_target.reset_reason:
-            self._restart_scan(in_target.reset_reason)
+        asked_at, self._is_current = self._now(), False
+        target = self._target.poll()
+        if target.reset_reason:
+            self._restart_scan(target.reset_reason)
         self._audit_later(
-            key for key in in_target.keys if self._database in (None, key[0])
+            key for key in target.keys if self._database in (None, key[0])
         )
-        in_source = self._source.poll()
-        self._polled_at, self._has_all_changes = (
-            asked_at,
-            in_source.is_complete and in_target.is_complete,
-        )
-        self._enqueue(key for key in in_source.keys if self._database in (None, key[0]))
-        if in_source.groups or asked_at >= self._groups_due_at:
+        source = self._source.poll()
+        self._polled_at = asked_at
+        self._is_current = source.is_complete and target.is_complete
+        self._enqueue(key for key in source.keys if self._database in (None, key[0]))
+        if source.groups or asked_at >= self._groups_due_at:
             self._groups_due_at = asked_at + GROUPS_S + STREAM_S * len(self._streams)
             for key in self._streams:
                 self._large.setdefault(key, (asked_at, True))
-        if in_source.reset_reason:
-            self._restart_scan(in_source.reset_reason)
+        if source.reset_reason:
+            self._restart_scan(source.reset_reason)
         elif (
             self._changed_bytes > QUEUE_BYTES_MAX or len(self._large) > 2 * TRACKED_MAX
         ):
@@ -416,8 +413,8 @@ class Follower:
     def _copy_large(self) -> bool:
         """Copy the large values past their cooldown; return whether more wait."""
         began = self._now()
-        cooldowns = self._cooldown_until = {
-            k: at for k, at in self._cooldown_until.items() if at > began
+        cooldowns = self._cooldowns = {
+            k: at for k, at in self._cooldowns.items() if at > began
         }
         for key, (named_at, _) in list(self._large.items()):
             is_urgent = self._is_ending or named_at <= (self._scanned_at or 0.0)

@@ -35,11 +35,9 @@ def edits(old: array[int], new: array[int]) -> list[Edit]:
         if (ends := _next_match(digests, old_at, new_at, old.itemsize)) is None:
             break
         old_end, new_end = ends
-        while (
-            old_end > old_at
-            and new_end > new_at
-            and old[old_end - 1] == new[new_end - 1]
-        ):
+        while old_end > old_at and new_end > new_at:
+            if old[old_end - 1] != new[new_end - 1]:
+                break
             old_end, new_end = old_end - 1, new_end - 1
         inner_count += max(old_end - old_at, new_end - new_at) if old_at else 0
         if inner_count > INNER_MAX:
@@ -57,10 +55,10 @@ def _next_match(
     (old, new), skip = digests, 0
 
     def find(text: bytes, start: int, other: bytes, index: int) -> int | None:
-        needle = other[index * size : (index + MATCH_MIN) * size]
-        offset = (
-            text.find(needle, start * size) if len(needle) == MATCH_MIN * size else -1
-        )
+        part = other[index * size : (index + MATCH_MIN) * size]
+        if len(part) < MATCH_MIN * size:
+            return None
+        offset = text.find(part, start * size)
         return offset // size if offset >= 0 and not offset % size else None
 
     while (old_at + skip) * size < len(old) and (new_at + skip) * size < len(new):

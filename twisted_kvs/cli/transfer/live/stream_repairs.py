@@ -103,9 +103,7 @@ def group_state(reader: KeyReader) -> Iterator[object]:
         delivered_id = reader.store.delivered(reader.key, group, last)
         yield group, id_text(delivered_id), frozenset(_consumers(reader, group))
         pending = _pending(reader, group)
-        yield from (
-            (group, id_text(at), delivery) for at, delivery in pending if at <= end
-        )
+        yield from ((group, id_text(at), entry) for at, entry in pending if at <= end)
 
 
 def stream_state(reader: KeyReader) -> Iterator[object]:
@@ -210,13 +208,11 @@ def _claim(name: bytes, group: bytes, at: int, new: _Delivery) -> Words:
     ]
 
 
-def _has_pending(
-    target: KeyReader, group: bytes, expected: dict[int, _Delivery]
-) -> bool:
+def _has_pending(target: KeyReader, group: bytes, wanted: dict[int, _Delivery]) -> bool:
     """Whether the target has these pending entries, whatever their idle times."""
     # Later ids have come after the entries were compared.
     end = last_id(target)
-    by_id = {id_text(at): delivery for at, delivery in expected.items() if at <= end}
+    by_id = {id_text(at): delivery for at, delivery in wanted.items() if at <= end}
     reads = [[b"XPENDING", target.name, group, at, at, b"1"] for at in by_id]
     return all(
         [(consumer, count) for _, consumer, _, count in checked(reply)]

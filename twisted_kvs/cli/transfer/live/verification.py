@@ -63,7 +63,8 @@ class Verification:
         self._different: dict[Key, str] = {}
         self._streams: set[Key] = set()
         self._changing: set[Key] = set()
-        self._maybe_changed: set[Key] = set()
+        self._named: set[Key] = set()
+        """The keys that differ, and that the source has named as changed."""
         self._states: dict[Key, Fingerprint | int] = {}
         """The source's state of each key that differs; for a small value, the hash of
         its repairs."""
@@ -92,7 +93,7 @@ class Verification:
     def _compare_again(self) -> None:
         # Forget the changes during the scan: the copy has had time for them.
         self._poll()
-        for key in self._maybe_changed | self._changing:
+        for key in self._named | self._changing:
             self._states.pop(key, None)
         self._changing.clear()
         self._compare([key for key in self._different if key not in self._states])
@@ -121,11 +122,9 @@ class Verification:
     def _record_state(self, key: Key, verdict: Verdict) -> None:
         """Count a key that differs as changing if the source has another state now."""
         comparison = self._comparison
-        if key in self._changing or (
-            key in self._states and key not in self._maybe_changed
-        ):
+        if key in self._changing or (key in self._states and key not in self._named):
             return
-        self._maybe_changed.discard(key)
+        self._named.discard(key)
         if verdict == Large(is_stream=True):
             self._streams.add(key)
         new: Fingerprint | int
@@ -149,6 +148,6 @@ class Verification:
         changes, self._polled_at = self._comparison.source.poll(), self._now()
         if changes.reset_reason:
             raise Unanswered(f"{changes.reset_reason}; verify again")
-        self._maybe_changed.update(filter(self._different.__contains__, changes.keys))
+        self._named.update(filter(self._different.__contains__, changes.keys))
         if changes.groups:
-            self._maybe_changed |= self._streams
+            self._named |= self._streams

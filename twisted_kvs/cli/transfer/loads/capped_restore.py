@@ -129,11 +129,8 @@ class CappedRestore:
                 )
             raise
         written_earlier = sum(one.written for one in first)
-        return Loaded(
-            last.lines,
-            last.written + written_earlier,
-            max(last.skipped - written_earlier, 0),
-        )
+        skipped = max(last.skipped - written_earlier, 0)
+        return Loaded(last.lines, last.written + written_earlier, skipped)
 
     def _count_missing(self, index: BackupIndex, prefix: str) -> None:
         # List the keys, since the counts of evictions may be hidden, out of reach, or

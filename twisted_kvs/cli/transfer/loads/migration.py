@@ -89,7 +89,7 @@ class Move:
         self._warn = warn
         self._names_all = names_all
         self._reasons: Counter[str] = Counter()
-        self._source_has_data = self._is_within_value = False
+        self._source_has_data = self._has_more = False
         self.left_out = 0
         """The number of skipped keys."""
         self.error: KVSError | None = None
@@ -128,7 +128,7 @@ class Move:
     def _rest_of_load(self, pieces: Iterator[bytes]) -> Iterator[bytes]:
         for count, piece in enumerate(pieces, 2):
             yield piece
-            if count >= _PIECES_MAX and not self._is_within_value:
+            if count >= _PIECES_MAX and not self._has_more:
                 return
 
     def _pieces(self, outcomes: Iterable[Outcome]) -> Iterator[bytes]:
@@ -148,9 +148,7 @@ class Move:
         if isinstance(outcome, Library):
             return to_json(outcome)
         if isinstance(outcome, Moved):
-            database, name, value, expires, offset, self._is_within_value, group = (
-                outcome
-            )
+            database, name, value, expires, offset, self._has_more, group = outcome
             try:
                 key = stored_key(database, name)
             except KVSError as error:

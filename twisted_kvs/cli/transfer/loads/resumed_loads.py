@@ -90,11 +90,9 @@ class _LoadSplitter:
                     yield bytes(buffer[:start])
                     return
                 start = end
-            ready_bytes = (
-                max(start - 1, 0) if len(buffer) < 2 * LOAD_BYTES else len(buffer)
-            )
-            yield bytes(buffer[:ready_bytes])
-            del buffer[:ready_bytes]
+            ready = max(start - 1, 0) if len(buffer) < 2 * LOAD_BYTES else len(buffer)
+            yield bytes(buffer[:ready])
+            del buffer[:ready]
         self.has_ended = True
         yield bytes(buffer)
 

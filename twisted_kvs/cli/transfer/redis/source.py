@@ -247,7 +247,7 @@ def _read_keys(
     """Yield some keys; start again with those whose type changes before the read."""
     for _ in range(_REREADS):
         changed = set()
-        for one in _read_once(redis, database, names):
+        for one in _fetch(redis, database, names):
             if isinstance(one, LeftOut) and one.keys and one.why == _OTHER_TYPE:
                 changed.add(one)
             else:
@@ -255,12 +255,10 @@ def _read_keys(
         if not changed:
             return
         names = [n for n in names if LeftOut.key(database, n, _OTHER_TYPE) in changed]
-    yield from _read_once(redis, database, names)
+    yield from _fetch(redis, database, names)
 
 
-def _read_once(
-    redis: RedisSocket, database: int, names: list[bytes]
-) -> Iterator[Outcome]:
+def _fetch(redis: RedisSocket, database: int, names: list[bytes]) -> Iterator[Outcome]:
     typed = []
     types = list(ask_about_keys(redis, [[b"TYPE", name] for name in names]))
     for name, type_name in zip(names, types, strict=True):

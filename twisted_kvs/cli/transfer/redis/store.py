@@ -60,7 +60,7 @@ class RedisStore:
         self._selected = 0
         self._used_dbs: set[int] = set()
         """The databases in which a changed name is looked up."""
-        self._run_id = self._reset_reason = ""
+        self._run_id = self._why_reset = ""
         self._counts: tuple[list[str], list[str]] | None = None
         """The last counts of flushes, and of commands on consumer groups."""
         self._info_calls = 0
@@ -77,7 +77,7 @@ class RedisStore:
                 f"cluster_enabled:{fields.get('cluster_enabled', 0)}"
             )
         self.has_exact_expiry = version >= (7,)
-        self._evicted_at_start = fields.get("evicted_keys")
+        self._old_evictions = fields.get("evicted_keys")
 
     def __str__(self) -> str:
         return f"Redis at {self._url}"
@@ -137,7 +137,7 @@ class RedisStore:
 
     def poll(self) -> RecentChanges:
         with self._connected():
-            names, is_all = self._changed_names()
+            names, is_complete = self._changed_names()
             # Read INFO after the names, so that it lists the database of each name that
             # still exists.
             info = self._info(b"keyspace", b"commandstats")
@@ -145,34 +145,25 @@ class RedisStore:
         counts = _FLUSH_CALLS.findall(info), _CONSUMER_GROUP_CALLS.findall(info)
         old_flushes, old_group_calls = self._counts or counts
         flushes, group_calls = self._counts = counts
-        info_calls, self._info_calls = (
-            self._info_calls,
-            sum(map(int, _INFO_CALLS.findall(info))),
-        )
-        if self._info_calls < info_calls:
-            self._reset_reason = (
-                self._reset_reason or f"{self} has reset its statistics"
-            )
+        old_calls = self._info_calls
+        self._info_calls = sum(map(int, _INFO_CALLS.findall(info)))
+        if self._info_calls < old_calls:
+            self._why_reset = self._why_reset or f"{self} has reset its statistics"
         elif flushes != old_flushes:
-            self._reset_reason = f"{self} was flushed, or has swapped databases"
-        reset_reason, self._reset_reason = self._reset_reason, ""
+            self._why_reset = f"{self} was flushed, or has swapped databases"
+        reset_reason, self._why_reset = self._why_reset, ""
         only_db = self._url.database
-        databases = range(DATABASES) if only_db is None else [only_db]
-        keys = [
-            (db, name) for db in databases if db in self._used_dbs for name in names
-        ]
+        dbs = range(DATABASES) if only_db is None else [only_db]
+        keys = [(db, name) for db in dbs if db in self._used_dbs for name in names]
         groups = group_calls != old_group_calls or "cmdstat_" not in info
-        return RecentChanges(keys, is_all, groups, reset_reason)
+        return RecentChanges(keys, is_complete, groups, reset_reason)
 
     def catch_up(self) -> list[LeftOut]:
         found = *databases_in(self._url, self._info(b"default")), *self._libraries()
         return [one for one in found if isinstance(one, LeftOut)]
 
     def evictions(self) -> str:
-        if (
-            fields_of(self._info(b"stats")).get("evicted_keys")
-            == self._evicted_at_start
-        ):
+        if fields_of(self._info(b"stats")).get("evicted_keys") == self._old_evictions:
             return ""
         return f"{self} has evicted keys meanwhile; raise its maxmemory"
 
@@ -201,13 +192,11 @@ class RedisStore:
         self._connection, self._selected = redis, 0
         run_id = fields_of(info).get("run_id", "")
         if self._run_id not in ("", run_id):
-            self._reset_reason = (
-                f"{self} has restarted, or another server has its address"
-            )
+            self._why_reset = f"{self} has restarted, or another server has its address"
             if self._is_source:
-                raise SourceLost.after(self._reset_reason)
+                raise SourceLost.after(self._why_reset)
         elif self._is_watched:
-            self._reset_reason = f"the changes of {self} were not received for a while"
+            self._why_reset = f"the changes of {self} were not received for a while"
         if self._is_watched:
             self._listen()
         self._run_id = run_id
@@ -243,13 +232,11 @@ class RedisStore:
                     case [b"message", _, list() as some]:
                         names.update(dict.fromkeys(map(bytes, some)))
                     case [b"message", _, None]:
-                        self._reset_reason = (
+                        self._why_reset = (
                             f"{self} was flushed, or has swapped databases"
                         )
                     case TooLarge():
-                        self._reset_reason = (
-                            f"{self} has changed very many keys at once"
-                        )
+                        self._why_reset = f"{self} has changed very many keys at once"
                     case Refusal():
                         raise _error(redis, b"PING", message)
                 if len(names) >= NAMES_MAX:
