@@ -13,7 +13,7 @@ import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import wraps
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 
 import click
 
@@ -56,6 +56,14 @@ _TLS_ADVICE = {
 Advice for TLS errors, by a part of the error's message.  The message lists a cause for
 each node that was asked.
 """
+
+
+_Command = TypeVar("_Command", bound=Callable[..., Any])
+
+
+def flag(name: str, text: str, parameter: str = "") -> Callable[[_Command], _Command]:
+    """Return a click option without a value; ``text`` is its help."""
+    return click.option(*filter(None, (name, parameter)), is_flag=True, help=text)
 
 
 class NoValue(click.ClickException):
@@ -192,7 +200,7 @@ def with_client(command: Callable[..., None]) -> Callable[..., None]:
         help="Keeps what was read and written so far, so that this command sees and "
         "follows what earlier ones with the same file saw.  Made if it is not there.",
     )
-    @click.option("--json", "as_json", is_flag=True, help="Print everything, as JSON.")
+    @flag("--json", "Print everything, as JSON.", parameter="as_json")
     @wraps(command)
     def run(
         nodes: str,

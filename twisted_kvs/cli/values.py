@@ -12,6 +12,7 @@ import os
 
 import click
 
+from twisted_kvs.cli.client_options import flag
 from twisted_kvs.client import Value
 from twisted_kvs.client.results import JSONText
 
@@ -20,12 +21,8 @@ from .terminal import standard_input
 
 INPUT_BYTES_MAX = 16 * 2**20
 """How much of a value is read from standard input; no node takes a longer one."""
-raw_option = click.option(
-    "--raw", is_flag=True, help="Write VALUE as bytes, which need not be text."
-)
-json_option = click.option(
-    "--from-json", is_flag=True, help="Write VALUE as JSON, such as 5 or [1, 2]."
-)
+raw_option = flag("--raw", "Write VALUE as bytes, which need not be text.")
+json_option = flag("--from-json", "Write VALUE as JSON, such as 5 or [1, 2].")
 
 
 class ValueCommand(click.Command):

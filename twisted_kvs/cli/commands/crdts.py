@@ -8,7 +8,13 @@ from collections.abc import Sequence
 
 import click
 
-from twisted_kvs.cli.client_options import BadInput, NoValue, db_option, with_client
+from twisted_kvs.cli.client_options import (
+    BadInput,
+    NoValue,
+    db_option,
+    flag,
+    with_client,
+)
 from twisted_kvs.cli.exact_json import to_json
 from twisted_kvs.cli.terminal import echo
 from twisted_kvs.cli.values import ValueCommand
@@ -87,7 +93,7 @@ def members(
 @click.argument("key")
 @click.argument("field")
 @click.argument("value", required=False)
-@click.option("--delete", is_flag=True, help="Delete the field.")
+@flag("--delete", "Delete the field.")
 @db_option
 @with_client
 def field(

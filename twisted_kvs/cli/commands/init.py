@@ -16,7 +16,7 @@ import click
 
 from twisted_kvs.cli.admin.placement import replicas_of
 from twisted_kvs.cli.admin.status_table import describe_similar
-from twisted_kvs.cli.client_options import GivenPath, one_line_errors
+from twisted_kvs.cli.client_options import GivenPath, flag, one_line_errors
 from twisted_kvs.cli.terminal import echo, own_command, warn
 from twisted_kvs.commands.patterns.key_patterns import (
     PatternSettings,
@@ -139,16 +139,14 @@ def _libraries(_: object, __: object, texts: Sequence[str]) -> PatternSettings |
     help="Keys and databases, such as 'docket:*', that in a partition only the side "
     "with most members serves.",
 )
-@click.option(
+@flag(
     "--update-copies",
-    is_flag=True,
-    help="Give the directories of all nodes the present auth, secret and ca.crt.  "
+    "Give the directories of all nodes the present auth, secret and ca.crt.  "
     "Needs no NODE.",
 )
-@click.option(
+@flag(
     "--start-over",
-    is_flag=True,
-    help="After all data is lost: let the nodes that have a directory found a new "
+    "After all data is lost: let the nodes that have a directory found a new "
     "cluster, with a new secret.  Their other settings stay.  Takes no NODE.",
 )
 def init(

@@ -7,7 +7,13 @@ from itertools import islice
 
 import click
 
-from twisted_kvs.cli.client_options import BadInput, NoValue, db_option, with_client
+from twisted_kvs.cli.client_options import (
+    BadInput,
+    NoValue,
+    db_option,
+    flag,
+    with_client,
+)
 from twisted_kvs.cli.exact_json import to_json
 from twisted_kvs.cli.names import escape, for_url, name_fields
 from twisted_kvs.cli.terminal import echo, warn
@@ -38,7 +44,7 @@ def key_fields(client: Client, key: str, found: Found) -> dict[str, Value]:
 
 @click.command()
 @click.argument("key")
-@click.option("--raw", is_flag=True, help="Print no newline after the value.")
+@flag("--raw", "Print no newline after the value.")
 @db_option
 @with_client
 def get(client: Client, key: str, raw: bool, as_json: bool) -> None:
@@ -70,7 +76,7 @@ def get(client: Client, key: str, raw: bool, as_json: bool) -> None:
     metavar="ETAG",
     help='Write only if the value has this ETag, from "get --json".',
 )
-@click.option("--new", is_flag=True, help="Write only if KEY has no value.")
+@flag("--new", "Write only if KEY has no value.")
 @click.option(
     "--ttl",
     type=click.IntRange(1),
@@ -123,7 +129,7 @@ def put(
 
 @click.command()
 @click.argument("key")
-@click.option("--recursive", is_flag=True, help="Delete all keys that begin with KEY.")
+@flag("--recursive", "Delete all keys that begin with KEY.")
 @db_option
 @with_client
 def delete(client: Client, key: str, recursive: bool, as_json: bool) -> None:
@@ -176,18 +182,13 @@ def _delete_all(client: Client, prefix: str) -> int:
 
 @click.command()
 @click.argument("prefix", default="")
-@click.option("--recursive", is_flag=True, help="List the keys in folders, too.")
-@click.option(
+@flag("--recursive", "List the keys in folders, too.")
+@flag(
     "--conflicts",
-    is_flag=True,
-    help="List only keys of which a write has lost to a concurrent one, in folders, "
+    "List only keys of which a write has lost to a concurrent one, in folders, "
     "too.  With --json: also when and where.",
 )
-@click.option(
-    "--kinds",
-    is_flag=True,
-    help="Mark counters, hashes, sets and lists; this reads the values.",
-)
+@flag("--kinds", "Mark counters, hashes, sets and lists; this reads the values.")
 @db_option
 @with_client
 def ls(

@@ -15,7 +15,7 @@ from typing import cast
 
 import click
 
-from twisted_kvs.cli.client_options import one_line_errors
+from twisted_kvs.cli.client_options import flag, one_line_errors
 from twisted_kvs.client.connections.nodes import DEMO_NODES, DEMO_PORT
 from twisted_kvs.simulation.fault_kinds import FAULTS
 
@@ -53,15 +53,13 @@ NODES_MAX = 16
     type=click.Path(file_okay=False, path_type=Path),
     help="Where data and logs stay.  [default: a directory that is removed at the end]",
 )
-@click.option(
+@flag(
     "--sites",
-    is_flag=True,
-    help="Divide the nodes between two sites that are a round trip of 80 ms apart.",
+    "Divide the nodes between two sites that are a round trip of 80 ms apart.",
 )
-@click.option(
+@flag(
     "--shops",
-    is_flag=True,
-    help="Run a head office and two shops, one node each, whose lines you can cut.",
+    "Run a head office and two shops, one node each, whose lines you can cut.",
 )
 def demo(
     count: int, replicas: int, port: int | None, data_dir: Path | None, **kinds: bool
@@ -143,56 +141,26 @@ _fault_choice = click.Choice(tuple(FAULTS))
     type=_fault_choice,
     help="Do not inject this fault.  Can be repeated.",
 )
-@click.option("--no-faults", is_flag=True, help="Run the clients without any faults.")
-@click.option("--plain", is_flag=True, help="Every history has plain values.")
-@click.option(
-    "--merging",
-    is_flag=True,
-    help="Every history has CRDTs: counters, hashes, sets and sorted sets.",
+@flag("--no-faults", "Run the clients without any faults.")
+@flag("--plain", "Every history has plain values.")
+@flag("--merging", "Every history has CRDTs: counters, hashes, sets and sorted sets.")
+@flag("--queues", "Every history has job queues: producers and waiting consumers.")
+@flag("--evictions", "Every history has a cap, and a cache that fills it.")
+@flag("--sites", "Every history has distant sites.")
+@flag("--groups", "In every history machines split into groups, and replicas move.")
+@flag("--majority", "Every history has clients of majority keys at all nodes.")
+@flag(
+    "--early", "In every history the primary answers Redis writes before their commit."
 )
-@click.option(
-    "--queues",
-    is_flag=True,
-    help="Every history has job queues: producers and waiting consumers.",
+@flag(
+    "--control", "Every history compares a cluster with one that collects no garbage."
 )
-@click.option(
-    "--evictions",
-    is_flag=True,
-    help="Every history has a cap, and a cache that fills it.",
-)
-@click.option("--sites", is_flag=True, help="Every history has distant sites.")
-@click.option(
-    "--groups",
-    is_flag=True,
-    help="In every history machines split into groups, and replicas move.",
-)
-@click.option(
-    "--majority",
-    is_flag=True,
-    help="Every history has clients of majority keys at all nodes.",
-)
-@click.option(
-    "--early",
-    is_flag=True,
-    help="In every history the primary answers Redis writes before their commit.",
-)
-@click.option(
-    "--control",
-    is_flag=True,
-    help="Every history compares a cluster with one that collects no garbage.",
-)
-@click.option(
+@flag(
     "--small",
-    is_flag=True,
-    help="Every history has few nodes, one feature, and faults at its commits and "
-    "messages.",
+    "Every history has few nodes, one feature, and faults at its commits and messages.",
 )
-@click.option("--large", is_flag=True, help="No history is small.")
-@click.option(
-    "--keep-going",
-    is_flag=True,
-    help="Go on after a history has broken a promise, and name its seed.",
-)
+@flag("--large", "No history is small.")
+@flag("--keep-going", "Go on after a history has broken a promise, and name its seed.")
 @click.option(
     "--min-judged",
     type=click.IntRange(0, 100),
@@ -201,7 +169,7 @@ _fault_choice = click.Choice(tuple(FAULTS))
     help="Fail if a checker has judged less than PERCENT of its cases in large "
     "histories, and excused the rest.",
 )
-@click.option("--faults", "list_faults", is_flag=True, help="List the faults and exit.")
+@flag("--faults", "List the faults and exit.", parameter="list_faults")
 @click.option(
     "--trace",
     "trace_file",

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import click
 
-from twisted_kvs.cli.client_options import Failed, GivenPath, one_line_errors
+from twisted_kvs.cli.client_options import Failed, GivenPath, flag, one_line_errors
 from twisted_kvs.cli.terminal import echo, is_terminal, warn
 from twisted_kvs.core.auth.access_tokens import (
     RIGHTS,
@@ -89,12 +89,11 @@ auth_file_option = click.option(
     help="Sign with the secret in this line; comments count, blank lines do not.  "
     "[default: the first secret]",
 )
-@click.option(
+@flag(
     "--url",
-    "as_url",
-    is_flag=True,
-    help="Print a URL for Redis clients, with the token as its password.  Needs the "
+    "Print a URL for Redis clients, with the token as its password.  Needs the "
     "directory that kvs init has written.",
+    parameter="as_url",
 )
 def token(
     auth_file: str,

@@ -11,7 +11,7 @@ from typing import IO
 import click
 import msgspec
 
-from twisted_kvs.cli.client_options import db_option, with_client
+from twisted_kvs.cli.client_options import db_option, flag, with_client
 from twisted_kvs.cli.exact_json import to_json
 from twisted_kvs.cli.names import escape, name_fields
 from twisted_kvs.cli.terminal import echo, warn
@@ -35,12 +35,11 @@ _raw_fields = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
     help='Print only what has changed since then; "now" for future changes only.  '
     "Checkpoints are in the output with --json.",
 )
-@click.option(
+@flag(
     "--all",
-    "everything",
-    is_flag=True,
-    help="Print the lines of a backup, for kvs import: with all databases, large "
+    "Print the lines of a backup, for kvs import: with all databases, large "
     "values, consumer groups and concurrent versions.",
+    parameter="everything",
 )
 @db_option
 @with_client

@@ -179,9 +179,9 @@ class Demo:
             self._send_partition(child)
 
     def _send_partition(self, child: Child) -> None:
-        side = child.node.number in self._isolated
+        here = child.node.number in self._isolated
         child.cut_off(
-            n.name for n in self.nodes if (n.number in self._isolated) != side
+            n.name for n in self.nodes if (n.number in self._isolated) != here
         )
 
     def stop(self) -> Deferred[None]:

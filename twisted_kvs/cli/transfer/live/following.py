@@ -295,9 +295,7 @@ class Follower:
         target = self._target.poll()
         if target.reset_reason:
             self._restart_scan(target.reset_reason)
-        self._audit_later(
-            key for key in target.keys if self._database in (None, key[0])
-        )
+        self._audit_later(k for k in target.keys if self._database in (None, k[0]))
         source = self._source.poll()
         self._polled_at = asked_at
         self._is_current = source.is_complete and target.is_complete

@@ -33,11 +33,7 @@ Load: TypeAlias = Callable[[Iterable[bytes]], Loaded]
 
 
 def load_with_retries(
-    load: Load,
-    pieces: Iterable[bytes],
-    *,
-    only_new: bool,
-    warn: Callable[[str], object],
+    load: Load, pieces: Iterable[bytes], *, only_new: bool, warn: Warn
 ) -> Loaded:
     """
     Bulk-load chunks of lines as ``load`` does, and outlast a node that fails.
