@@ -8,7 +8,7 @@ MUTATIONS = (
     Mutation(
         "R9",
         "a split leaves foreign keys in a bulk seal",
-        'key if place == part else ""',
+        'key if owner == part else ""',
         "key",
         "tests.storage.sqlite.test_split_copy.SharedKeyTests.test_bulk_seal",
     ),
@@ -22,7 +22,7 @@ MUTATIONS = (
     Mutation(
         "R9",
         "a bulk seal in a stage removes nothing",
-        "if not covers(applied, one.dot):",
+        "if not covers(applied, seal.dot):",
         "if False:",
         "tests.core.gc.test_bulk_seals.BulkSealTests.test_stage",
     ),
@@ -57,8 +57,8 @@ MUTATIONS = (
     Mutation(
         "R9",
         "the feed omits the keys of a bulk seal",
-        "in found if key[0] == BULK_SEALS]",
-        "in found if False]",
+        "in changes if key[0] == BULK_SEALS]",
+        "in changes if False]",
         "tests.core.gc.test_bulk_seals.BulkSealTests.test_feed",
     ),
     Mutation(

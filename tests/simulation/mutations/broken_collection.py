@@ -54,7 +54,7 @@ MUTATIONS = (
     Mutation(
         "R46",
         "clients see a freed value that a sibling has replaced",
-        "in _restored(siblings).items() if",
+        "in _originals(siblings).items() if",
         "in zip(siblings, siblings) if",
         "tests.protocol.test_absent_versions.ExpiredTests.test_renewal_is_no_conflict",
     ),

@@ -121,8 +121,8 @@ MUTATIONS = (
     Mutation(
         "R11",
         "siblings that have emptied each other forget their pasts",
-        "awaited = len(siblings) > 1 and _is_emptied(winner(siblings))",
-        "awaited = False",
+        "keeps_pasts = len(siblings) > 1 and _is_emptied(winner(siblings))",
+        "keeps_pasts = False",
         History("empty_with_dead_member node=n0 other=n0"),
     ),
     Mutation(

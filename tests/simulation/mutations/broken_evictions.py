@@ -8,7 +8,7 @@ MUTATIONS = (
     Mutation(
         "R46",
         "a freed value is left out of a join",
-        "siblings = _restored(stored)",
+        "siblings = _originals(stored)",
         "siblings = {v: v for v in stored}",
         "tests.protocol.test_absent_versions.ExpiredTests."
         "test_merges_as_after_a_short_partition",
@@ -16,7 +16,7 @@ MUTATIONS = (
     Mutation(
         "R46",
         "a freed value is no twin of its renewal",
-        "fingerprint(one) == mark",
+        "fingerprint(one) == checksum",
         "False",
         "tests.core.test_freed.JoinTests.test_concurrent_renewals",
     ),
@@ -30,7 +30,7 @@ MUTATIONS = (
     Mutation(
         "R46",
         "a freed value beats its overwrite by a slow clock",
-        "elif not _is_replaced(one, siblings):",
+        "elif not _is_replaced(sibling, siblings):",
         "else:",
         "tests.core.test_freed.JoinTests.test_slow_overwrite",
     ),
@@ -99,7 +99,7 @@ MUTATIONS = (
     Mutation(
         "R46",
         "an expired value is freed by a seal",
-        "(freed, won.ts, _names(siblings))",
+        "(freed, won.ts, _evicted_versions(siblings))",
         "((won.key, None, 0), SEAL_TS, ())",
         "tests.protocol.test_absences.AbsenceTests."
         "test_expired_values_free_their_space",
@@ -220,14 +220,14 @@ MUTATIONS = (
     Mutation(
         "R45",
         "an eviction is dated after all writes",
-        "(key, None, 0), below, _names(siblings)",
+        "(key, None, 0), below, _evicted_versions(siblings)",
         "(key, None, 0), 2**62, ()",
         "tests.eviction.test_replicas.SlowClockTests.test_past_is_gone_at_one_replica",
     ),
     Mutation(
         "R45",
         "an eviction does not name its value",
-        "below, _names(siblings)",
+        "below, _evicted_versions(siblings)",
         "below, ()",
         History(
             "advance milliseconds=2000; evict_beside_slow_clock node=n0",
@@ -237,8 +237,8 @@ MUTATIONS = (
     Mutation(
         "R45",
         "compaction forgets the pasts beside an eviction",
-        "awaited or has_eviction(siblings)",
-        "awaited",
+        "keeps_pasts or has_eviction(siblings)",
+        "keeps_pasts",
         History(
             "advance milliseconds=2000; evict_beside_slow_clock node=n0",
             policy="allkeys-lru",
@@ -255,7 +255,7 @@ MUTATIONS = (
     Mutation(
         "R45",
         "two evictions of one value cancel each other",
-        " and gone not in v.evicted",
+        " and evicted not in v.evicted",
         "",
         "tests.eviction.test_replicas.SlowClockTests.test_two_evictions",
     ),
@@ -439,8 +439,8 @@ MUTATIONS = (
     Mutation(
         "R45",
         "an eviction ranks below its oldest sibling",
-        "return max(stamps, default=SEAL_TS)",
-        "return min(stamps, default=SEAL_TS)",
+        "return max(timestamps, default=SEAL_TS)",
+        "return min(timestamps, default=SEAL_TS)",
         "tests.core.test_versions.EvictionTests.test_it_ranks_like_its_newest_version",
     ),
 )

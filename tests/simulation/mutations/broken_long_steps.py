@@ -22,7 +22,7 @@ MUTATIONS = (
     Mutation(
         "R52",
         "a node reports what its long step has not seen",
-        "return reduce(meet, views, self.durable.vv) if views else None",
+        "return reduce(meet, vectors, self.durable.vv) if vectors else None",
         "return None",
         History("advance milliseconds=2000; delete_during_long_step node=n0"),
     ),
@@ -64,7 +64,7 @@ MUTATIONS = (
     Mutation(
         "R52",
         "a long step is concurrent with another step",
-        "return key in self._ordered",
+        "return key in self._written_by_steps",
         "return False",
         "tests.resp.test_long_steps.SnapshotTests.test_behind_and_overtaken",
     ),

@@ -16,7 +16,7 @@ MUTATIONS = (
         "R47",
         "a page folds writers before every member has its folded head",
         "history.sweep = Sweep(heads[0].dot, heads[0].ts, writers)",
-        "_fold(page, set(writers))",
+        "_merge_writers(page, set(writers))",
         "tests.protocol.test_pages.FoldTests.test_removed_count",
     ),
     Mutation(
@@ -130,7 +130,7 @@ MUTATIONS = (
     Mutation(
         "R47",
         "a value is evicted while its pages move between trees",
-        " if not _may_tear(replica, one)]",
+        " if not _may_return_in_part(replica, won)]",
         "]",
         "tests.protocol.test_pages.TwoTreesTests.test_an_eviction_tears_nothing",
     ),

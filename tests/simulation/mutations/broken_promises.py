@@ -81,7 +81,7 @@ MUTATIONS = (
         "R52",
         "a long step does not lock a missing key",
         "if self.locks and key[0] != ROWS:",
-        "if self.locks and found and key[0] != ROWS:",
+        "if self.locks and siblings and key[0] != ROWS:",
         "tests.resp.test_long_steps.LockTests.test_writers_wait",
     ),
     Mutation(

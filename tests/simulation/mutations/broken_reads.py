@@ -39,8 +39,8 @@ MUTATIONS = (
     Mutation(
         "R24",
         "a page shows what is not on disk",
-        "self._steps[pending[at]][step][1]",
-        "self._steps[pending[at]][-1][1]",
+        "self._revisions[pending[at]][index][1]",
+        "self._revisions[pending[at]][-1][1]",
         History(
             "slow node=n0 delay_ms=900; put node=n0; list client=1 node=n0; "
             "advance milliseconds=700"
@@ -109,7 +109,7 @@ MUTATIONS = (
     Mutation(
         "R9",
         "the cache keeps the seals that a range has dropped",
-        "self._recent.discard(dropped.values())",
+        "self._cache.discard(dropped.values())",
         "pass",
         "tests.replication.compaction.test_deletes.CompactionTests."
         "test_seals_are_dropped_without_reading_their_keys",
@@ -222,7 +222,7 @@ MUTATIONS = (
     Mutation(
         "R26",
         "a change that a page had no room for counts as reported",
-        "done if before is None else join(done, until(upto, before))",
+        "done if previous is None else join(done, until(upto, previous))",
         "join(done, until(upto, dot))",
         History(
             "watch reader=1 node=n0 waits=True; advance milliseconds=1; "
@@ -234,7 +234,7 @@ MUTATIONS = (
         "R26",
         "a feed is live although changes came during its round",
         "live = since.after is None and leq(vv, since.done)",
-        "live = since.after is None and self._round is None",
+        "live = since.after is None and self._scan_end is None",
         "tests.core.queries.test_feed.TrapTests."
         "test_deletion_leaves_a_grave_beside_a_concurrent_write",
     ),
@@ -266,9 +266,9 @@ MUTATIONS = (
     Mutation(
         "R27",
         "an expired value is replaced by an ordinary tombstone",
-        "((key, None, 0), SEAL_TS, ()) for key in rest",
+        "((key, None, 0), SEAL_TS, ()) for key in left_out",
         "((key, None, 0), max(v.expires - 1 for v in "
-        "self.antichains.applied(key)), ()) for key in rest",
+        "self.antichains.applied(key)), ()) for key in left_out",
         History(
             "put_with_ttl node=n0 seconds=1; advance milliseconds=5000; "
             "advance milliseconds=5000"
@@ -310,8 +310,8 @@ MUTATIONS = (
     Mutation(
         "R28",
         "of several lost writes only one is given up (H24)",
-        "self._know(join(self._vv, named), EMPTY)",
-        "self._know(including(self._vv, min(lost.items())), EMPTY)",
+        "self._set_vv_and_floor(join(self._vv, named), EMPTY)",
+        "self._set_vv_and_floor(including(self._vv, min(lost.items())), EMPTY)",
         "tests.protocol.test_lost_writes.GivenUpTests."
         "test_h24_writes_are_given_up_with_their_past",
     ),

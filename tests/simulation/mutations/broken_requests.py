@@ -375,7 +375,7 @@ MUTATIONS = (
     Mutation(
         "R21",
         "a restored sibling has the timestamp of its winner",
-        "max(won.version.ts - place, 0)",
+        "max(won.version.ts - rank_offset, 0)",
         "won.version.ts",
         History("import_siblings node=n0; advance milliseconds=200"),
     ),

@@ -112,7 +112,7 @@ MUTATIONS = (
     Mutation(
         "R6",
         "a commit does not renew the cached versions of its keys",
-        "self._recent.put(key, siblings)\n                continue",
+        "self._cache.put(key, siblings)\n                continue",
         "continue",
         "tests.core.replica.test_replica.ReadTests."
         "test_a_payload_that_is_not_covered_makes_the_answer_stale",
@@ -120,7 +120,7 @@ MUTATIONS = (
     Mutation(
         "R6",
         "cached versions are kept when a delta in parts becomes valid",
-        "> commit]\n            self._recent.clear()",
+        "> commit]\n            self._cache.clear()",
         "> commit]",
         "tests.core.replica.test_staging.StageTests."
         "test_folding_goes_on_after_a_restart",
@@ -208,7 +208,7 @@ MUTATIONS = (
         "test_h18_no_seal_over_what_was_merely_heard_of",
         also=(
             (
-                "self.writers.begin(here, self._vv, writes=len(writes))",
+                "self.writers.begin(replaced, self._vv, writes=len(writes))",
                 "self.writers.first, join(self._vv, self._clock)",
             ),
         ),
@@ -297,8 +297,8 @@ MUTATIONS = (
     Mutation(
         "R12",
         "members that have not reported are ignored",
-        "            return EMPTY\n        low",
-        "            continue\n        low",
+        "            return EMPTY\n        minimum",
+        "            continue\n        minimum",
         "tests.core.gc.test_compaction.StableTests."
         "test_nothing_is_stable_while_one_has_not_reported",
     ),

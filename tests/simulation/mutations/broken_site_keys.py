@@ -22,7 +22,7 @@ MUTATIONS = (
     Mutation(
         "R48",
         "the offset of a member is its number",
-        "offsets[name] = _free_offset(name, taken)",
+        "offsets[name] = _free_offset(name, used)",
         "offsets[name] = self.numbers[name]",
         "tests.resp.test_site_keys.IdTests.test_offsets",
     ),

@@ -106,8 +106,8 @@ MUTATIONS = (
     Mutation(
         "R31",
         "a renewal gets a new timestamp",
-        "stamp=renewed.get(key, ts) if renewed else ts",
-        "stamp=ts",
+        "version_ts=renewed.get(key, ts) if renewed else ts",
+        "version_ts=ts",
         History("put node=n0; advance milliseconds=200; renew"),
     ),
     Mutation(
