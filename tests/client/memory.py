@@ -31,8 +31,8 @@ from twisted_kvs.limits.admission import PortState
 from twisted_kvs.node import Node
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
 from twisted_kvs.web.api import Answer
+from twisted_kvs.web.port.http_port import Site
 from twisted_kvs.web.port.request import Match
-from twisted_kvs.web.port.site import Site
 
 PORT = 8080
 STEP_S = 0.002

@@ -17,7 +17,7 @@ from twisted_kvs.core.causality import Actor
 from twisted_kvs.core.payload import Payload, PayloadCodec
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.limits.admission import PortState
-from twisted_kvs.web.port.site import Site
+from twisted_kvs.web.port.http_port import Site
 
 from .memory import AsyncInMemory, InMemory, TwistedInMemory, World
 from .memory_requests import MemoryRequests

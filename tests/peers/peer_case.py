@@ -26,8 +26,8 @@ from twisted_kvs.peers.envelope import PEER_HEADER, Signer
 from twisted_kvs.peers.gate import PeerGate
 from twisted_kvs.peers.transport import PooledTransport
 from twisted_kvs.web.peer_api import PeerApi
+from twisted_kvs.web.port.http_port import Site
 from twisted_kvs.web.port.request import Right, Route
-from twisted_kvs.web.port.site import Site
 
 ME, PEER = Name("10.0.0.1:80"), Name("10.0.0.2:80")
 KEY = b"k" * 32

@@ -28,8 +28,8 @@ from twisted_kvs.peers.sockets.tls import connect_secured
 from twisted_kvs.peers.transport import PooledTransport
 from twisted_kvs.web.api import Answer
 from twisted_kvs.web.peer_api import PeerApi
+from twisted_kvs.web.port.http_port import Site
 from twisted_kvs.web.port.request import HttpRequest, Reply, Right, Route
-from twisted_kvs.web.port.site import Site
 
 reactor: Any = any_reactor
 SETTINGS = Settings(gossip_progress_s=PATIENCE_S, gossip_connect_s=PATIENCE_S)

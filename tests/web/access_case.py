@@ -13,8 +13,8 @@ from twisted_kvs.core.settings import Settings
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.web.api import Answer
 from twisted_kvs.web.port.client_gate import ClientGate
+from twisted_kvs.web.port.http_port import Site
 from twisted_kvs.web.port.request import HttpRequest, Match
-from twisted_kvs.web.port.site import Site
 
 SECRET = b"s" * 32
 NOW_S = 1_800_000_000

@@ -17,7 +17,7 @@ from twisted_kvs.service.group_counts import GroupCounts, PublicPorts
 from twisted_kvs.service.turns import TurnProbe
 from twisted_kvs.slots import WHOLE
 from twisted_kvs.web.operators.activity_api import ActivityApi
-from twisted_kvs.web.port.site import Site
+from twisted_kvs.web.port.http_port import Site
 from twisted_kvs.web.root import make_port
 
 

@@ -6,7 +6,7 @@ import re
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.web.page import build_web_ui
+from twisted_kvs.web.web_ui import build_web_ui
 
 
 class PageTests(SynchronousTestCase):

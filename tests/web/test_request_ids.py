@@ -10,7 +10,7 @@ from tests.web.fakes import RawClient, Received, gate_of, match_of
 from twisted_kvs.core.auth.access_tokens import decode_header
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.web.port.client_gate import ClientGate
-from twisted_kvs.web.port.site import Site
+from twisted_kvs.web.port.http_port import Site
 
 SHOP, WRITER = bearer("read", "write"), bearer("write")
 OTHER = bearer("read", "write", name="other")

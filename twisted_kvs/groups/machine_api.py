@@ -28,8 +28,8 @@ from twisted_kvs.web.operators.group_metrics import join_metrics
 from twisted_kvs.web.port.request import HttpRequest
 
 from .connections import GroupConnections, Procedure, gather
+from .merged_status import machine_activity, machine_status
 from .relay import HTTP, LONG_HTTP, RelayedRequest, relay
-from .reports import machine_activity, machine_status
 from .router import MachineOperations
 
 _OK = 200

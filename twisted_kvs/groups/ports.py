@@ -18,8 +18,8 @@ from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.slots import slot_of_key
 from twisted_kvs.web.api import Answer, Stream
 from twisted_kvs.web.messages.feed import LINES
+from twisted_kvs.web.port.http_port import Site
 from twisted_kvs.web.port.request import HttpRequest
-from twisted_kvs.web.port.site import Site
 
 from .catalogs import serve_catalog
 from .connections import GroupConnections

@@ -11,7 +11,7 @@ from tests.selection import slow
 from tests.web.fakes import RawClient
 from tests.web.metrics_case import MetricsCase
 from twisted_kvs.cli.admin.status_table import status_table
-from twisted_kvs.groups.reports import machine_status
+from twisted_kvs.groups.merged_status import machine_status
 from twisted_kvs.requests.status import outage_trends
 from twisted_kvs.simulation.world.disk import SimulatedDisk
 

@@ -28,7 +28,7 @@ from twisted_kvs.web.bulk.lines import LINE_BYTES_MAX, LineSplitter, parse_line
 from twisted_kvs.web.bulk.loads import IN_FLIGHT, LONG_BYTES, RETRY_S
 from twisted_kvs.web.bulk.window import PAUSE_S
 from twisted_kvs.web.port.client_gate import ClientGate
-from twisted_kvs.web.port.site import Site
+from twisted_kvs.web.port.http_port import Site
 
 
 class LoadTests(BulkCase):

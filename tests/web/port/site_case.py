@@ -21,8 +21,8 @@ from twisted_kvs.metrics import Kind
 from twisted_kvs.peers.envelope import PEER_PREFIX, Signer
 from twisted_kvs.peers.gate import PeerGate
 from twisted_kvs.web.api import Answer as Reply
+from twisted_kvs.web.port.http_port import Site
 from twisted_kvs.web.port.request import HttpRequest, Right, Route
-from twisted_kvs.web.port.site import Site
 
 ME, PEER = Name("127.0.0.1:80"), Name("10.0.0.2:80")
 KEY = b"k" * 32

@@ -25,8 +25,8 @@ from twisted_kvs.limits.admission import PortState
 from twisted_kvs.peers.envelope import Signer, peer_path
 from twisted_kvs.peers.gate import PeerGate
 from twisted_kvs.web.api import Answer
+from twisted_kvs.web.port.http_port import Site
 from twisted_kvs.web.port.readers import SimpleReader
-from twisted_kvs.web.port.site import Site
 
 ME, PEER = Name("10.0.0.21:8080"), Name("10.0.0.22:8080")
 PEER_PATH = peer_path(PROTOCOL_VERSION)

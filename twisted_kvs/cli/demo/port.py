@@ -26,7 +26,7 @@ from zope.interface import implementer
 
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.web.messages.bodies import to_json
-from twisted_kvs.web.page import CONTENT_TYPE, build_web_ui
+from twisted_kvs.web.web_ui import CONTENT_TYPE, build_web_ui
 
 HOSTS = (b"127.0.0.1", b"localhost")
 CONNECT_S = 1.0

@@ -17,9 +17,9 @@ from twisted_kvs.web.app import answers, app
 from twisted_kvs.web.messages.bodies import to_json
 from twisted_kvs.web.messages.listings import listed_names, parse_losses
 from twisted_kvs.web.messages.parsing import parse_group, parse_query
-from twisted_kvs.web.page import CONTENT_TYPE, build_web_ui
 from twisted_kvs.web.port.client_gate import ClientGate
 from twisted_kvs.web.port.request import HttpRequest, Right
+from twisted_kvs.web.web_ui import CONTENT_TYPE, build_web_ui
 
 from .activity_api import ActivityApi
 from .backlog_metrics import ConsumerGroupMetrics

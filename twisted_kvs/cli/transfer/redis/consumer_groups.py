@@ -1,7 +1,7 @@
 """
 Reads the consumer groups of a stream of a running Redis, part by part.
 
-The order is that of ``commands/sequences/group_pages.py``, for the same reason: first
+The order is that of ``commands/sequences/group_chunks.py``, for the same reason: first
 the entries, then a consumer group's last delivered id, then its pending entries.
 """
 
