@@ -18,7 +18,7 @@ from threading import Event
 from typing import Any
 
 from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
-from twisted_kvs.links.link import LOOK_S, REPORT_S
+from twisted_kvs.links.link import LINK_POLL_S, REPORT_S
 from twisted_kvs.links.link_file import LinkFile
 
 from .observing import median, percentile
@@ -48,7 +48,7 @@ class Plan:
     """How much to measure."""
 
     shops: int = 1000
-    seconds: float = REPORT_S + LOOK_S
+    seconds: float = REPORT_S + LINK_POLL_S
     """Of each load: shops report and get checkpoints in waves of this period."""
     judged: bool = True
 

@@ -31,7 +31,7 @@ from typing import Any
 from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.errors import KVSError, PeerUnreachable, error_of
 from twisted_kvs.core.keys.link_rules import LinkRules
-from twisted_kvs.links import calls, frames
+from twisted_kvs.links import calls, gzip_messages
 from twisted_kvs.links.calls import Call, Follow, Page, Stored
 from twisted_kvs.links.dialling import ANSWER_S, CONNECT_S
 from twisted_kvs.links.link import Link
@@ -138,7 +138,7 @@ class _Office:
 
     async def _send(self, call: Call[Any]) -> tuple[_Connection, bytes]:
         """Return the connection and the body of the answer; a stream has none yet."""
-        request = http_request("POST", PATH, frames.encode(call), GZIP)
+        request = http_request("POST", PATH, gzip_messages.encode(call), GZIP)
         if time.monotonic() < self._cut_until:
             raise PeerUnreachable("the line is cut")
         kept, self._idle = self._idle, None
@@ -164,11 +164,11 @@ class _Office:
         return (reader, writer), body
 
     async def ask(self, call: Call[Any]) -> Any:
-        [text] = frames.Splitter().feed((await self._send(call))[1])
+        [text] = gzip_messages.Splitter().feed((await self._send(call))[1])
         self.awaited.discard(type(call))
         if isinstance(call, calls.Report) and {x.state for x in call.rules} != {"live"}:
             self.awaited.add(calls.Report)
-        return frames.decode(text, calls.ANSWERS[type(call)])
+        return gzip_messages.decode(text, calls.ANSWERS[type(call)])
 
     async def follow(self, call: Follow) -> _Feed:
         (reader, writer), _ = await self._send(call)
@@ -179,11 +179,11 @@ class _Office:
         return feed
 
     async def _read(self, call: Follow, body: asyncio.StreamReader, to: _Feed) -> None:
-        splitter = frames.Splitter()
+        splitter = gzip_messages.Splitter()
         try:
             while size := int(await body.readuntil(b"\r\n"), 16):
                 for text in splitter.feed((await body.readexactly(size + 2))[:-2]):
-                    to.put_nowait(page := frames.decode(text, Page))
+                    to.put_nowait(page := gzip_messages.decode(text, Page))
                     if page.live and call.rule.is_mirror:
                         self.awaited.discard(Page)
         except (*_FAILURES, KVSError):

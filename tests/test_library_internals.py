@@ -15,7 +15,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.startup import run_python
 from twisted_kvs.peers.sockets.direct_send import buffered_bytes
-from twisted_kvs.web.port.readers import Bad, WebReader
+from twisted_kvs.web.port.readers import BadInput, WebReader
 
 TIMER = """
 from twisted.internet import reactor
@@ -158,4 +158,4 @@ class WebReaderTests(SynchronousTestCase):
             CHUNKED + b"x\r\n",
         ):
             events, _ = WebReader().feed(request)
-            self.assertIsInstance(events[-1], Bad, request)
+            self.assertIsInstance(events[-1], BadInput, request)

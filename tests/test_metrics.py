@@ -99,7 +99,7 @@ class WriteAgesTests(SynchronousTestCase):
     def test_what_was_written_before_the_start_counts(self) -> None:
         """The time counts from the start, because its age at that time is unknown."""
         other = Actor("b:1#0123456789abcdef")
-        self.ages.found({ACTOR: 3, other: 9}, Name("a:1"), 10.0)
+        self.ages.load_stored({ACTOR: 3, other: 9}, Name("a:1"), 10.0)
         self.assertEqual(self.ages.oldest_lacking_s({ACTOR: 2}, 15.0), 5.0)
         self.assertEqual(self.ages.oldest_lacking_s({ACTOR: 3}, 15.0), 0.0)
 

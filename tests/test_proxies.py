@@ -87,10 +87,12 @@ class ProxyTests(SynchronousTestCase):
             found.append(wait(answers.get("k", EMPTY_PAYLOAD, options)))
         for selection in Selection(), Selection(keys=("k", "x"), values=False):
             options = RequestOptions(selection=selection)
-            found.append(wait(answers.look(Operation.KEYS, "", EMPTY_PAYLOAD, options)))
+            found.append(
+                wait(answers.list_entries(Operation.KEYS, "", EMPTY_PAYLOAD, options))
+            )
         options = RequestOptions()
         found.append(
-            wait(answers.look(Operation.VERSIONS, "k", EMPTY_PAYLOAD, options))
+            wait(answers.list_entries(Operation.VERSIONS, "k", EMPTY_PAYLOAD, options))
         )
         feed = wait(answers.watch(WatchOptions(), EMPTY_PAYLOAD, ends=True)).pieces
         found.append(Answer(200, wait(ensureDeferred(feed.next())) or b""))

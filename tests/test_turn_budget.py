@@ -19,11 +19,11 @@ class TurnBudgetTests(SynchronousTestCase):
     def test_work_waits_for_the_next_turn(self) -> None:
         """Work goes on within the budget, and in the next turn after it."""
         for _ in range(2):
-            self.successResultOf(ensureDeferred(self.turn.keep()))
+            self.successResultOf(ensureDeferred(self.turn.wait_for_time()))
             self.clock.rightNow += TURN_BUDGET_S / 2
-            self.successResultOf(ensureDeferred(self.turn.keep()))
+            self.successResultOf(ensureDeferred(self.turn.wait_for_time()))
             self.clock.rightNow += TURN_BUDGET_S
-            waiting = ensureDeferred(self.turn.keep())
+            waiting = ensureDeferred(self.turn.wait_for_time())
             self.assertNoResult(waiting)
             self.clock.advance(0)
             self.successResultOf(waiting)
@@ -33,7 +33,7 @@ class TurnBudgetTests(SynchronousTestCase):
         done: list[int] = []
 
         async def work(number: int) -> None:
-            await self.turn.keep()
+            await self.turn.wait_for_time()
             self.clock.rightNow += 10 * TURN_BUDGET_S
             done.append(number)
 

@@ -11,7 +11,7 @@ from tests.process.asking import ask
 from tests.process.demo import NODES, PORTS, DemoProcess, free_port
 from tests.process.harness import clean_environment, wait_until
 from twisted_kvs.client import Client
-from twisted_kvs.web.operators.activity_api import STEP_S
+from twisted_kvs.web.operators.activity_api import SAMPLE_S
 
 from .case import BrowserCase
 
@@ -184,7 +184,7 @@ class DemoPageTests(BrowserCase):
                 kvs.get("banner")
             return not PICTURES or samples > SAMPLES_DRAWN
 
-        wait_until("the graphs are filled", fills_graphs, 2 * SAMPLES_DRAWN * STEP_S)
+        wait_until("the graphs are filled", fills_graphs, 2 * SAMPLES_DRAWN * SAMPLE_S)
         self.browser.open(f"http://{self.demo.names[0]}/ui")
         self.shows("h1", AGREE)
         self.shows("#count", "55 keys", "42 with a time to live")

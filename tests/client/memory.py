@@ -31,7 +31,7 @@ from twisted_kvs.limits.admission import PortState
 from twisted_kvs.node import Node
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
 from twisted_kvs.web.api import Answer
-from twisted_kvs.web.port.http_port import Site
+from twisted_kvs.web.port.http_port import HttpPort
 from twisted_kvs.web.port.request import Match
 
 PORT = 8080
@@ -67,7 +67,7 @@ class World(MemoryNetwork):
     def serve(self, name: str, match: Match) -> None:
         """Answer requests to an address."""
         state = PortState(Settings(), self)
-        site = Site(match, state=state, gate=gate_of(name), reactor=self)
+        site = HttpPort(match, state=state, gate=gate_of(name), reactor=self)
         self.listen(name.partition(":")[0], PORT, site)
 
     def kill(self, name: str) -> None:

@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.cli.transfer.foreign_exports import EXPORTS
 from tests.selection import slow
 from twisted_kvs.client import backup
-from twisted_kvs.commands.sequences import consumer_group, group_pages
+from twisted_kvs.commands.sequences import consumer_group, group_chunks
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import KVSError
 
@@ -24,7 +24,7 @@ class GroupBackupTests(SynchronousTestCase):
     """A client at a proxy; a part has three consumers and three pending entries."""
 
     def setUp(self) -> None:
-        self.patch(group_pages, "PART_MAX", 3)
+        self.patch(group_chunks, "PART_MAX", 3)
         self.patch(consumer_group, "HEAD_ITEMS_MAX", 8)
         self.world = World()
         self.world.start(4)

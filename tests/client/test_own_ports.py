@@ -17,7 +17,7 @@ from twisted_kvs.core.causality import Actor
 from twisted_kvs.core.payload import Payload, PayloadCodec
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.limits.admission import PortState
-from twisted_kvs.web.port.http_port import Site
+from twisted_kvs.web.port.http_port import HttpPort
 
 from .memory import AsyncInMemory, InMemory, TwistedInMemory, World
 from .memory_requests import MemoryRequests
@@ -203,7 +203,7 @@ class MappedPortTests(GroupsCase):
 
     def serve(self, port: int, node: ScriptedNode) -> None:
         state, gate = PortState(Settings(), self.world), gate_of(f"{HOST}:{PORT}")
-        site = Site(node.match, state=state, gate=gate, reactor=self.world)
+        site = HttpPort(node.match, state=state, gate=gate, reactor=self.world)
         self.world.listen(HOST, port, site)
 
     def read_thrice(self, header: str) -> ScriptedNode:

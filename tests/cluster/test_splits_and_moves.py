@@ -81,7 +81,7 @@ class SplitTests(ExcuseCase):
                 simulation.step(op)
             simulation.end_faults()
             known, foreign = (
-                simulation.testbed.known(),
+                simulation.testbed.joined_vv(),
                 simulation.cluster.placement.foreign(2),
             )
             simulation.oracle.demand_closed(known, foreign)
@@ -131,7 +131,7 @@ class MoveTests(ExcuseCase):
         self.assertTrue(cluster.wait(successor.exchanges.start(one)))
         self.assertEqual(cluster.versions(three), {"early": "v"})
         # As at the end of a delta that the first node made while it served.
-        successor.standing.completed(one, Standing.SERVING, successor.runtime.now())
+        successor.standing.delta_applied(one, Standing.SERVING, successor.runtime.now())
         self.assertFalse(successor.standing.serves)
         cluster.network.heal()
         self.assertTrue(cluster.advance(5, until=lambda: successor.standing.serves))
@@ -202,7 +202,7 @@ class MoveTests(ExcuseCase):
         # Without rounds, nothing settles its role before the exchange ends.
         self.patch(former, "beat", lambda: None)
         self.assertTrue(cluster.advance(5, until=lambda: former.members.is_replica))
-        former.standing.completed(names[3], Standing.LAGGING, former.runtime.now())
+        former.standing.delta_applied(names[3], Standing.LAGGING, former.runtime.now())
         self.assertIsNot(former.standing.level, Standing.SERVING)
 
     def test_no_node_catches_up_with_an_earlier_delta(self) -> None:
@@ -221,7 +221,7 @@ class MoveTests(ExcuseCase):
         moving = cluster.nodes[three].update_view("last", two)
         self.assertTrue(cluster.advance(3, until=lambda: former.members.is_replica))
         # As at the end of a pull that the peer answered before it knew of the move.
-        former.standing.completed(three, Standing.SERVING, former.runtime.now())
+        former.standing.delta_applied(three, Standing.SERVING, former.runtime.now())
         self.assertFalse(former.standing.serves)
         self.assertTrue(cluster.advance(3, until=lambda: former.standing.serves))
         self.assertEqual(cluster.versions(one), {"later": "v", "pulled": "v"})

@@ -202,7 +202,9 @@ class ManyChangesTests(ClusterCase):
         self.cluster.advance(1)
         self.simulation.injector.partition(0b001)
         for tenth in range(20):
-            self.cluster.clock.callLater(tenth / 10, self.node(0).standing.lag)
+            self.cluster.clock.callLater(
+                tenth / 10, self.node(0).standing.begin_catch_up
+            )
         self.cluster.advance(0.05)
         asked = self.cluster.clock.seconds()
         self.client().get(self.names[0], "k0")

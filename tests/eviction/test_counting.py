@@ -61,7 +61,7 @@ class UnreadTests(CappedCase):
         for number in range(5):
             rows.changed(f"list{number}")
         self.patch(row_sweeper, "SLICE_ROWS", row_sweeper.SEEK_ROWS + 3)
-        self.assertTrue(rows.hurry())
+        self.assertTrue(rows.sweep_at_cap())
 
     def test_row_that_is_stored_early(self) -> None:
         """It is subtracted once, although the store shows it before its commit ends."""
@@ -70,12 +70,12 @@ class UnreadTests(CappedCase):
         disk.delay_s = 0.5, 0.5
         self.connect().send("RPUSH", "list", VALUE * 5)
         self.cluster.advance(0.1)
-        assert disk.waiting is not None
-        [row] = [one for one in disk.waiting.insert if is_internal(one.key)]
+        assert disk.open_commit is not None
+        [row] = [one for one in disk.open_commit.insert if is_internal(one.key)]
         early = VersionSummary(row.key, len(row.value or b""), row.ts, 0, START)
         patch = self.patch(disk, "by_key", lambda first: iter([early]))
         node.evictor.evict({"list": math.inf})
-        node.compactor.rows.hurry()
+        node.compactor.rows.sweep_at_cap()
         patch.restore()
         self.cluster.advance(20)
         self.assertEqual(node.compactor.rows.orphaned_bytes, 0)

@@ -50,11 +50,11 @@ class WaitingTests(CappedCase):
             seeks.append(first)
             return by_key(first)
 
-        while self.node(0).compactor.rows.hurry():
+        while self.node(0).compactor.rows.sweep_at_cap():
             pass
         self.patch(disk, "by_key", counting)
         self.rebuild(keys[0])
-        self.node(0).compactor.rows.hurry()
+        self.node(0).compactor.rows.sweep_at_cap()
         self.cluster.advance(10)
         self.assertIn(len(seeks), range(1, 10))
         self.assertEqual(self.figures()["bytes"] // len(VALUE), 0)

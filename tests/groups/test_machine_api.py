@@ -8,7 +8,7 @@ from prometheus_client.openmetrics import parser as openmetrics
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests.selection import slow
-from twisted_kvs.web.operators.activity_api import STEP_S
+from twisted_kvs.web.operators.activity_api import SAMPLE_S
 
 from .machines import MachinesCase, key_in
 from .requests import samples_of
@@ -156,10 +156,10 @@ class ActivityTests(MachinesCase):
         for group in 0, 1:
             machine.ask("PUT", f"/kv-store/{key_in(group, 2)}", {"val": 1}, group=group)
         machine.put(key_in(1, 2, "relayed"))
-        self.network.advance(2 * STEP_S)
+        self.network.advance(2 * SAMPLE_S)
         activity = machine.ask("GET", "/kvs/activity").fields
         self.assertEqual(
-            [one["writes"] * STEP_S for one in activity["samples"]], [3, 0]
+            [one["writes"] * SAMPLE_S for one in activity["samples"]], [3, 0]
         )
         self.assertEqual(activity["databases"], [{"db": 0, "keys": 3, "expiring": 0}])
         self.assertIsNotNone(activity["counted_s_ago"])

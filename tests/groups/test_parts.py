@@ -109,7 +109,7 @@ class CheckpointTests(SynchronousTestCase):
         """Each half of a group continues where the whole was; not the reverse."""
         place = Checkpoint("a", SOME.vector, SOME.vector, "ab")
         own = codec_of(SlotRange(1, 2)).encode_checkpoint(place)
-        token = parts_of(SlotRange(0, 2)).glue({1: own}, CHECKPOINT)
+        token = parts_of(SlotRange(0, 2)).combine({1: own}, CHECKPOINT)
         cut = parts_of(SlotRange(0, 4)).split_checkpoint(token, prefix="a")
         found = {
             n: codec_of(SlotRange(n, 4)).decode_checkpoint(one, prefix="a")
@@ -132,4 +132,4 @@ class CheckpointTests(SynchronousTestCase):
             parts.split_checkpoint(answered(SlotRange(0, 2), [], SOME), prefix="")
         own = codec_of(SlotRange(0, 2)).encode_checkpoint(place)
         with self.assertRaisesRegex(BadPayload, "this is a checkpoint"):
-            parts.open([parts.glue({0: own}, CHECKPOINT)])
+            parts.open([parts.combine({0: own}, CHECKPOINT)])

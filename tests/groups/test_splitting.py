@@ -31,7 +31,7 @@ from twisted_kvs.service.open_cluster import OPEN_FILE
 from twisted_kvs.slots import SlotRange
 from twisted_kvs.storage.journal import JOURNAL_FILE, JournalRecord
 from twisted_kvs.storage.sqlite import split_copy
-from twisted_kvs.storage.sqlite.tables.schema import FORMAT_KEPT
+from twisted_kvs.storage.sqlite.tables.schema import FORMAT_RELEASED
 
 from .directories import SECRETS, Held, StoppedMachine
 
@@ -192,7 +192,7 @@ class SplitTests(SplitCase):
                 for slot_range in SlotRange.all_of(2):
                     place = directory_of(split.root, slot_range)
                     now = run_sql(place, "PRAGMA user_version")
-                    self.assertEqual(now, [(max(format_, FORMAT_KEPT),)])
+                    self.assertEqual(now, [(max(format_, FORMAT_RELEASED),)])
                     self.assertEqual((place / OPEN_FILE).exists(), format_ == 2)
         self.assertEqual(formats, {2, 3, 4, 5, 6, 7, 8, 9})
 

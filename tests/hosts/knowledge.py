@@ -15,7 +15,7 @@ from dataclasses import dataclass
 
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
-from twisted_kvs.core.gc.retired_actors import NOBODY, Retired, has_marker
+from twisted_kvs.core.gc.retired_actors import NO_RETIRED, Retired, has_marker
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload, PayloadCodec
 from twisted_kvs.simulation.model.oracle import Oracle, Write, after, covered
 
@@ -60,7 +60,7 @@ class Tokens:
         :param records: of a history; what its nodes knew of retired actors (R20).
         """
         self._codec = PayloadCodec(Secrets([DEFAULT_SECRET]))
-        self._retired = NOBODY
+        self._retired = NO_RETIRED
         for record in records:
             if isinstance(record, Generations):
                 self._retired = self._retired.join(Retired.decode(record.known))

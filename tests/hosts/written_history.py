@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Actor
-from twisted_kvs.core.gc.retired_actors import NOBODY
+from twisted_kvs.core.gc.retired_actors import NO_RETIRED
 from twisted_kvs.core.payload import Payload, PayloadCodec
 
 from .checks import Check
@@ -54,7 +54,7 @@ class WrittenHistory:
         self._codec = PayloadCodec(Secrets([DEFAULT_SECRET]))
         self.phase: Phase = "faults"
         """Of what is read."""
-        self._retired = NOBODY
+        self._retired = NO_RETIRED
         self._now = 0.0
         self._answers = 0
 

@@ -12,7 +12,7 @@ from tests.groups.machines import Collector, Machine, MachinesCase, Reply
 from twisted_kvs import tap
 from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.keys.link_rules import LinkRules, Rule
-from twisted_kvs.links import frames
+from twisted_kvs.links import gzip_messages
 from twisted_kvs.links.calls import Hold, Report, RuleStatus
 
 from .chain import RULES
@@ -37,7 +37,7 @@ def token_of(
 
 def send(office: Machine, call: object, token: str = "") -> Collector:
     """Send a call, JSON or the bytes of a body; wait for the answer to begin."""
-    body = call if isinstance(call, bytes) else frames.encode(call)
+    body = call if isinstance(call, bytes) else gzip_messages.encode(call)
     header = f"Bearer {token or token_of()}"
     client = office.send("POST", "/v1/link", body, Authorization=header)
     for _ in range(1000):

@@ -22,7 +22,7 @@ from twisted.trial.unittest import FailTest, SynchronousTestCase
 from tests.links.chain import Chain, Cluster
 from tests.selection import slow
 from twisted_kvs.commands import list_chunks
-from twisted_kvs.commands.list_chunks import Excerpt, part_of
+from twisted_kvs.commands.list_chunks import SequenceChunk, chunk_of
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import ConditionFailed
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
@@ -95,8 +95,10 @@ class Flow:
             version = node.replica.read(self.prefixes[1] + name, EMPTY_PAYLOAD).version
             if version and version.value:
                 names.add(name)
-                if part := part_of(version.value):
-                    items = part.contents if isinstance(part, Excerpt) else part.items
+                if part := chunk_of(version.value):
+                    items = (
+                        part.contents if isinstance(part, SequenceChunk) else part.items
+                    )
                     assert len(items) + part.after >= ITEMS, f"a part of {name}: {part}"
         self.gone |= self.shown.get(node.me, set()) - names - self.deleted
         self.shown[node.me] = names

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from tests.groups.machines import MachinesCase, Reply
 from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
 from twisted_kvs.core.keys.link_rules import KINDS, Rule
-from twisted_kvs.links import calls, frames
+from twisted_kvs.links import calls, gzip_messages
 from twisted_kvs.links.node_links import SURVEY_S
 from twisted_kvs.web.link_api import BODY_BYTES_MAX
 
@@ -158,7 +158,7 @@ class BadBodyTests(OfficeCase):
 
     def test_no_message(self) -> None:
         """A body has exactly one whole message, compressed with gzip."""
-        good = frames.encode(calls.Load(PUSH))
+        good = gzip_messages.encode(calls.Load(PUSH))
         texts = b"", b"[]", b"{}", b"\xff", b'{"call":"other"}', b'{"call":"\xff"}'
         self.assert_refused(b"", b"{}", good[:-1], good * 2, good + b"junk")
         self.assert_refused(*map(gzip.compress, texts))

@@ -26,7 +26,7 @@ from twisted_kvs.peers.envelope import PEER_HEADER, Signer
 from twisted_kvs.peers.gate import PeerGate
 from twisted_kvs.peers.transport import PooledTransport
 from twisted_kvs.web.peer_api import PeerApi
-from twisted_kvs.web.port.http_port import Site
+from twisted_kvs.web.port.http_port import HttpPort
 from twisted_kvs.web.port.request import Right, Route
 
 ME, PEER = Name("10.0.0.1:80"), Name("10.0.0.2:80")
@@ -97,7 +97,7 @@ class Peer:
         self.gate = PeerGate(signer=self.signer, codec=Codec(), clock=net)
         operations: Any = self.node
         self.api = PeerApi(operations, gate=self.gate)
-        self.site: Site = Site(
+        self.site: HttpPort = HttpPort(
             lambda request: Route(self.api.answer, Kind.PEER, Right.PEER),
             state=PortState(SETTINGS, net),
             gate=self.gate,

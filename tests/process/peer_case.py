@@ -28,7 +28,7 @@ from twisted_kvs.peers.sockets.tls import connect_secured
 from twisted_kvs.peers.transport import PooledTransport
 from twisted_kvs.web.api import Answer
 from twisted_kvs.web.peer_api import PeerApi
-from twisted_kvs.web.port.http_port import Site
+from twisted_kvs.web.port.http_port import HttpPort
 from twisted_kvs.web.port.request import HttpRequest, Reply, Right, Route
 
 reactor: Any = any_reactor
@@ -74,7 +74,7 @@ class RealCase(TestCase):
         api = PeerApi(operations, gate=gate)
         peers = Route(api.answer, Kind.PEER, Right.PEER)
         clients = Route(self.answer_client, Kind.GET, Right.KNOWN)
-        self.site = Site(
+        self.site = HttpPort(
             lambda r: peers if r.path.startswith(PEER_PREFIX.encode()) else clients,
             state=PortState(SETTINGS, reactor),
             gate=gate,

@@ -128,7 +128,7 @@ class _Storing:
                 print("fold", number, flush=True)
             await self._compact(number)
             if number % RESTS == 0:
-                self._storage.rest()
+                self._storage.clean_up_idle()
                 print("rested", number, flush=True)
 
     async def _receive(self, number: int) -> None:

@@ -9,7 +9,7 @@ from threading import Thread
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.cli.transfer import redis_connection
-from twisted_kvs.cli.transfer.loads.migration import Move, Moved
+from twisted_kvs.cli.transfer.loads.migration import ImportedKey, Migration
 from twisted_kvs.cli.transfer.redis.source import read_redis
 from twisted_kvs.cli.transfer.redis_connection import RedisTls, parse_url
 from twisted_kvs.core.errors import BadRequest
@@ -55,7 +55,7 @@ class SourceTests(SynchronousTestCase):
         self.addCleanup(server.join)
         url = parse_url(f"redis://127.0.0.1:{listener.getsockname()[1]}")
         said: list[str] = []
-        move = Move(said.append)
+        move = Migration(said.append)
         lines = b"".join(map(b"".join, move.loads(read_redis(url, RedisTls()))))
         return len(lines.splitlines()), " ".join([*said, str(move.error or "")])
 
@@ -70,8 +70,8 @@ class SourceTests(SynchronousTestCase):
 
     def test_short_loads(self) -> None:
         """The node is never far behind, so a failure of the server shows soon."""
-        keys = (Moved(0, b"%d" % n, b"1") for n in range(7000))
-        loads = map(b"".join, Move(self.fail).loads(keys))
+        keys = (ImportedKey(0, b"%d" % n, b"1") for n in range(7000))
+        loads = map(b"".join, Migration(self.fail).loads(keys))
         self.assertEqual([len(one.splitlines()) for one in loads], [3000, 3000, 1000])
 
     def test_stalls(self) -> None:

@@ -134,12 +134,12 @@ class ServingTests(SynchronousTestCase):
         cluster.advance(3)
         node = cluster.nodes[A]
         cluster.network.partition([A], [B, C])
-        node.standing.lag()
+        node.standing.begin_catch_up()
         cluster.advance(0.31)
-        node.standing.completed(C, Standing.LAGGING, node.runtime.now())
+        node.standing.delta_applied(C, Standing.LAGGING, node.runtime.now())
         node.members.skip(B)
         node.replica_set.of(C).standing = Standing.LAGGING
-        node.standing.settle()
+        node.standing.update_role()
         self.assertIsNot(node.standing.level, Standing.SERVING)
 
 

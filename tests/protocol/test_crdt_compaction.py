@@ -32,7 +32,7 @@ class DocumentedOutcomeTests(SynchronousTestCase):
         counting._send(2, [counting._fill(form, "m.counter") for form in forms])
         counting.finish()
         writes = simulation.run([], brief=True).oracle.by_key["m.counter"]
-        [(_, tombstone)] = simulation.monitor.merges.executions[
+        [(_, tombstone)] = simulation.monitor.crdts.executions[
             "INCRBY", "m.counter", "2"
         ]
         self.assertIn(tombstone, writes)
@@ -46,7 +46,7 @@ class DocumentedOutcomeTests(SynchronousTestCase):
             simulation = play(history, settings=LOCAL, seed=seed, nodes=3, k=2, keys=1)
             for _ in range(4):
                 simulation.crdt_clients.ask(2, "HINCRBY key y power", "m.hash")
-            made = simulation.run([], brief=True).monitor.merges.executions
+            made = simulation.run([], brief=True).monitor.crdts.executions
             return any(len(made[words]) == 2 for words in made if words[0] == "HINCRBY")
 
         self.assertTrue(some_seed_shows(counts_twice, 30))
@@ -61,7 +61,7 @@ class DocumentedOutcomeTests(SynchronousTestCase):
 
         def undoes(seed: int) -> bool:
             simulation = play(history, settings=LOCAL, seed=seed, nodes=3, k=2, keys=1)
-            entries = simulation.run([], brief=True).monitor.merges._entries
+            entries = simulation.run([], brief=True).monitor.crdts._entries
             return any(entry.undone for entry in entries.values())
 
         self.assertTrue(some_seed_shows(undoes, 10))

@@ -72,7 +72,7 @@ class PartTests(ReplicaCase):
             simulation.cluster.advance(0.001)
             if receiver.received:
                 break
-        self.assertEqual((receiver.receiving, receiver.received), (one, 1))
+        self.assertEqual((receiver.receiving_from, receiver.received), (one, 1))
         simulation.cluster.network.cut(one, two)
         self.assertIsNone(writer.get(two, "k1"))
         self.assertTrue(writer.stale)
@@ -293,7 +293,7 @@ class AbandonedDeltaTests(ClusterCase):
         sender = self.node(0).delta_sender
         for _ in range(2):
             sender.make(self.names[1], {}, one_part=False)
-        self.assertEqual(sender.sending, 2)
+        self.assertEqual(sender.open_transfers, 2)
         self.assertIsNotNone(sender.make(self.names[2], {}, one_part=False))
 
 
@@ -313,16 +313,16 @@ class ResumedFullJoinTests(CappedCase):
         self.cluster.advance(20)
         self.cluster.network.heal()
         receiver = self.node(1).delta_receiver
-        self.cluster.advance(5, until=lambda: receiver.receiving is not None)
+        self.cluster.advance(5, until=lambda: receiver.receiving_from is not None)
         closed = 0
         for key in range(150):
-            if receiver.receiving is None:
+            if receiver.receiving_from is None:
                 break
             self.ask("DEL", key)
             ask_other("SET", "other", key)
             self.cluster.advance(0.02)
             closed += self.cluster.disks[self.names[0]].close_snapshots()
-        self.assertIsNone(receiver.receiving)
+        self.assertIsNone(receiver.receiving_from)
         self.assertGreater(closed, 3)
         self.assertTrue(ask_other("EXISTS", 299))
         self.heal()

@@ -87,7 +87,7 @@ class ShortTests(FailoverCase):
             self.process(at).disk.full = False
         self.cluster.advance(1.5)
         committer = self.node(0).committer
-        self.assertEqual((committer.falls_behind, committer.full), (True, False))
+        self.assertEqual((committer.falls_behind, committer.is_failing), (True, False))
         self.simulation.injector.pause(2, 3000)
         self.assert_refused(self.lines[0].ask("FLUSHALL", limit_s=15), "MISCONF")
         self.cluster.advance(15)
@@ -212,7 +212,7 @@ class StageTests(LongStepCase):
         self.simulation.injector.partition(0b0001)
         self.patch(disk, "commit", fill)
         self.cluster.advance(5)
-        self.assertFalse(self.node(0).committer.full)
+        self.assertFalse(self.node(0).committer.is_failing)
 
 
 class SiteTests(SitesCase):

@@ -16,7 +16,7 @@ from twisted_kvs.core.queries.feed import Feed
 from twisted_kvs.core.versions import Version
 from twisted_kvs.simulation.world.cluster import Client
 from twisted_kvs.simulation.world.disk import SimulatedDisk
-from twisted_kvs.simulation.world.inspection import still_kept
+from twisted_kvs.simulation.world.inspection import not_compacted
 from twisted_kvs.web.answers import Answers
 
 AFTER_S = 5.0
@@ -95,7 +95,7 @@ class GivenUpTests(LostWriteCase):
         self.client().delete(self.names[0], "other")
         self.cluster.advance(HEALED_S)
         self.assertFalse(self.flags(client))
-        self.assertIsNone(still_kept(self.cluster, ["other"]))
+        self.assertIsNone(not_compacted(self.cluster, ["other"]))
 
     def test_h12_a_client_that_only_reads_is_enough(self) -> None:
         """No clock names the write then."""
@@ -183,7 +183,7 @@ class GivenUpTests(LostWriteCase):
         self.cluster.advance(HEALED_S)
         client.get(one, "key")
         self.assertFalse(client.stale)
-        self.assertIsNone(still_kept(self.cluster, ["other"], deletes=False))
+        self.assertIsNone(not_compacted(self.cluster, ["other"], deletes=False))
 
 
 class NewNodeTests(ClusterCase):

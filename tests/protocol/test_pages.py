@@ -14,7 +14,7 @@ from twisted.internet.defer import maybeDeferred
 
 from tests.protocol.merging_case import MergingCase
 from tests.selection import slow
-from twisted_kvs.core.crdt.cells import FOLDED
+from twisted_kvs.core.crdt.cells import PRUNED
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.pages.tree import PageTree
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
@@ -104,7 +104,9 @@ class SweepTests(PagesCase):
         self.ask(0, "SREM k a b c")
         self.injector.full(0, True)
         committer = self.node(0).committer
-        self.assertTrue(self.cluster.advance(SWEPT_S, until=lambda: committer.full))
+        self.assertTrue(
+            self.cluster.advance(SWEPT_S, until=lambda: committer.is_failing)
+        )
         self.injector.full(0, False)
         self.cluster.advance(SWEPT_S)
         self.assertIsNone(self.simulation.monitor.pages.unswept())
@@ -405,4 +407,4 @@ class FoldTests(PagesCase):
         antichains = self.node(0).replica.antichains
         head = State.of(antichains.applied("k")[0].value)
         tree = PageTree("k", head, antichains.applied, antichains.applied_rows)
-        self.assertEqual(tree.page_of(b"n").cell(b"n").shares[FOLDED].total, 1000)
+        self.assertEqual(tree.page_of(b"n").cell(b"n").shares[PRUNED].total, 1000)

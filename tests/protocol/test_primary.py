@@ -75,7 +75,7 @@ class StopTests(FailoverCase):
         self.lines[self.first].send("SET", "k", "v")
         self.assertTrue(self.cluster.advance(1, until=lambda: not node.replica.idle))
         self.cluster.wait(node.hand_over())
-        self.assertTrue(node.committer.full)
+        self.assertTrue(node.committer.is_failing)
         self.assertNotIn(node.me, self.node(3).primary_order.queue())
 
     def test_stop_while_a_request_times_out(self) -> None:

@@ -65,7 +65,7 @@ class DroppedWriteTests(SynchronousTestCase):
         cluster.start([A, B])
         cluster.advance(3)
         standing, wanted = cluster.nodes[A].standing, {Actor(f"{B}#{1:016x}"): 2}
-        standing.lag()
+        standing.begin_catch_up()
         standing._must_cover[B] = wanted
         cluster.advance(3)
         self.assertFalse(standing.serves)

@@ -108,7 +108,7 @@ class SessionTests(ClusterCase):
         client.put(self.names[1], "second", "v")
         self.cluster.advance(0.05)
         self.assertEqual(self.cluster.versions(self.names[2]), {"second": "v"})
-        listing = self.node(2).reads.look(
+        listing = self.node(2).reads.route_read(
             Operation.KEYS, "", EMPTY_PAYLOAD, RequestOptions()
         )
         page = self.cluster.wait(listing)
@@ -163,6 +163,6 @@ class StalenessTests(ClusterCase):
         self.patch(self.node(1).pushes, "_send_next", lambda *_: None)
         self.client().put(self.names[1], "key", "v")
         node, vv = self.node(0), self.node(1).replica.durable.vv
-        node.replica_set.told(self.names[1], node.runtime.moment(), vv, vv)
+        node.replica_set.learn_writes(self.names[1], node.runtime.moment(), vv, vv)
         self.cluster.advance(0.1)
         self.assert_one_pull_is_enough(1)

@@ -237,7 +237,7 @@ class BacklogTests(PrimaryCase):
         self.simulation.injector.partition(1)
         self.cluster.advance(10)
         self.assertEqual(
-            (self.shown(), self.node(0).delta_receiver.receiving), (0, None)
+            (self.shown(), self.node(0).delta_receiver.receiving_from), (0, None)
         )
         self.simulation.injector.heal()
         hide(self.simulation, 1, seconds=0)

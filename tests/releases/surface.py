@@ -82,6 +82,7 @@ def describe(promised: set[str]) -> set[str]:
     case.cluster, case.names = world.cluster, [Name(name) for name in world.names]
     plain = SimpleNamespace(required=False)
     certificates = SimpleNamespace(expires=lambda: 1.0, files=plain, server=None)
+    certificates.metrics = lambda: Certificates.metrics(cast(Any, certificates))
     case.certificates = cast(Certificates, certificates)
     site = case.port_of(0)
     world.listen(world.names[0].partition(":")[0], PORT, site)

@@ -27,10 +27,10 @@ from twisted_kvs.simulation.world.cluster import EPOCH_US, SimulatedCluster
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 from twisted_kvs.storage.api import STORE_FORMAT
 from twisted_kvs.storage.sqlite.store import SqliteStorage
-from twisted_kvs.storage.sqlite.tables.schema import FORMAT_KEPT
+from twisted_kvs.storage.sqlite.tables.schema import FORMAT_RELEASED
 from twisted_kvs.storage.sqlite.thread import CallersThread
 from twisted_kvs.web.answers import Answers
-from twisted_kvs.web.messages.bodies import stamp
+from twisted_kvs.web.messages.bodies import format_time
 
 from .make_store import (
     ANSWERS,
@@ -80,7 +80,7 @@ class Opened(SimulatedCluster):
         """Ask a node about a key, as the released one was asked."""
         node = self.nodes[name]
         read = self.wait(Answers(node).get(key, EMPTY_PAYLOAD))
-        versions = Answers(node).look(
+        versions = Answers(node).list_entries(
             Operation.VERSIONS, key, EMPTY_PAYLOAD, NO_OPTIONS
         )
         return summarize(json.loads(read.body), json.loads(self.wait(versions).body))
@@ -186,7 +186,7 @@ class ReleasedStoreTests(SynchronousTestCase):
             self.assertEqual(opened.ask_redis(name, ["SET k v"]), {"SET k v": "'OK'"})
             opened.advance(CONVERGED_S)
             after = opened.format_of(name), membership.durable.protocol
-            self.assertEqual(after, (FORMAT_KEPT, before))
+            self.assertEqual(after, (FORMAT_RELEASED, before))
 
     def test_together(self) -> None:
         """Nodes agree on the latest writes, and what was deleted does not return."""
@@ -218,7 +218,7 @@ class ReleasedStoreTests(SynchronousTestCase):
             if winner is None or winner.is_over(opened.wall_us(name)):
                 self.assertNotIn("value", now, key)
                 continue
-            self.assertEqual(now["timestamp"], stamp(winner.ts), key)
+            self.assertEqual(now["timestamp"], format_time(winner.ts), key)
             if key.startswith((MERGED[0], SPLIT[0])):
                 self.assertEqual(len(now["versions"]), len(versions), key)
 

@@ -245,7 +245,7 @@ class DurabilityTests(ClusterCase):
         for _ in range(8000):
             self.cluster.advance(0.001)
             shown = len(self.node(1).replica.durable.vv) > 0
-            seen.add((receiver.receiving is not None, shown))
+            seen.add((receiver.receiving_from is not None, shown))
             count = self.cluster.disks[two].count()
             self.assertEqual(count, 120 if shown else 0)
             if shown and not self.cluster.disks[two].result.unfolded:
@@ -270,7 +270,7 @@ class DurabilityTests(ClusterCase):
             self.cluster.advance(0.001)
             if receiver.received >= 4:
                 break
-        self.assertEqual(receiver.receiving, one)
+        self.assertEqual(receiver.receiving_from, one)
         self.cluster.disks[one].close_snapshots()
         self.simulation.end_faults()
         self.assertEqual(len(self.cluster.versions(two)), 30)

@@ -155,7 +155,7 @@ class ScriptTests(BusyCase):
             line.send("EVAL_RO", LIST_KEYS, 1, "n")
         reads = self.node(0).reads
         self.assert_overloaded(
-            reads.look(Operation.VERSIONS, "n", EMPTY_PAYLOAD, RequestOptions())
+            reads.route_read(Operation.VERSIONS, "n", EMPTY_PAYLOAD, RequestOptions())
         )
 
     def assert_overloaded(self, request: Deferred[Result]) -> None:

@@ -77,16 +77,16 @@ class CatchingUpTests(RedisCase):
         as_a_proxy = now()
         self.cluster.advance(0.01)
         self.change_view(2, "remove", self.names[0])
-        standing.completed(self.names[1], Standing.SERVING, as_a_proxy)
+        standing.delta_applied(self.names[1], Standing.SERVING, as_a_proxy)
         self.assertFalse(standing.serves)
-        standing.completed(self.names[1], Standing.SERVING, now())
+        standing.delta_applied(self.names[1], Standing.SERVING, now())
         self.assertTrue(standing.serves)
 
     def miss_a_write(self) -> None:
         """Cut the second node off, write at the first, and let the second lag."""
         self.cluster.network.partition(self.names[:1], self.names[1:])
         self.assertEqual(self.connect(0).ask("SET", "text", "new"), "OK")
-        self.node(1).standing.lag()
+        self.node(1).standing.begin_catch_up()
         self.cluster.advance(0.5)
 
     def assert_catches_up(self) -> None:

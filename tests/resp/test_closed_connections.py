@@ -63,13 +63,13 @@ class SlowCommandTests(LongStepCase):
     def test_retry_of_a_node(self) -> None:
         """Its request id proves that it is a repeat, so the script runs once."""
         forwarder = self.node(3).forwarder
-        try_one, tries = forwarder.try_one, []
+        try_replica, tries = forwarder.try_replica, []
 
         async def twice(*args: Any) -> object:
-            tries.append(ensureDeferred(try_one(*args)))
-            return await try_one(*args)
+            tries.append(ensureDeferred(try_replica(*args)))
+            return await try_replica(*args)
 
-        patch = self.patch(forwarder, "try_one", twice)
+        patch = self.patch(forwarder, "try_replica", twice)
         send_together(self.long, "SLEEP 3", "INCR n")
         self.cluster.advance(10)
         patch.restore()

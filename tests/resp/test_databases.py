@@ -106,7 +106,9 @@ class DatabaseTests(RedisCase):
     def test_http_sees_what_it_saw(self) -> None:
         """Lists and the feed have only the keys of HTTP, unless all are asked for."""
         node, wait = self.node(0), self.cluster.wait
-        page = wait(node.reads.look(Operation.KEYS, "", EMPTY_PAYLOAD, NO_OPTIONS))
+        page = wait(
+            node.reads.route_read(Operation.KEYS, "", EMPTY_PAYLOAD, NO_OPTIONS)
+        )
         assert isinstance(page, Listed)
         self.assertEqual([entry.key for entry in page.entries], ["plain"])
         for watch_options, count in (

@@ -239,7 +239,7 @@ class NoLossTests(TogetherCase):
             self.assertEqual(self.reply(1, "GET k"), b"new")
         routed.restore()
         self.assertEqual(
-            self.node(1).unsettled.vector, self.node(0).early_answers.promised
+            self.node(1).unsettled.vector, self.node(0).early_answers.logged_vv
         )
         self.count_during(lambda: self.injector.view(1, 0), 1)
 

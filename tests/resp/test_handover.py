@@ -142,7 +142,7 @@ class HandoverTests(LongStepCase):
             versions = *commit.insert, *(commit.stage.versions if commit.stage else ())
             disk.full = name == self.names[1] and any(v.key == "k" for v in versions)
 
-        self.cluster.committing, disk.short = refuse_the_key, True
+        self.cluster.committing, disk.is_low = refuse_the_key, True
         self.cluster.advance(2)
         self.client().put(self.names[0], "k", "x" * 1_500_000)
         self.cluster.advance(4)

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from twisted_kvs.commands.node_state.step_context import NodeParts
-from twisted_kvs.requests.local import store_views
+from twisted_kvs.requests.local import state_readers
 
 from .redis_case import OneNodeCase, RedisCase
 
@@ -85,7 +85,7 @@ class BlockedTests(RedisCase):
             return NodeParts(wall_us=lambda: wall_us() + 20_000, **others)
 
         # A simulated clock stands still during a request.
-        self.patch(store_views, "NodeParts", after_20_ms)
+        self.patch(state_readers, "NodeParts", after_20_ms)
         self.setUp()
         self.waiting.send("BLPOP", "k", 0)
         self.cluster.advance(0.5)

@@ -98,7 +98,7 @@ class RestTests(FailoverCase):
         self.assertEqual(self.lines[3].ask("HLEN", "h"), 30)
         for at in {0, 1, 2} - {self.first}:
             self.node(at).replica.antichains.summaries.clear()
-            self.patch(self.node(at).summarizer, "_is_next", lambda: False)
+            self.patch(self.node(at).summarizer, "_is_primary_or_next", lambda: False)
         [line] = self.lose_answer(["MULTI", "HLEN h", "INCRBY n 100", "EXEC"])
         self.cluster.advance(7)
         self.assert_refused(line.received()[-1], "UNKNOWN")

@@ -61,7 +61,12 @@ _LIMITS = {
     tracking: "READ_MAX",
 }
 _CALL = b"return redis.pcall(unpack(ARGV))"
-_TURNS = ProcessClock.run_due, TurnBudget.has_time, Slices.keep, ProcessClock.seconds
+_TURNS = (
+    ProcessClock.run_due,
+    TurnBudget.has_time,
+    Slices.wait_for_time,
+    ProcessClock.seconds,
+)
 _TURN_CODES = {id(one.__code__) for one in _TURNS}
 
 

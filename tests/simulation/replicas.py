@@ -149,7 +149,7 @@ class ReplicaWorld:
         delete: bool = False,
     ) -> None:
         session = self.sessions[client % len(self.sessions)]
-        if session.waiting or at.committer.full:
+        if session.waiting or at.committer.is_failing:
             return
         name = self.keys[key % len(self.keys)]
         had = front.replica.has([name])
@@ -409,7 +409,7 @@ class ReplicaWorld:
         """A node compacts what all members that it knows of have reported."""
         process = self.at(node)
         replica, replica_set = process.replica, process.replica_set
-        if not replica.compactable or process.committer.full:
+        if not replica.compactable or process.committer.is_failing:
             return
         if process.storage.result.unfolded:
             return

@@ -335,7 +335,7 @@ def delete_during_long_step(sim: Simulation, node: int, key: int) -> None:
     testbed, clients, name = sim.testbed, sim.clients, sim.clients.key(key)
     clients.finish()
     sim.redis_races.ask(node, "SET key value", key)
-    process = testbed.main(testbed.at(node))
+    process = testbed.process_of(testbed.at(node))
     if process is None or process.paused_at is not None:
         return
     clients.serial += 1

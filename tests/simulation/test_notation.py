@@ -6,7 +6,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.simulation.histories import Plan
 from twisted_kvs.simulation.notation import parse, spell
-from twisted_kvs.simulation.runner import Order, plan_of
+from twisted_kvs.simulation.runner import RunOptions, plan_of
 
 
 class NotationTests(SynchronousTestCase):
@@ -22,7 +22,7 @@ class NotationTests(SynchronousTestCase):
     def test_drawn_histories(self) -> None:
         """A printed history can be pasted, and has the same operations."""
         for seed in range(200):
-            plan = plan_of(seed, Order(seed=1, runs=None))
+            plan = plan_of(seed, RunOptions(seed=1, runs=None))
             if isinstance(plan, Plan):
                 self.assertEqual(parse(spell(*plan.history)), plan.history)
 

@@ -20,7 +20,7 @@ from twisted_kvs.simulation.model.jobs import MOVED, QUEUE, Act, QueueCall
 from twisted_kvs.simulation.modes import MODES
 from twisted_kvs.simulation.notation import parse
 from twisted_kvs.simulation.report import command
-from twisted_kvs.simulation.runner import Order, run_seeds
+from twisted_kvs.simulation.runner import RunOptions, run_seeds
 from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.violation import Violation
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
@@ -41,12 +41,12 @@ class QueueHistoryTests(SynchronousTestCase):
         status, output = ask("--runs", "1", "--seed", "1", *flags.split())
         self.assertEqual(status, 0, output)
         self.assertIn("queues: replicas", output)
-        order = Order(seed=1, runs=1, modes=tuple(MODES))
+        order = RunOptions(seed=1, runs=1, modes=tuple(MODES))
         self.assertIn(flags, command(order, 1))
 
     def test_healthy_sites_are_no_excuse(self) -> None:
         """Without faults every case is judged, and a seed gives the same messages."""
-        order = Order(seed=0, runs=3, faults=(), modes=("queues", "sites"))
+        order = RunOptions(seed=0, runs=3, faults=(), modes=("queues", "sites"))
         totals, broken = run_seeds(range(3), order)
         self.assertEqual(broken, [])
         excuses = {e for name, e in totals.verdicts if name.startswith("queues")}

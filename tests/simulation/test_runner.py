@@ -29,7 +29,7 @@ from twisted_kvs.simulation.model.jobs import ID_KEYS
 from twisted_kvs.simulation.modes import MODES
 from twisted_kvs.simulation.notation import parse, spell
 from twisted_kvs.simulation.report import command, mode_lines, violation
-from twisted_kvs.simulation.runner import Broken, Order, explain, run_all
+from twisted_kvs.simulation.runner import FailedHistory, RunOptions, explain, run_all
 from twisted_kvs.simulation.shrinking import shrink, shrunk
 from twisted_kvs.simulation.simulation import FaultMissing, Simulation
 from twisted_kvs.simulation.violation import Violation
@@ -51,9 +51,9 @@ os._exit(0)
 COUNTING_NODES = """
 import gc
 from twisted_kvs.node import Node
-from twisted_kvs.simulation.runner import Order, run_all
+from twisted_kvs.simulation.runner import RunOptions, run_all
 
-run_all(Order(seed=1, runs=1), print)
+run_all(RunOptions(seed=1, runs=1), print)
 print(sum(isinstance(one, Node) for one in gc.get_objects()))
 """
 
@@ -270,9 +270,9 @@ class ShrinkTests(SynchronousTestCase):
 
     def test_a_violation_is_told_with_all_that_is_needed(self) -> None:
         """Seed, checker, history, trace, and the command that shows it again."""
-        order = Order(seed=3, runs=1, faults=("loss", "views"))
+        order = RunOptions(seed=3, runs=1, faults=("loss", "views"))
         plan: Plan = draw(3, ["merging"], order.faults)
-        shorter, trace = explain(Broken(plan, "sessions", "something is wrong"))
+        shorter, trace = explain(FailedHistory(plan, "sessions", "something is wrong"))
         text = "\n".join(violation(shorter, trace, order))
         assert isinstance(shorter.plan, Plan)
         self.assertGreater(len(shorter.plan.history), 0)
@@ -285,7 +285,7 @@ class ShrinkTests(SynchronousTestCase):
         self.assertIn("kvs simulate --runs 1 --seed 3 --only loss --only views", text)
         self.assertIn(f"history=parse({spell(*shorter.plan.history)!r}))", text)
         self.assertTrue(any("Hello" in line for line in trace))
-        self.assertEqual(command(Order(seed=1, runs=1), 9).split()[-1], "9")
+        self.assertEqual(command(RunOptions(seed=1, runs=1), 9).split()[-1], "9")
 
 
 @slow
@@ -319,7 +319,7 @@ class CommandTests(SynchronousTestCase):
         told: list[str] = []
         for keeps_going, seeds in (False, [4]), (True, [4, 5, 6]):
             result = run_all(
-                Order(seed=4, runs=3, keeps_going=keeps_going), told.append
+                RunOptions(seed=4, runs=3, keeps_going=keeps_going), told.append
             )
             self.assertEqual([one.plan.seed for one in result.broken], seeds)
         self.assertEqual(told[-1], "seed 6 breaks a promise: sessions: wrong")
@@ -393,7 +393,7 @@ class CommandTests(SynchronousTestCase):
         told: list[str] = []
         interrupt = threading.Timer(0.5, os.kill, (os.getpid(), signal.SIGINT))
         interrupt.start()
-        result = run_all(Order(seed=1, runs=100_000), told.append)
+        result = run_all(RunOptions(seed=1, runs=100_000), told.append)
         interrupt.join()
         self.assertTrue(result.interrupted)
         self.assertEqual(result.broken, [])

@@ -12,7 +12,12 @@ from twisted_kvs.simulation.checks.monitor import Monitor
 from twisted_kvs.simulation.fault_kinds import FAULTS
 from twisted_kvs.simulation.histories import BRISK, SMALL_HISTORY, Plan, run
 from twisted_kvs.simulation.notation import parse
-from twisted_kvs.simulation.runner import LARGE_EVERY, LARGE_HISTORY, Order, plan_of
+from twisted_kvs.simulation.runner import (
+    LARGE_EVERY,
+    LARGE_HISTORY,
+    RunOptions,
+    plan_of,
+)
 from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.small_histories import SMALL_FORMS, STRIKES, draw_small
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
@@ -81,7 +86,7 @@ class DrawTests(SynchronousTestCase):
     """What a seed and the flags decide."""
 
     def count_small(self, *modes: str) -> int:
-        order = Order(seed=0, runs=None, modes=modes)
+        order = RunOptions(seed=0, runs=None, modes=modes)
         plans = [plan_of(seed, order) for seed in range(LARGE_EVERY)]
         return sum(isinstance(p, Plan) and SMALL_HISTORY in p.modes for p in plans)
 

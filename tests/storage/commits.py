@@ -16,7 +16,7 @@ from twisted_kvs.core.cluster.view import (
 )
 from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.gc.fence import Fence, LiveDots
-from twisted_kvs.core.replica.stage_changes import StagePart, ValidateStage
+from twisted_kvs.core.replica.stage_changes import RevealStage, StagePart
 from twisted_kvs.core.replica.state import Commit, Pasts, ReplicaState
 from twisted_kvs.core.versions import SEAL_TS, Version, version_hash
 from twisted_kvs.storage.api import START, Cursor
@@ -109,7 +109,7 @@ def as_live(dots: Iterable[Dot]) -> LiveDots:
 def fence_of(claim: VersionVector, live: Iterable[Dot] = ()) -> Fence:
     """Make the fence of a full join."""
     fence = Fence(dict(claim))
-    fence.spare(as_live(live))
+    fence.add_live(as_live(live))
     return fence
 
 
@@ -219,7 +219,7 @@ class Commits:
         """Make a stage valid; the VV covers ``claim`` afterwards."""
         covered = self.vv
         self.vv = join(self.vv, claim)
-        return self._commit(validate=ValidateStage(stage, dict(covered), fence))
+        return self._commit(validate=RevealStage(stage, dict(covered), fence))
 
     def drop(self, stage: int) -> Commit:
         """Drop a stage."""

@@ -8,7 +8,7 @@ from dataclasses import replace
 import msgspec
 
 from twisted_kvs.core.causality import Dot, VersionVector, make_actor
-from twisted_kvs.core.gc.retired_actors import NOBODY
+from twisted_kvs.core.gc.retired_actors import NO_RETIRED
 from twisted_kvs.core.gc.usage import usage_of
 from twisted_kvs.core.replica.state import CommitResult
 from twisted_kvs.core.values import CRDT
@@ -109,8 +109,8 @@ class DeletesContract(StorageCase):
 
     def test_who_is_retired_comes_back(self) -> None:
         """As the last commit had it, whether that changed it or not."""
-        some = NOBODY.retire({A: 1})
-        logs = [one.encode() for one in (NOBODY, some, some, some.retire({A: 2}))]
+        some = NO_RETIRED.retire({A: 1})
+        logs = [one.encode() for one in (NO_RETIRED, some, some, some.retire({A: 2}))]
         for n, known in enumerate(logs, 1):
             commit = self.commits.of(insert=[version(A, n, f"{n}")])
             state = msgspec.structs.replace(commit.state, retired=known)

@@ -132,7 +132,7 @@ class FaultsTests(SqliteCase):
         other = self.lock()
         commit = self.commits.of(insert=run_of(B, range(1, 50)))
         self.failureResultOf(self.storage.commit(commit), StoreLocked)
-        self.storage.rest()
+        self.storage.clean_up_idle()
         self.assertEqual(self.held(), [(A, 1)])
         other.execute("ROLLBACK")
         self.finish(commit)

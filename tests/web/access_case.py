@@ -13,7 +13,7 @@ from twisted_kvs.core.settings import Settings
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.web.api import Answer
 from twisted_kvs.web.port.client_gate import ClientGate
-from twisted_kvs.web.port.http_port import Site
+from twisted_kvs.web.port.http_port import HttpPort
 from twisted_kvs.web.port.request import HttpRequest, Match
 
 SECRET = b"s" * 32
@@ -57,7 +57,7 @@ class AccessCase(SynchronousTestCase):
     def connect(self, match: Match) -> RawClient:
         """Connect to a port that requires access tokens."""
         clock = Clock()
-        self.site = Site(
+        self.site = HttpPort(
             match,
             state=PortState(Settings(), clock),
             gate=gate_of(),

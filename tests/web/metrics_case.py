@@ -17,7 +17,7 @@ from twisted_kvs.service.group_counts import GroupCounts, PublicPorts
 from twisted_kvs.service.turns import TurnProbe
 from twisted_kvs.slots import WHOLE
 from twisted_kvs.web.operators.activity_api import ActivityApi
-from twisted_kvs.web.port.http_port import Site
+from twisted_kvs.web.port.http_port import HttpPort
 from twisted_kvs.web.root import make_port
 
 
@@ -34,7 +34,7 @@ class MetricsCase(ClusterCase):
         self.port = self.port_of(at)
         self.client_of_port = RawClient.of(self.port)
 
-    def port_of(self, at: int) -> Site:
+    def port_of(self, at: int) -> HttpPort:
         """Open a port."""
         self.own_clock = Clock()
         # The CPU time advances with the clock, so the reactor is busy all the time.

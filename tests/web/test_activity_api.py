@@ -7,8 +7,8 @@ import msgspec
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.metrics import Kind
 from twisted_kvs.web.operators.activity_api import (
+    SAMPLE_S,
     SAMPLES_KEPT,
-    STEP_S,
     DatabaseCount,
     RecentActivity,
 )
@@ -28,7 +28,7 @@ class ActivityTests(MetricsCase):
 
     def step(self) -> None:
         """Let the time between two samples pass."""
-        self.cluster.advance(STEP_S)
+        self.cluster.advance(SAMPLE_S)
         self.activity.sample(self.port.state.requests)
 
     def put(self, key: str, **headers: str) -> None:
@@ -47,7 +47,7 @@ class ActivityTests(MetricsCase):
         self.step()
         self.step()
         found = [(s.ago_s, s.reads, s.writes, s.failed) for s in self.read().samples]
-        self.assertEqual(found, [(STEP_S, 1.5, 0.5, 0.5), (0, 0, 0, 0)])
+        self.assertEqual(found, [(SAMPLE_S, 1.5, 0.5, 0.5), (0, 0, 0, 0)])
 
     def test_lag(self) -> None:
         """It is that of the slowest replica, and still shows after the partition."""
@@ -60,7 +60,7 @@ class ActivityTests(MetricsCase):
         for _ in range(5):
             self.step()
         first, *_, last = self.read().samples
-        self.assertEqual(round(first.lag_s or 0), STEP_S)
+        self.assertEqual(round(first.lag_s or 0), SAMPLE_S)
         self.assertEqual(last.lag_s, 0)
 
     def test_alone(self) -> None:

@@ -35,7 +35,7 @@ from twisted_kvs.core.messages.requests import HIDDEN_MAX, TTL_S_MAX
 from twisted_kvs.core.replica.operations.hidden_siblings import hidden_versions
 from twisted_kvs.core.values import VALUE_BYTES_MAX, from_stored, to_stored
 from twisted_kvs.core.versions import visible
-from twisted_kvs.web.messages.bodies import stamp
+from twisted_kvs.web.messages.bodies import format_time
 
 FUTURE_US = 2 * 10**15
 DEEP = b"[" * 100 + b"]" * 100
@@ -126,7 +126,9 @@ class LawTests(BackupCase):
             answer = self.http(at, "PUT", path, body, content_type=kind, **headers)
             status = answer.status
         else:
-            time_field = f',"expires":"{stamp(what[1])}"'.encode() if what[1] else b""
+            time_field = (
+                f',"expires":"{format_time(what[1])}"'.encode() if what[1] else b""
+            )
             # One line, for a bulk load.
             fields = b" ".join(what[0].splitlines()) + time_field
             body, kind = b'{"key":%b,%b}' % (json.dumps(key).encode(), fields), LINES

@@ -127,7 +127,7 @@ class CommandTests(KindCase):
         for at, limit in (PROXY, 1000), (REPLICA, 2000):
             token = AccessToken("app", frozenset({"read", "write"}), "", limit)
             step = Step([(b"incr", [b"n"], 0)], limit, token=token)
-            running = self.node(at).steps.run_one(
+            running = self.node(at).steps.run_for_http(
                 StepPlan(step, ["n"], StepKind.MERGES),
                 (),
                 EMPTY_PAYLOAD,

@@ -10,7 +10,7 @@ from tests.web.fakes import RawClient, Received, gate_of, match_of
 from twisted_kvs.core.auth.access_tokens import decode_header
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.web.port.client_gate import ClientGate
-from twisted_kvs.web.port.http_port import Site
+from twisted_kvs.web.port.http_port import HttpPort
 
 SHOP, WRITER = bearer("read", "write"), bearer("write")
 OTHER = bearer("read", "write", name="other")
@@ -32,7 +32,7 @@ class IdCase(ClusterCase):
             lambda header: decode_header(header, [SECRET]) if token else None,
             wall_us=lambda: NOW_S * 10**6,
         )
-        site = Site(
+        site = HttpPort(
             match_of(node, clock=clock),
             state=PortState(node.settings, clock),
             gate=gate_of(),

@@ -13,7 +13,7 @@ from tests.web.metrics_case import MetricsCase
 from twisted_kvs.core.keys.rows import RECEIPTS, ROWS
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.requests.queues.confirmations import Confirmations
-from twisted_kvs.requests.queues.redelivery import REPEATED_S, Redelivery
+from twisted_kvs.requests.queues.redelivery import RETRY_WINDOW_S, Redelivery
 from twisted_kvs.resp.port import RedisPort
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 from twisted_kvs.web.messages.names import cursor_of
@@ -164,7 +164,7 @@ class LostAnswerTests(KindCase):
         ask("RPUSH", "q", *pushed)
         self.pop_and_leave(PROXY, idempotency_key="retried")
         self.pop_and_leave(PROXY, idempotency_key="left")
-        self.cluster.advance(REPEATED_S - 10)
+        self.cluster.advance(RETRY_WINDOW_S - 10)
         self.assertEqual(ask("LLEN", "q"), 1)
         self.assertEqual([self.pop(at, "retried") for at in range(4)], pushed[:1] * 4)
         self.cluster.advance(13)

@@ -54,9 +54,9 @@ class Slices:
         if self._unchecked_us >= LOOK_US:
             self._unchecked_us = 0.0
             if self._clock.seconds() + us / 1e6 >= self._began_at + SLICE_S:
-                self.rest(REST_S)
+                self.end_slice(REST_S)
 
-    def rest(self, seconds: float = WAIT_S) -> None:
+    def end_slice(self, seconds: float = WAIT_S) -> None:
         """In ``run``: end the slice."""
         reactor = getcurrent().parent
         assert reactor is not None
@@ -64,7 +64,7 @@ class Slices:
         while not self.may_go_on():
             reactor.switch(WAIT_S)
 
-    async def keep(self) -> None:
+    async def wait_for_time(self) -> None:
         """Outside ``run``: end the slice if it is used up."""
         if self._clock.seconds() >= self._began_at + SLICE_S:
             await self.wait(REST_S)
@@ -78,5 +78,5 @@ class Slices:
     async def _next_turn(self, seconds: float) -> None:
         self.worked_s += min(self._clock.seconds() - self._began_at, 10 * SLICE_S)
         await deferLater(self._clock, seconds)
-        await self._turn.keep()
+        await self._turn.wait_for_time()
         self._began_at = self._clock.seconds()

@@ -90,7 +90,7 @@ class TurnBudget:
         self.enqueue(lambda: turn.callback(None))
         return turn
 
-    async def keep(self) -> None:
+    async def wait_for_time(self) -> None:
         """
         Wait for a later turn if the budget is spent; call before each piece of work.
         """

@@ -124,7 +124,7 @@ class TooLarge(KVSError):
     status = 413
 
 
-class NeedsMore(Exception):
+class NeedsLongStep(Exception):
     """
     A script has exceeded a limit of ordinary steps; it may succeed as a long step.
     """

@@ -157,7 +157,7 @@ class Evictor:
     @property
     def refuses(self) -> bool:
         """Whether writes that add data are refused."""
-        return self.committer.is_short or bool(
+        return self.committer.is_low_on_space or bool(
             self._cap and self._is_exhausted and self._excess_bytes(self._cap)
         )
 
@@ -165,12 +165,12 @@ class Evictor:
         """Return the error for writes that add data; None if they are allowed."""
         if not self.refuses:
             return None
-        if self.committer.is_short:
+        if self.committer.is_low_on_space:
             return StorageFull(_DISK_FULL)
         # The rows of a list that has just gone may be all that exceeds the cap.
         if self._can_evict:
             self._schedule()
-            if self.compactor.rows.hurry() or not self.refuses:
+            if self.compactor.rows.sweep_at_cap() or not self.refuses:
                 return None
         protected = ["majority keys"] * bool(self._settings.majority_keys)
         protected += ["the keys of links"] * self.linked_keys.any
@@ -249,7 +249,7 @@ class Evictor:
         self.read_sharing.beat()
         self._log_trouble()
         self.outdated.beat()
-        if not self.committer.full:
+        if not self.committer.is_failing:
             age_us = BLOCKED_AGE_US if self.compactor.blocked_by() else HIDDEN_AGE_US
             self.storage.hide_expired(self.runtime.wall_us(), age_us=age_us)
         if self._cap or self.compactor.blocked_by():
@@ -277,7 +277,7 @@ class Evictor:
         replica_set, members, now = self.replica_set, self.members, self.runtime.now()
         # One full disk is not enough: what one replica evicts is gone at all replicas.
         if not (
-            self.committer.is_short
+            self.committer.is_low_on_space
             and self._settings.evicts
             and self.standing.serves
             # Most replicas may have room, on the other side of a partition.
@@ -352,13 +352,15 @@ class Evictor:
         committer = self.committer
         # Until a large delta is folded, the versions that it replaces count, too.
         folds = committer.result.unfolded or self.replica.antichains.validating
-        return not (folds or committer.full or self.members.removed or self._is_stopped)
+        return not (
+            folds or committer.is_failing or self.members.removed or self._is_stopped
+        )
 
     @property
     def _may_choose(self) -> bool:
         """Whether this node may choose victims: its copies and reads are up to date."""
         waits = self.standing.reaches_missing_data or self.read_sharing.awaits_reads()
-        if self.committer.is_short:
+        if self.committer.is_low_on_space:
             waits = waits or self.backpressure.outruns_full_disk()
         return self._can_evict and not waits
 
@@ -387,7 +389,7 @@ class Evictor:
         expired = [v for v in storage.by_expiry(until) if v.expires <= now.expires]
         self._has_uncounted_expiries = is_full(expired) or until > now
         # The wall clock may have been set back.
-        if (expired or until > now) and not self.committer.full:
+        if (expired or until > now) and not self.committer.is_failing:
             self.replica.count_expired(now.expires)
             self._schedule()
         is_behind = is_full(expired) and until.dot != END
@@ -401,7 +403,7 @@ class Evictor:
         # No key has to go for the rows of a list that was evicted or deleted.
         rows = self.compactor.rows
         before = rows.orphaned_bytes, rows.sealed
-        has_more = rows.hurry()
+        has_more = rows.sweep_at_cap()
         is_same = before == (rows.orphaned_bytes, rows.sealed)
         left = excess if is_same else self._excess_bytes(self._cap)
         if left and not has_more:

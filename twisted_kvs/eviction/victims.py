@@ -25,8 +25,8 @@ from twisted_kvs.storage.api import (
     OUTLINES_MAX,
     Expiry,
     VersionSummary,
-    first_outlines,
     is_full,
+    limit_to_one_query,
 )
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.storage.sqlite.writing import ROW_BYTES
@@ -100,7 +100,7 @@ class Victims:
         yield from map(_disk_bytes, self._scan_once())
         first, applied = ROWS, self._replica.antichains.applied
         while first < RECEIPTS and (
-            found := first_outlines(self._storage.by_key(first))
+            found := limit_to_one_query(self._storage.by_key(first))
         ):
             rows = [one for one in found if one.key < RECEIPTS]
             first = found[-1].key + "\0"
@@ -125,7 +125,9 @@ class Victims:
         # Ascending new keys must not keep a scan from ending.
         first, left = "", self._storage.count()
         while left > 0:
-            yield self._candidates(found := first_outlines(self._storage.by_key(first)))
+            yield self._candidates(
+                found := limit_to_one_query(self._storage.by_key(first))
+            )
             if not is_full(found):
                 return
             first, left = outside(found[-1].key + "\0"), left - len(found)

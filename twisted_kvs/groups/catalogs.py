@@ -29,7 +29,7 @@ def serve_catalog(connections: GroupConnections, node: NodeApi) -> None:
     connections.serve(_MERGE, merge)
 
 
-async def spread_catalog(connections: GroupConnections, node: NodeApi) -> None:
+async def spread_libraries(connections: GroupConnections, node: NodeApi) -> None:
     """Merge all function libraries of this group into those of every group."""
     try:
         records = await _run(node, CATALOG)
@@ -44,5 +44,7 @@ async def spread_catalog(connections: GroupConnections, node: NodeApi) -> None:
 async def _run(node: NodeApi, command: Command[Any, Any], *words: str) -> Reply:
     site = node.members.sites.deciding
     # After a failover, the next primary may have to pull the change first.
-    [outcome] = await node.steps.run_own(command, [[*words]], site=site, recent=True)
+    [outcome] = await node.steps.run_for_node(
+        command, [[*words]], site=site, recent=True
+    )
     return only_reply(outcome)

@@ -195,7 +195,7 @@ class MergedFeed:
         call.addBoth(lambda result: batches.put((group, result)))
         if len(self._checkpoints) < len(self._groups):
             return batch.lines
-        last, glue = self._checkpoints.items(), self._parts.glue
+        last, glue = self._checkpoints.items(), self._parts.combine
         end = CheckpointLine(
             checkpoint=glue({n: line.checkpoint for n, line in last}, CHECKPOINT),
             live=all(line.live for _, line in last),

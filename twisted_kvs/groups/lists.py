@@ -31,7 +31,7 @@ from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.slots import SlotRange, slot_of_key
 from twisted_kvs.web.bulk.target import BatchResult, NodeTarget
 
-from .catalogs import spread_catalog
+from .catalogs import spread_libraries
 from .connections import GroupConnections, Procedure, gather
 from .parts import GroupParts
 
@@ -64,7 +64,7 @@ def serve_lists(connections: GroupConnections, node: NodeApi) -> None:
     async def list_keys(argument: tuple[str, RequestOptions]) -> tuple[Listed, str]:
         token, options = argument
         payload = node.payloads.decode(token)
-        listed = await node.reads.look(Operation.KEYS, "", payload, options)
+        listed = await node.reads.route_read(Operation.KEYS, "", payload, options)
         if isinstance(listed, Rejected):
             raise listed.error
         assert isinstance(listed, Listed), listed
@@ -80,7 +80,7 @@ def serve_lists(connections: GroupConnections, node: NodeApi) -> None:
 
     async def import_(argument: tuple[Library, bool]) -> bool:
         is_stored = await NodeTarget(node, EMPTY_PAYLOAD).put_library(*argument)
-        await spread_catalog(connections, node)
+        await spread_libraries(connections, node)
         return is_stored
 
     connections.serve(IMPORT, import_)
@@ -106,12 +106,12 @@ class AllGroups:
         self.stale = False
 
     def token(self) -> str:
-        return self._parts.glue(self._tokens)
+        return self._parts.combine(self._tokens)
 
     def _advance(self, group: int, sent: str, received: str) -> None:
         if (current := self._tokens.get(group, "")) != sent:
             # Another batch of the load was answered meanwhile.
-            both = [self._parts.glue({group: part}) for part in (current, received)]
+            both = [self._parts.combine({group: part}) for part in (current, received)]
             received = self._parts.split_payloads(both).get(group, "")
         self._tokens[group] = received or current
 

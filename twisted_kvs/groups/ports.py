@@ -18,7 +18,7 @@ from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.slots import slot_of_key
 from twisted_kvs.web.api import Answer, Stream
 from twisted_kvs.web.messages.feed import LINES
-from twisted_kvs.web.port.http_port import Site
+from twisted_kvs.web.port.http_port import HttpPort
 from twisted_kvs.web.port.request import HttpRequest
 
 from .catalogs import serve_catalog
@@ -35,7 +35,7 @@ GROUPS_HEADER = "KVS-Groups"
 group's own port, the number of that group."""
 
 
-class LinkedGroups(NamedTuple):
+class ConnectedGroups(NamedTuple):
     """Gives the HTTP API access to the keys and feeds of the machine's other groups."""
 
     connections: GroupConnections
@@ -73,13 +73,13 @@ class LinkedGroups(NamedTuple):
 
 
 def make_ports(
-    node: NodeApi, port: Site, connections: GroupConnections
-) -> tuple[Site, Site]:
+    node: NodeApi, port: HttpPort, connections: GroupConnections
+) -> tuple[HttpPort, HttpPort]:
     """
     Return the factories of the group's port and the public port; serve the other
     groups.
 
-    :param port: has the routes of this group, with ``LinkedGroups``.
+    :param port: has the routes of this group, with ``ConnectedGroups``.
     """
     serve_relayed(connections, port)
     serve_lists(connections, node)

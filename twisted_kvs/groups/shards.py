@@ -31,7 +31,7 @@ from twisted_kvs.resp.topology.master import (
 )
 from twisted_kvs.resp.topology.shards import Shard, Shards
 
-from .catalogs import spread_catalog
+from .catalogs import spread_libraries
 from .connections import GroupConnections, Procedure, gather
 
 SHARD: Procedure[Address, Shard] = Procedure("shard", Address, Shard)
@@ -131,8 +131,8 @@ class ConnectedShards(Shards):
             total.update(counts)
         return total
 
-    async def spread_catalog(self) -> None:
-        await spread_catalog(self._connections, self._node)
+    async def spread_libraries(self) -> None:
+        await spread_libraries(self._connections, self._node)
 
     def _ask_all(
         self,

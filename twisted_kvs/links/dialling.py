@@ -40,7 +40,7 @@ from twisted_kvs.peers.sockets.tls import PATIENT
 from twisted_kvs.web.link_api import GZIP, PATH
 from twisted_kvs.web.messages.bodies import Error
 
-from . import frames
+from . import gzip_messages
 from .calls import ANSWERS, Answer, Call, Follow, Page
 from .ends.local import ReadAhead
 from .ends.mirrors import CHECKPOINT_S
@@ -198,7 +198,7 @@ class RemoteOffice:
         )
 
     async def _send(self, call: Call[Any]) -> _Reply:
-        url, token, data = self._urls[0], self._tokens[0], frames.encode(call)
+        url, token, data = self._urls[0], self._tokens[0], gzip_messages.encode(call)
         headers = Headers(
             {"Authorization": [f"Bearer {token}"], "Content-Type": [GZIP]}
         )
@@ -273,7 +273,7 @@ class _Reply:
 
     def __init__(self, office: RemoteOffice, url: str, body: _Body) -> None:
         self._office, self._url, self.body = office, url, body
-        self._splitter, self._texts = frames.Splitter(), deque[bytes]()
+        self._splitter, self._texts = gzip_messages.Splitter(), deque[bytes]()
 
     async def read(self, limit_s: float) -> bytes:
         try:
@@ -289,7 +289,7 @@ class _Reply:
         text = self._texts.popleft()
         if text.startswith(b'{"code":'):
             raise _error_of(text)
-        return frames.decode(text, kind)
+        return gzip_messages.decode(text, kind)
 
     async def refusal(self, status: int) -> Exception:
         text = b""
@@ -300,7 +300,7 @@ class _Reply:
         except BadRequest:  # A proxy has answered, or the port has not read the path.
             why = f"it answers with {status}"
             with suppress(BadRequest):
-                why += f": {frames.decode(text, Error).msg}"
+                why += f": {gzip_messages.decode(text, Error).msg}"
             return self._office.unreachable(self._url, why)
         if status == 404 or (status == 401 and _UNKNOWN_SCOPE in str(error)):
             return self._office.unreachable(self._url, "it needs 0.8.0 or later")
@@ -308,7 +308,7 @@ class _Reply:
 
 
 def _error_of(text: bytes) -> KVSError:
-    refusal = frames.decode(text, frames.Refusal)
+    refusal = gzip_messages.decode(text, gzip_messages.Refusal)
     is_named = "head office" in refusal.msg
     return error_of(refusal.code)(
         refusal.msg if is_named else f"head office: {refusal.msg}"

@@ -27,10 +27,10 @@ from twisted_kvs.service.auth_file import AuthFile
 from twisted_kvs.web.api import Answer, Stream
 from twisted_kvs.web.link_api import GZIP
 
-from . import frames
+from . import gzip_messages
 from .calls import ANSWERS, Call, Follow, Page, Report, Reported, RuleCall
 from .ends.local import LocalEnd, Pages
-from .ends.reports import Reports
+from .ends.reports import LinkReports
 from .ends.store import Store, record_key
 
 CALLS_MAX = 256
@@ -83,7 +83,7 @@ class Office:
                 answer = Reported(answer.choices, renewed)
         if isinstance(call, Report) and call.is_back:
             answer = replace(answer, wait_s=self._reserve_reconnect())
-        return Answer(200, frames.encode(answer), content_type=GZIP)
+        return Answer(200, gzip_messages.encode(answer), content_type=GZIP)
 
     def _reserve_reconnect(self) -> float:
         """Return how long a shop that reconnects now must wait."""
@@ -95,7 +95,7 @@ class Office:
     async def _register(self, token: LinkToken) -> None:
         """Store the rules of a new shop, which keeps its keys from being evicted."""
         key = SHOPS + token.sub
-        stored = await Reports(self._store).value(key, Shop)
+        stored = await LinkReports(self._store).value(key, Shop)
         if stored and stored.issued > token.iat:
             raise Unauthorized(f"a newer file of {token.sub} has replaced this one")
         if stored is None or stored.issued < token.iat:
@@ -120,10 +120,10 @@ class Office:
 
 def _parse(body: bytes, link: LinkRules) -> Call[Any]:
     """Return the call in a body; raise ``Forbidden`` unless the rules allow it."""
-    texts = frames.Splitter().feed(body)
+    texts = gzip_messages.Splitter().feed(body)
     if len(texts) != 1:
         raise BadRequest("expected one call of a link, as JSON compressed with gzip")
-    call: Call[Any] = frames.decode(texts[0], _CALLS)
+    call: Call[Any] = gzip_messages.decode(texts[0], _CALLS)
     if isinstance(call, Report):
         return call
     assert isinstance(call, RuleCall), call
@@ -152,9 +152,9 @@ class _FeedBody:
             page = await self._pages.read()
         except KVSError as error:
             self.close()
-            return frames.encode(frames.Refusal(error.code, str(error)))
+            return gzip_messages.encode(gzip_messages.Refusal(error.code, str(error)))
         if (encoded := self._encoded.get(page)) is None:
-            encoded = self._encoded[page] = frames.encode(page)
+            encoded = self._encoded[page] = gzip_messages.encode(page)
         return encoded
 
     def close(self) -> None:

@@ -120,7 +120,7 @@ class OwnStanding:
     def serves(self) -> bool:
         """Whether this node is a serving replica."""
         # A proxy that was suspended believes all others dead, and so itself a replica.
-        # It must find that out in ``settle`` before it answers.
+        # It must find that out in ``update_role`` before it answers.
         return (
             self.level is _SERVING
             and bool(self.was_replica)
@@ -172,8 +172,8 @@ class OwnStanding:
     @property
     def catches_up(self) -> bool:
         """Whether this node is a replica that has not caught up yet."""
-        # A timeout alone can make this node a replica.  Until ``settle`` has noticed
-        # that, its catch-up state is from the last time that it was one.
+        # A timeout alone can make this node a replica.  Until ``update_role`` has
+        # noticed that, its catch-up state is from the last time that it was one.
         return (
             self.level is not _SERVING
             and self.was_replica is not False
@@ -190,18 +190,18 @@ class OwnStanding:
         if members.is_replica:
             self._replica.set_holds_all(True)
         self.was_replica = None
-        self.lag()
-        self.settle()
+        self.begin_catch_up()
+        self.update_role()
         self._committer.kick()
 
-    def settle(self) -> None:
+    def update_role(self) -> None:
         """
         Promote this node to a replica or demote it to a proxy, according to the members
         believed alive.
 
         Called after every change of the view or of liveness, and in every round.
         A promoted node starts to pull at once.  A demoted one keeps its data for a
-        while, see ``step_down``.
+        while, see ``advance_demotion``.
         """
         members, replica = self._members, self._replica
         self._note_alive(members.alive())
@@ -221,7 +221,7 @@ class OwnStanding:
             self.pulling = True
             self._lagging_since = self._runtime.now()
             if self._search_waiters is None:
-                self.lag()
+                self.begin_catch_up()
         if is_replica != self.was_replica and not members.joining:
             role = "a replica" if is_replica else "a proxy"
             self._log.info("{me} is now {role}", me=members.me, role=role)
@@ -325,8 +325,8 @@ class OwnStanding:
         served_alone = self.level is Standing.SERVING and self._alone_since > durable
         if served_alone or self._members.joining:
             self._alone_since = 0
-            self.lag()
-            self.settle()
+            self.begin_catch_up()
+            self.update_role()
 
     def _knows_serving_replica(self) -> bool:
         """
@@ -352,10 +352,12 @@ class OwnStanding:
             self._replica.membership.set_has_served(False)
         self._committer.kick()
         if change.joined or (is_lagging and (change.removed or change.moved)):
-            self.lag()
-        self.settle()
+            self.begin_catch_up()
+        self.update_role()
 
-    def completed(self, peer: Name, standing: Standing, asked_s: float | None) -> None:
+    def delta_applied(
+        self, peer: Name, standing: Standing, asked_s: float | None
+    ) -> None:
         """
         Record that a complete delta from a peer is durable here.
 
@@ -408,7 +410,7 @@ class OwnStanding:
         # does not tell it.
         return not (has_all and peer in self._members.replicas())
 
-    def lag(self) -> None:
+    def begin_catch_up(self) -> None:
         """
         Begin to catch up: set the standing to lagging, and look for a serving replica.
 
@@ -447,7 +449,7 @@ class OwnStanding:
         return ended
 
     @property
-    def searches(self) -> bool:
+    def is_searching(self) -> bool:
         """Whether this node is searching for a serving replica."""
         return self._search_waiters is not None
 
@@ -506,9 +508,9 @@ class OwnStanding:
     def _announce_soon(self) -> None:
         """Gossip with all members in the next turn, when this exchange has ended."""
         if self._announcing is None or not self._announcing.active():
-            self._announcing = self._runtime.clock.callLater(0, self.announce)
+            self._announcing = self._runtime.clock.callLater(0, self.gossip_with_all)
 
-    def announce(self) -> None:
+    def gossip_with_all(self) -> None:
         """
         Gossip with every member at once, because this node serves or has new cuts.
 
@@ -517,7 +519,7 @@ class OwnStanding:
         """
         self._request_gossip(self._members.peers)
 
-    def step_down(self) -> None:
+    def advance_demotion(self) -> None:
         """
         Advance the demotion of this node from replica to proxy; call in every round of
         gossip (R15).

@@ -44,7 +44,7 @@ class ReplicaSet:
     def __attrs_post_init__(self) -> None:
         self._states: dict[Name, PeerState] = {}
         self.write_ages = WriteAges()
-        self.write_ages.found(
+        self.write_ages.load_stored(
             self._replica.durable.vv, self._runtime.me, self._runtime.now()
         )
 
@@ -83,7 +83,11 @@ class ReplicaSet:
         deltas until it has evicted these writes (R46).
         """
         members, vv = self._members, self._replica.durable.vv
-        if not self._runtime.settings.evicts or self._committer.full or members.removed:
+        if (
+            not self._runtime.settings.evicts
+            or self._committer.is_failing
+            or members.removed
+        ):
             return None
         for name, state in self._states.items():
             if (
@@ -124,7 +128,7 @@ class ReplicaSet:
             self._replica.durable.vv if name == self._members.me else self.of(name).vv
         )
 
-    def told(
+    def learn_writes(
         self,
         peer: Name,
         asked_at: Moment,
@@ -140,7 +144,9 @@ class ReplicaSet:
         :param acknowledged: covers all writes that the peer had acknowledged by then;
             None if that is unknown.
         """
-        self.of(peer).told(asked_at, stored, acknowledged, self._replica.durable.vv)
+        self.of(peer).learn_writes(
+            asked_at, stored, acknowledged, self._replica.durable.vv
+        )
 
     def has_all_until(self, peer: Name) -> Moment:
         """

@@ -88,7 +88,7 @@ class SickDisks:
                 if (found := await self._ask(request, holders)) and found.fresh:
                     self.speculative.note_shown(found.payload.vector)
                     return found
-            if await self.early_answers.commit(0) or self.committer.full:
+            if await self.early_answers.commit(0) or self.committer.is_failing:
                 break
             if self.runtime.now() >= request.starts_by:
                 raise Overloaded(TOO_BUSY)

@@ -7,7 +7,7 @@ Rule: R20, retired actors.
 
 from __future__ import annotations
 
-from twisted_kvs.core.gc.retired_actors import NOTHING
+from twisted_kvs.core.gc.retired_actors import NO_GENERATION
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Checkpoint, Payload, PayloadCodec
 from twisted_kvs.core.queries.feed import for_reader
 from twisted_kvs.core.replica.replica import Replica
@@ -27,7 +27,7 @@ class ClientTokens:
         if payload is self._last_encoded[0]:
             return self._last_encoded[1]
         replica, packed = self._replica, payload
-        if replica.shared_generation != NOTHING:
+        if replica.shared_generation != NO_GENERATION:
             vector, lamport = payload
             vector = replica.durable.retired.pack(vector, replica.shared_generation)
             packed = Payload(vector, lamport)
@@ -38,7 +38,7 @@ class ClientTokens:
     def checkpoint(self, checkpoint: Checkpoint) -> str:
         replica = self._replica
         checkpoint = for_reader(checkpoint, replica.durable)
-        if replica.shared_generation != NOTHING:
+        if replica.shared_generation != NO_GENERATION:
             retired, shared = replica.durable.retired, replica.shared_generation
             checkpoint = checkpoint.convert(lambda vector: retired.pack(vector, shared))
         return self._payloads.encode_checkpoint(checkpoint)

@@ -104,7 +104,7 @@ class ViewRequests:
         elif kind == "last":
             change = self.view_changes.put_last(name, _views(answers, sent))
         self.standing.view_changed(change)
-        self.standing.settle()
+        self.standing.update_role()
         await self._wait_durable(change, deadline)
         await self._send_view(sorted(answered), dead, deadline)
         # Read again: another node may have changed the view meanwhile.
@@ -158,7 +158,7 @@ class ViewRequests:
         if peer not in members.view.members and not members.removed:
             return  # The peer's view was refused, so ignore whom it believes dead.
         self._mark_dead(message.dead)
-        self.standing.settle()
+        self.standing.update_role()
 
     def _mark_dead(self, names: list[Name]) -> None:
         for name in names:

@@ -73,7 +73,7 @@ class GroupCounts:
         self._ask_at: dict[Name, float] = {}
         self._log_at: dict[Name, float] = {}
 
-    def look(self, members: Members) -> None:
+    def ask_silent_members(self, members: Members) -> None:
         """Ask unreachable members for their number of groups; call every ``LOOK_S``."""
         now, silent = self._clock.seconds(), members.peers - members.alive()
         if members.joining:

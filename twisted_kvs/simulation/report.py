@@ -14,7 +14,7 @@ from .fault_kinds import FAULTS, MODE_FAULTS
 from .histories import SMALL_HISTORY
 from .modes import MODES
 from .notation import spell
-from .runner import Broken, Order, Result, Totals
+from .runner import FailedHistory, Result, RunOptions, Totals
 
 TRACE_SHOWN = 40
 """The number of last lines of a trace that the report of a violation prints."""
@@ -123,7 +123,9 @@ def verdict_lines(totals: Totals) -> list[str]:
     return lines
 
 
-def violation(broken: Broken, trace: Sequence[str], order: Order) -> list[str]:
+def violation(
+    broken: FailedHistory, trace: Sequence[str], order: RunOptions
+) -> list[str]:
     """Return the error, the shrunk history, the end of its trace, and how to run it."""
     left_out = len(trace) - TRACE_SHOWN
     is_checker = broken.checker in (*CHECKERS, CONTROL)
@@ -152,7 +154,7 @@ def violation(broken: Broken, trace: Sequence[str], order: Order) -> list[str]:
     ]
 
 
-def command(order: Order, seed: int) -> str:
+def command(order: RunOptions, seed: int) -> str:
     """Return the command line that repeats the history of this seed."""
     words = [f"kvs simulate --runs 1 --seed {seed}"]
     words += [f"--{name}" for name in order.modes]

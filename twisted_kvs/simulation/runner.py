@@ -129,7 +129,7 @@ class Totals:
 
 
 @dataclass(frozen=True, slots=True)
-class Broken:
+class FailedHistory:
     """A failed history, the checker that it failed, and the error message."""
 
     plan: Plan | ComparisonPlan
@@ -138,7 +138,7 @@ class Broken:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Order:
+class RunOptions:
     """The options of ``kvs simulate``."""
 
     seed: int
@@ -158,12 +158,12 @@ class Result:
     """The outcome of ``kvs simulate``."""
 
     totals: Totals = field(default_factory=Totals)
-    broken: list[Broken] = field(default_factory=list)
+    broken: list[FailedHistory] = field(default_factory=list)
     seconds: float = 0.0
     interrupted: bool = False
 
 
-def run_all(order: Order, tell: Callable[[str], None]) -> Result:
+def run_all(order: RunOptions, tell: Callable[[str], None]) -> Result:
     """
     Run histories until all are done, the time is up, or one breaks a promise.
 
@@ -235,7 +235,7 @@ def _quit(status: int) -> None:
     os._exit(status)
 
 
-def _batches(order: Order) -> Iterator[range]:
+def _batches(order: RunOptions) -> Iterator[range]:
     for start in count(order.seed, BATCH):
         end = start + BATCH
         if order.runs is not None:
@@ -245,7 +245,7 @@ def _batches(order: Order) -> Iterator[range]:
         yield range(start, end)
 
 
-def _outcomes(order: Order) -> Iterator[tuple[Totals, list[Broken]]]:
+def _outcomes(order: RunOptions) -> Iterator[tuple[Totals, list[FailedHistory]]]:
     if order.jobs == 1:
         for seeds in _batches(order):
             yield run_seeds(seeds, order)
@@ -253,7 +253,7 @@ def _outcomes(order: Order) -> Iterator[tuple[Totals, list[Broken]]]:
     context = multiprocessing.get_context("spawn")
     with ProcessPoolExecutor(order.jobs, context, initializer=init_worker) as pool:
         batches = _batches(order)
-        under_way: set[Future[tuple[Totals, list[Broken]]]] = set()
+        under_way: set[Future[tuple[Totals, list[FailedHistory]]]] = set()
         try:
             while True:
                 for seeds in islice(batches, 2 * order.jobs - len(under_way)):
@@ -291,7 +291,7 @@ def _prepare_process() -> None:
     gc.freeze()
 
 
-def plan_of(seed: int, order: Order) -> Plan | ComparisonPlan:
+def plan_of(seed: int, order: RunOptions) -> Plan | ComparisonPlan:
     """Return the history of a seed: small, large, or a comparison with a control."""
     modes = [name for name in order.modes if name not in (SMALL_HISTORY, LARGE_HISTORY)]
     if SMALL_HISTORY in order.modes or (seed % LARGE_EVERY and not order.modes):
@@ -303,7 +303,9 @@ def plan_of(seed: int, order: Order) -> Plan | ComparisonPlan:
     return draw(seed, modes, order.faults)
 
 
-def run_seeds(seeds: Iterable[int], order: Order) -> tuple[Totals, list[Broken]]:
+def run_seeds(
+    seeds: Iterable[int], order: RunOptions
+) -> tuple[Totals, list[FailedHistory]]:
     """Run the history of each seed; return the statistics, and those that failed."""
     totals, broken = Totals(), []
     for seed in seeds:
@@ -314,7 +316,7 @@ def run_seeds(seeds: Iterable[int], order: Order) -> tuple[Totals, list[Broken]]
             else:
                 totals.add_comparison(plan, compare(plan))
         except Exception as error:
-            broken.append(Broken(plan, checker_name(error), _message_of(error)))
+            broken.append(FailedHistory(plan, checker_name(error), _message_of(error)))
             if not order.keeps_going:
                 break
     gc.collect()
@@ -327,7 +329,7 @@ def _message_of(error: Exception) -> str:
     return "".join(traceback.format_exception(error))
 
 
-def explain(broken: Broken) -> tuple[Broken, list[str]]:
+def explain(broken: FailedHistory) -> tuple[FailedHistory, list[str]]:
     """
     Shrink a failed history to a short one that fails the same checker, and trace it.
 
@@ -347,4 +349,4 @@ def explain(broken: Broken) -> tuple[Broken, list[str]]:
             compare(plan := shrink_comparison(plan), observe)
     except Exception as error:
         what = _message_of(error)
-    return Broken(plan, broken.checker, what), trace
+    return FailedHistory(plan, broken.checker, what), trace

@@ -86,14 +86,14 @@ class Testbed:
     def at(self, index: int) -> Name:
         return self.names[index % len(self.names)]
 
-    def main(self, name: Name) -> Process | None:
+    def process_of(self, name: Name) -> Process | None:
         """Return a node's process, not its twin; None if it does not run."""
         node = self.cluster.nodes.get(name)
         return None if node is None else self.cluster.process(node)
 
     def awake(self, index: int) -> Process | None:
         """Return a node's process; None if it is down or suspended."""
-        process = self.main(self.at(index))
+        process = self.process_of(self.at(index))
         return process if process is not None and process.paused_at is None else None
 
     def is_proxy(self, name: Name) -> bool:
@@ -112,10 +112,10 @@ class Testbed:
         durable, others = node.replica.durable, self.cluster.nodes.values()
         # Only proxies may know of a cut (R28), if the process that made it has ended.
         cut = {actor for other in others for actor in other.replica.durable.cuts}
-        has_writes = durable.vv == self.known() and cut <= durable.cuts.keys()
+        has_writes = durable.vv == self.joined_vv() and cut <= durable.cuts.keys()
         return has_writes and node.standing.serves
 
-    def known(self) -> VersionVector:
+    def joined_vv(self) -> VersionVector:
         """Return the join of the durable version vectors of all running nodes."""
         nodes = self.cluster.nodes.values()
         return joined(*(node.replica.durable.vv for node in nodes))
@@ -131,4 +131,4 @@ class Testbed:
         error = failure.value
         if not isinstance(error, Violation):
             error = Died(failure.getTraceback())
-        self.cluster.deaths.append(error)
+        self.cluster.errors.append(error)

@@ -75,9 +75,9 @@ class EarlyWrites:
         self._has_room, self._has_failed = True, False
         self.timer: IDelayedCall | None = None
         """Starts the commit of the writes that were journaled last."""
-        self.owed: deque[_Uncommitted] = deque()
+        self.pending: deque[_Uncommitted] = deque()
         """The commits that early answers depend on; empty if all are durable."""
-        self.promised: WireVector = {}
+        self.logged_vv: WireVector = {}
         """The applied VV at the last successful call of ``promise``."""
         self._unjournaled = self._replica.log_versions() if self._window_ms else []
         if self._journal is not None:
@@ -87,7 +87,7 @@ class EarlyWrites:
 
     def promise(self) -> Fallback | None:
         """Let clients see the applied state now, or return why they must wait."""
-        replica, owed, versions = self._replica, self.owed, self._unjournaled
+        replica, owed, versions = self._replica, self.pending, self._unjournaled
         if not (self.window_s and replica.is_replayable):
             return Fallback.REPLICATION
         if versions:
@@ -100,11 +100,11 @@ class EarlyWrites:
                     self.timer = self._clock.callLater(self._delay_s, self._commit_now)
             owed[-1].versions += versions
             versions.clear()
-        self.promised = replica.applied_vv
+        self.logged_vv = replica.applied_vv
         return None
 
     def _fallback_reason(self, now: float) -> Fallback | None:
-        owed, count, size = self.owed, len(self._unjournaled), 0
+        owed, count, size = self.pending, len(self._unjournaled), 0
         if not self._has_room:
             return Fallback.DISK_SPACE
         if owed:
@@ -149,18 +149,18 @@ class EarlyWrites:
         self._commit()
 
     def commit_begins(self, number: int) -> None:
-        if self.owed and self.owed[-1].commit <= number:
+        if self.pending and self.pending[-1].commit <= number:
             self._cancel_timer()
 
     def committed(self, took_s: float) -> bool:
         """Forget a durable commit's early answers; return whether it had any."""
-        if not self.owed or self.owed[0].commit > self._replica.durable_commit:
+        if not self.pending or self.pending[0].commit > self._replica.durable_commit:
             return False
-        self.owed.popleft()
+        self.pending.popleft()
         # Leave the next commit twice this one's time, to end within ``window_s``.
         margin_s = min(max(2 * took_s, self.window_s / 4), self.window_s * 3 / 4)
         self._delay_s = self.window_s - margin_s
-        if not self.owed:
+        if not self.pending:
             self._cancel_timer()
             if self._journal is not None:
                 self._journal.clear()
@@ -169,15 +169,15 @@ class EarlyWrites:
     def rolled_back(self) -> None:
         """Apply the journaled writes again, after a failed commit."""
         self._cancel_timer()
-        self._replay([version for one in self.owed for version in one.versions])
+        self._replay([version for one in self.pending for version in one.versions])
 
     def _replay(self, versions: list[Version]) -> None:
-        self.owed.clear()
+        self.pending.clear()
         if versions := self._replica.replay(versions):
-            self.owed.append(
+            self.pending.append(
                 _Uncommitted(self._replica.last_commit, -math.inf, versions)
             )
-            self.promised = self._replica.applied_vv
+            self.logged_vv = self._replica.applied_vv
         elif self._journal is not None:
             self._journal.clear()
 

@@ -137,7 +137,7 @@ class Tally(Struct):
 
     def excludes(self, dot: Dot) -> bool:
         """Whether an unfinished full join removes the version with this dot."""
-        return any(s.fence.dooms(dot) for s in self.active_fences.values())
+        return any(s.fence.excludes(dot) for s in self.active_fences.values())
 
     def claims(self, dot: Dot) -> bool:
         """

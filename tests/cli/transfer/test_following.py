@@ -14,7 +14,7 @@ from twisted_kvs.cli.transfer.live.cluster_store import ClusterStore
 from twisted_kvs.cli.transfer.live.comparison import Comparison
 from twisted_kvs.cli.transfer.live.following import Follower
 from twisted_kvs.cli.transfer.live.verification import Verification
-from twisted_kvs.cli.transfer.loads.migration import Move
+from twisted_kvs.cli.transfer.loads.migration import Migration
 from twisted_kvs.cli.transfer.progress import Progress
 from twisted_kvs.cli.transfer.redis_connection import Words
 from twisted_kvs.cli.transfer.stores import RecentChanges
@@ -77,7 +77,7 @@ class FollowTests(SynchronousTestCase):
         self.comparison = Comparison(self.source, self.target)
         self.said = Said("", is_shown=False, now=self.world.seconds)
         self.time: dict[str, Any] = {"now": self.world.seconds, "sleep": self.sleep}
-        move = Move(self.said.warn)
+        move = Migration(self.said.warn)
         self.follower = Follower(self.comparison, 0, self.said, move=move, **self.time)
 
     def sleep(self, seconds: float) -> None:

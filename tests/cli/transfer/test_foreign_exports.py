@@ -11,7 +11,7 @@ from tests.cli.transfer.foreign_exports import EXPORTS
 from twisted_kvs.cli.transfer.backups.files import in_utf_8
 from twisted_kvs.cli.transfer.backups.foreign_files import is_export
 from twisted_kvs.cli.transfer.loads.foreign_exports import read_export
-from twisted_kvs.cli.transfer.loads.migration import LeftOut, Moved
+from twisted_kvs.cli.transfer.loads.migration import ImportedKey, LeftOut
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.values import from_stored
 
@@ -30,7 +30,7 @@ class ExportTests(SynchronousTestCase):
         self.assertTrue(is_export(in_utf_8(content)))
         found = list(read_export("file", [content], self.warnings.append))
         return (
-            {x.name: from_stored(x.value) for x in found if isinstance(x, Moved)},
+            {x.name: from_stored(x.value) for x in found if isinstance(x, ImportedKey)},
             [x.what for x in found if isinstance(x, LeftOut)],
         )
 

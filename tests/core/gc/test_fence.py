@@ -28,14 +28,14 @@ class FenceTests(SynchronousTestCase):
             part: dict[Actor, list[int]] = {}
             for actor, counter in left[:cut]:
                 part.setdefault(actor, []).append(counter)
-            fence.spare(part)
+            fence.add_live(part)
             left = left[cut:]
         self.assertEqual(len(fence), len(live))
         for actor in kvs.ACTORS:
             for counter in range(1, 6):
                 dot = (actor, counter)
                 wanted = covers(claim, dot) and dot not in live
-                self.assertEqual(fence.dooms(dot), wanted)
+                self.assertEqual(fence.excludes(dot), wanted)
 
     def test_a_list_that_does_not_ascend_is_refused(self) -> None:
         """It could not be looked up in."""
@@ -43,4 +43,4 @@ class FenceTests(SynchronousTestCase):
             fence = Fence({A: 5})
             with self.assertRaises(ValueError):
                 for part in parts:
-                    fence.spare({A: part})
+                    fence.add_live({A: part})

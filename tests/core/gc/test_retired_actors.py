@@ -27,8 +27,8 @@ from twisted_kvs.core.errors import BadPeerMessage
 from twisted_kvs.core.gc import retired_actors
 from twisted_kvs.core.gc.retired_actors import (
     MARKER,
-    NOBODY,
-    NOTHING,
+    NO_GENERATION,
+    NO_RETIRED,
     Retired,
     has_marker,
     may_retire,
@@ -37,7 +37,7 @@ from twisted_kvs.core.gc.retired_actors import (
 STEPS = st.lists(kvs.vectors(), max_size=4)
 
 
-def grown(steps: list[VersionVector], start: Retired = NOBODY) -> Retired:
+def grown(steps: list[VersionVector], start: Retired = NO_RETIRED) -> Retired:
     """Retire one after the other."""
     for step in steps:
         start = start.retire(step)
@@ -57,7 +57,7 @@ class RetiredTests(SynchronousTestCase):
         vector = join(writer.entries(writer.head), vv)
         packed = writer.pack(vector, writer.head)
         self.assertEqual(reader.unpack(packed), vector)
-        if writer.head != NOTHING:
+        if writer.head != NO_GENERATION:
             self.assertIn(MARKER + writer.head, packed)
             self.assertLessEqual(len(packed), len(vector) + 1)
 
@@ -108,7 +108,7 @@ class RetiredTests(SynchronousTestCase):
         for sent in (other, other.join(one), one.join(other)):
             short = Retired.decode(sent.encode(), known=one)
             self.assertEqual(one.join(short).head, one.join(sent).head)
-            self.assertEqual(short.head, sent.head if sent.encode() else NOTHING)
+            self.assertEqual(short.head, sent.head if sent.encode() else NO_GENERATION)
             for generation in (*sent._generations, *one._generations):
                 known = sent if sent.knows(generation) else one
                 self.assertEqual(
@@ -144,31 +144,31 @@ class RetiredTests(SynchronousTestCase):
         """However they came together, with smaller counters in between or not."""
         one, two = kvs.ACTORS[:2]
         names = {
-            NOBODY.retire({one: 3, two: 1}).head,
-            NOBODY.retire({one: 3}).retire({two: 1}).head,
-            NOBODY.retire({two: 1}).retire({one: 2}).retire({one: 3}).head,
+            NO_RETIRED.retire({one: 3, two: 1}).head,
+            NO_RETIRED.retire({one: 3}).retire({two: 1}).head,
+            NO_RETIRED.retire({two: 1}).retire({one: 2}).retire({one: 3}).head,
         }
         self.assertEqual(len(names), 1)
-        self.assertNotIn(NOBODY.retire({one: 2, two: 1}).head, names)
+        self.assertNotIn(NO_RETIRED.retire({one: 2, two: 1}).head, names)
 
     def test_an_unknown_marker_stays(self) -> None:
         """Nothing covers it, so no old value is shown to its holder as fresh."""
-        retired = NOBODY.retire({kvs.ACTORS[0]: 3})
+        retired = NO_RETIRED.retire({kvs.ACTORS[0]: 3})
         packed = retired.pack({kvs.ACTORS[0]: 3, kvs.ACTORS[1]: 1}, retired.head)
-        self.assertTrue(has_marker(NOBODY.unpack(packed)))
+        self.assertTrue(has_marker(NO_RETIRED.unpack(packed)))
         self.assertFalse(has_marker(retired.unpack(packed)))
 
     def test_who_writes_after_all_stands_in_vectors_again(self) -> None:
         """A wrong decision costs a few bytes."""
         actor = kvs.ACTORS[0]
-        retired = NOBODY.retire({actor: 3})
+        retired = NO_RETIRED.retire({actor: 3})
         packed = retired.pack({actor: 4}, retired.head)
         self.assertEqual(packed[actor], 4)
         self.assertEqual(retired.unpack(packed), {actor: 4})
 
     def test_a_log_that_lies_is_refused(self) -> None:
         """A generation's name means the same everywhere."""
-        first = NOBODY.retire({kvs.ACTORS[0]: 3})
+        first = NO_RETIRED.retire({kvs.ACTORS[0]: 3})
         log = msgspec.msgpack.decode(first.retire({kvs.ACTORS[1]: 1}).encode())
         head, generations = log
         less = retired_actors._name(head, {kvs.ACTORS[0]: 3}, {kvs.ACTORS[0]: 2})
@@ -204,7 +204,7 @@ class MayRetireTests(SynchronousTestCase):
 
 
 def _layered(retired: VersionVector, more: VersionVector) -> VersionVector:
-    return NOBODY.retire(retired).layered(join(retired, more))
+    return NO_RETIRED.retire(retired).layered(join(retired, more))
 
 
 class LayeredTests(SynchronousTestCase):

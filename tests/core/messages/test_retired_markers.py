@@ -10,7 +10,7 @@ from tests import strategies as kvs
 from tests.core.messages.peer_messages import answers, requests
 from twisted_kvs.core.causality import as_dict
 from twisted_kvs.core.errors import BadPeerMessage
-from twisted_kvs.core.gc.retired_actors import NOBODY, NOTHING
+from twisted_kvs.core.gc.retired_actors import NO_GENERATION, NO_RETIRED
 from twisted_kvs.core.messages.forwards import (
     DirectAnswer,
     DirectRead,
@@ -23,7 +23,7 @@ from twisted_kvs.core.messages.requests import Operation, Write
 from twisted_kvs.core.messages.retired_markers import grow, shrink
 
 A, B, C = kvs.ACTORS[:3]
-RETIRED = NOBODY.retire({A: 1, B: 1})
+RETIRED = NO_RETIRED.retire({A: 1, B: 1})
 WITH_PAYLOADS = (
     Forward | ForwardGets | Forwarded | DirectRead | DirectAnswer | Publish | Served
 )
@@ -45,7 +45,7 @@ class ShrinkTests(SynchronousTestCase):
         """A node that knows of no retired actor changes nothing."""
         shrunk = shrink(message, RETIRED, RETIRED.head)
         self.assertEqual(_encode(grow(shrunk, RETIRED)), _encode(message))
-        self.assertIs(shrink(message, RETIRED, NOTHING), message)
+        self.assertIs(shrink(message, RETIRED, NO_GENERATION), message)
         self.assertIs(grow(message, RETIRED), message)
 
     @given(requests() | answers())
@@ -55,9 +55,9 @@ class ShrinkTests(SynchronousTestCase):
         """Rather than read as less than it is."""
         shrunk = shrink(message, RETIRED, RETIRED.head)
         if _encode(shrunk) == _encode(message):
-            self.assertIs(grow(shrunk, NOBODY), shrunk)
+            self.assertIs(grow(shrunk, NO_RETIRED), shrunk)
         elif not isinstance(message, WITH_PAYLOADS):
-            self.assertRaises(BadPeerMessage, grow, shrunk, NOBODY)
+            self.assertRaises(BadPeerMessage, grow, shrunk, NO_RETIRED)
 
     def test_a_payload_keeps_an_unknown_marker(self) -> None:
         """The replica treats it like one that a client has sent to it directly."""
@@ -71,9 +71,9 @@ class ShrinkTests(SynchronousTestCase):
         )
         shrunk = shrink(message, RETIRED, RETIRED.head)
         self.assertNotEqual(shrunk, message)
-        self.assertEqual(grow(shrunk, NOBODY), shrunk)
+        self.assertEqual(grow(shrunk, NO_RETIRED), shrunk)
         strict = msgspec.structs.replace(shrunk, upto=shrunk.vector)
-        self.assertRaises(BadPeerMessage, grow, strict, NOBODY)
+        self.assertRaises(BadPeerMessage, grow, strict, NO_RETIRED)
 
     def test_vectors_get_shorter(self) -> None:
         """That is what it is for."""

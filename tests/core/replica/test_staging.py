@@ -139,7 +139,7 @@ class StageTests(ReplicaCase):
             b.replica.staging.resume(stage, rest)
             assert stage.fence is not None
             self.assertEqual(stage.fence.listed, listed)
-            self.assertEqual(stage.fence.dooms(new.dot), not listed)
+            self.assertEqual(stage.fence.excludes(new.dot), not listed)
 
     def test_an_older_store_cannot_send_the_rest(self) -> None:
         """As when a twin answers, which has forgotten no pasts."""

@@ -14,7 +14,7 @@ from tests.hosts.clocks import TWISTD, WallClock
 from tests.process.asking import Answer, ask
 from twisted_kvs.core.auth.link_tokens import DAY_S
 from twisted_kvs.core.keys.link_rules import Rule
-from twisted_kvs.links import frames
+from twisted_kvs.links import gzip_messages
 from twisted_kvs.links.calls import Batch, Follow, ListNames, Offer
 from twisted_kvs.links.ends.mirrors import CHECKPOINT_S
 from twisted_kvs.links.ends.store import record_key
@@ -95,7 +95,9 @@ class RightsTests(TokenCase):
             Follow(Rule("pull", "orders"), ""),
             Follow(Rule("pull", "price:", 1), ""),
         ):
-            self.assertEqual(self.send("POST", PATH, frames.encode(call)).status, 403)
+            self.assertEqual(
+                self.send("POST", PATH, gzip_messages.encode(call)).status, 403
+            )
         self.assertEqual(len(office.queue("orders")), 1)
 
 
@@ -194,7 +196,7 @@ class RevocationTests(TokenCase):
         token = json.loads(newer.read_bytes())["token"]
         kvs(f"revoke {token} --auth-file {self.auth}")
         until("the shop leaves the status", lambda: not office.links())
-        answer = self.send("POST", PATH, frames.encode(Follow(PRICES, "")))
+        answer = self.send("POST", PATH, gzip_messages.encode(Follow(PRICES, "")))
         self.assertIn("a newer file", answer.fields["msg"])
 
 
@@ -203,7 +205,7 @@ def open_stream(office: Cluster, token: str) -> HTTPResponse:
     trusted = ssl.create_default_context(cafile=office.environ["KVS_CA"])
     connection = HTTPSConnection(office.asked.name, timeout=SILENCE_S, context=trusted)
     headers = {"Authorization": f"Bearer {token}", "Connection": "close"}
-    connection.request("POST", PATH, frames.encode(Follow(PRICES, "")), headers)
+    connection.request("POST", PATH, gzip_messages.encode(Follow(PRICES, "")), headers)
     response = connection.getresponse()
     assert response.status == 200, response.read()
     return response

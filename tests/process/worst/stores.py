@@ -70,7 +70,7 @@ def read_large(path: Path, name: str) -> dict[str, bytes]:
     store = _store(path, name)
     store.open()
     try:
-        store.rest()
+        store.clean_up_idle()
         found = {key: from_stored(one.value or b"") for key, [one] in store.listed("")}
         assert all(one.sampled for _, [one] in store.listed(""))
     finally:

@@ -148,7 +148,7 @@ class CompactionTests(DeleteCase):
         """
         H12: its machine is gone, and clients have told others to come after it.
 
-        No member blocks compaction, so ``held_up`` names none.
+        No member blocks compaction, so ``queue_if_suspended`` names none.
         """
         self.start(3)
         client = self.client()

@@ -112,7 +112,7 @@ class SessionTests(ClusterCase):
         sessions = [self.pull(), self.pull(by=parse_name("10.0.0.201:8080"))]
         self.assertNotIn(None, sessions)
         self.assertIsNone(self.pull(by=STRANGER))
-        self.assertEqual(self.node(0).delta_sender.sending, 2)
+        self.assertEqual(self.node(0).delta_sender.open_transfers, 2)
         first = sessions[0]
         assert first is not None
         self.part(first.session, 1)
@@ -134,7 +134,7 @@ class SessionTests(ClusterCase):
         first, second = self.pull(), self.pull()
         third = self.pull()
         assert first is not None and second is not None and third is not None
-        self.assertEqual(self.node(0).delta_sender.sending, 2)
+        self.assertEqual(self.node(0).delta_sender.open_transfers, 2)
         self.assertIsInstance(self.part(first.session, 1), Refused)
         self.assertIsInstance(self.part(second.session, 1), PartAnswer)
         self.cluster.advance(1.5)
@@ -149,7 +149,7 @@ class SessionTests(ClusterCase):
         first = self.pull()
         assert first is not None
         self.cluster.advance(11)
-        self.assertEqual(self.node(0).delta_sender.sending, 0)
+        self.assertEqual(self.node(0).delta_sender.open_transfers, 0)
         self.assertIsInstance(self.part(first.session, 1), Refused)
         self.simulation.end_faults()
 
@@ -176,7 +176,7 @@ class FullJoinTests(ClusterCase):
             delta = self.pull()
             assert delta is not None
             self.assertTrue(delta.full)
-        self.assertEqual(self.node(0).delta_sender.sending, 2)
+        self.assertEqual(self.node(0).delta_sender.open_transfers, 2)
 
 
 @slow
@@ -198,7 +198,7 @@ class ReceiverTests(ClusterCase):
         )
         taking = ensureDeferred(node.delta_receiver.take(peer, bad, None))
         self.assertRaises(BadPeerMessage, self.cluster.wait, taking)
-        self.assertIsNone(node.delta_receiver.receiving)
+        self.assertIsNone(node.delta_receiver.receiving_from)
 
     def test_a_copy_ends_although_messages_are_lost(self) -> None:
         """An empty node gets 300 parts, and the network loses one message in 50."""
@@ -230,7 +230,7 @@ class ReceiverTests(ClusterCase):
 
     def is_copying(self) -> bool:
         """Whether the last node receives a delta in parts."""
-        return self.nodes()[-1].delta_receiver.receiving is not None
+        return self.nodes()[-1].delta_receiver.receiving_from is not None
 
     def test_a_copy_that_goes_on_removes_what_was_deleted(self) -> None:
         """A member returns with old data, wherever its copy breaks off (H11)."""

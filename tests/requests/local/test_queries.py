@@ -42,7 +42,9 @@ class LookupCase(ClusterCase):
     ) -> Any:
         """Return the fields of an answer."""
         asked = RequestOptions(**options)
-        answering = Answers(self.node(node)).look(operation, key, EMPTY_PAYLOAD, asked)
+        answering = Answers(self.node(node)).list_entries(
+            operation, key, EMPTY_PAYLOAD, asked
+        )
         answer = self.cluster.wait(answering)
         self.answer = answer
         self.assertEqual(answer.body[-2:], b"}\n", "a line for those who use curl")

@@ -28,7 +28,7 @@ class RaceTests(ChangeCase):
 
     def stop(self, at: int) -> Deferred[None]:
         """Tell a node to stop, without a drain."""
-        process = self.simulation.testbed.main(self.names[at])
+        process = self.simulation.testbed.process_of(self.names[at])
         assert process is not None
         self.simulation.testbed.timeline.stops(process)
         return self.cluster.stop(process, drains=False)

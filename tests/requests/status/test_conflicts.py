@@ -10,7 +10,7 @@ from twisted.logger import capturedLogs, formatEvent
 from tests.resp.redis_case import RedisCase
 from tests.selection import slow
 from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
-from twisted_kvs.core.keys.databases import marked_key
+from twisted_kvs.core.keys.databases import encoded_key
 from twisted_kvs.core.messages.losses import (
     BYTES_MAX,
     LOSSES_MAX,
@@ -185,13 +185,13 @@ class ListTests(_Heals):
         keys = "SET a1 {0}; SET b {0}; SET a\x01 {0}; SELECT 3; SET a2 {0}"
         self.diverge("", keys.format(1), keys.format(2))
         self.cluster.advance(5)
-        odd, third = marked_key(0, b"a\x01"), marked_key(3, b"a2")
+        odd, third = encoded_key(0, b"a\x01"), encoded_key(3, b"a2")
         for asked, expected in [
             (ALL, ["a1", "b"]),
             (AskLosses(prefix="a"), ["a1"]),
-            (AskLosses(prefix=marked_key(0, b"")), ["a1", "b", odd]),
-            (AskLosses(prefix=marked_key(0, b"a")), ["a1", odd]),
-            (AskLosses(prefix=marked_key(3, b"")), [third]),
+            (AskLosses(prefix=encoded_key(0, b"")), ["a1", "b", odd]),
+            (AskLosses(prefix=encoded_key(0, b"a")), ["a1", odd]),
+            (AskLosses(prefix=encoded_key(3, b"")), [third]),
             (AskLosses(keys=(third,)), [third]),
         ]:
             found = self.listed(asked=asked)

@@ -62,12 +62,12 @@ class ExpiryTests(ChangeCase):
         self.cluster.advance(1.1)
         for selection in (Selection(), Selection(keys=("k",))):
             options = RequestOptions(selection=selection)
-            listing = Answers(self.node(1)).look(
+            listing = Answers(self.node(1)).list_entries(
                 Operation.KEYS, "", EMPTY_PAYLOAD, options
             )
             keys = msgspec.json.decode(self.cluster.wait(listing).body)["keys"]
             self.assertEqual([one for one in keys if "deleted" not in one], [])
-        listing = Answers(self.node(1)).look(
+        listing = Answers(self.node(1)).list_entries(
             Operation.VERSIONS, "k", EMPTY_PAYLOAD, RequestOptions()
         )
         [version] = msgspec.json.decode(self.cluster.wait(listing).body)["versions"]

@@ -205,13 +205,13 @@ class RepeatedTests(ChangeCase):
         """A replica does not repeat a forwarded write that it has got by a push."""
         self.start(2, k=2, spread=True)
         self.cluster.advance(1)
-        ask = Forwarder.try_one
+        ask = Forwarder.try_replica
 
         async def lose(forwarder: Forwarder, *request: Any) -> Answer | Refused:
             await ask(forwarder, *request)
             raise PeerTimedOut("the answer was lost")
 
-        self.patch(Forwarder, "try_one", lose)
+        self.patch(Forwarder, "try_replica", lose)
         for number in range(4):
             self.assertEqual(self.ask(0, PUT, Write(f"{number}", b"1")).status, 201)
         written = self.node(0).replica.applied.vv

@@ -33,23 +33,29 @@ class ForgottenTests(ClusterCase):
             "advance milliseconds=1000; evict node=n1; advance milliseconds=6000"
         ):
             simulation.step(op)
-        self.assertIsNotNone(simulation.oracle.winner("k0", simulation.testbed.known()))
+        self.assertIsNotNone(
+            simulation.oracle.winner("k0", simulation.testbed.joined_vv())
+        )
         return simulation
 
     def check(self, simulation: Simulation) -> None:
-        simulation.monitor.evictions.check_outcome("k0", simulation.testbed.known())
+        simulation.monitor.evictions.check_outcome("k0", simulation.testbed.joined_vv())
 
     def test_until_the_member_returns(self) -> None:
         """An outdated value may show while its member is away, but not afterwards."""
         simulation = self.forget("allkeys-lru")
         self.check(simulation)
         simulation.run([], brief=True)
-        self.assertIsNone(simulation.oracle.winner("k0", simulation.testbed.known()))
+        self.assertIsNone(
+            simulation.oracle.winner("k0", simulation.testbed.joined_vv())
+        )
 
     def test_a_value_that_the_policy_protects(self) -> None:
         """A value without a TTL may stay for good under a volatile policy."""
         simulation = self.forget("volatile-lru").run([], brief=True)
-        self.assertIsNotNone(simulation.oracle.winner("k0", simulation.testbed.known()))
+        self.assertIsNotNone(
+            simulation.oracle.winner("k0", simulation.testbed.joined_vv())
+        )
 
     def test_a_value_that_stays_after_the_return(self) -> None:
         """The checker notices if a member keeps an outdated value."""

@@ -16,7 +16,7 @@ from twisted_kvs.simulation.control.plans import (
     Round,
 )
 from twisted_kvs.simulation.report import violation
-from twisted_kvs.simulation.runner import Broken, Order, explain, plan_of
+from twisted_kvs.simulation.runner import FailedHistory, RunOptions, explain, plan_of
 
 DELETE = ComparisonPlan(
     seed=1,
@@ -47,8 +47,10 @@ class ComparisonTests(SynchronousTestCase):
         """It has the faults, only the commands of the wrong key, and the replay."""
         hasty = property(lambda self: self._replica.durable.vv)
         self.patch(Compactor, "stable", hasty)
-        order = Order(seed=1, runs=1, modes=("control",))
-        text = "\n".join(violation(*explain(Broken(DELETE, "control", "")), order))
+        order = RunOptions(seed=1, runs=1, modes=("control",))
+        text = "\n".join(
+            violation(*explain(FailedHistory(DELETE, "control", "")), order)
+        )
         for words in "sides 01|2", "at 0: DEL text-1", "--runs 1 --seed 1 --control":
             self.assertIn(words, text)
         self.assertNotIn("text-2", text)
@@ -75,7 +77,7 @@ class ComparisonTests(SynchronousTestCase):
         """The flag makes all of them so, and another flag none."""
         wanted = {("large",): {True, False}, ("control",): {True}, ("plain",): {False}}
         for modes, kinds in wanted.items():
-            order = Order(seed=0, runs=None, modes=modes)
+            order = RunOptions(seed=0, runs=None, modes=modes)
             plans = [plan_of(seed, order) for seed in range(50)]
             self.assertEqual({isinstance(p, ComparisonPlan) for p in plans}, kinds)
 

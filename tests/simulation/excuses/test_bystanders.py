@@ -60,7 +60,7 @@ class BystanderTests(ClusterCase):
         """They are excused only for a session that needs a write of the sick node."""
         self.injector.pause(2, 500)
         may_be_stale, now = self.simulation.clients.may_be_stale, self.timeline.now
-        asked = self.simulation.testbed.main(self.names[1])
+        asked = self.simulation.testbed.process_of(self.names[1])
         assert asked is not None
         found = [may_be_stale(now, asked, [writer]) for writer in self.names[1:]]
         self.assertEqual(found, [None, Cause.PAUSE])

@@ -80,8 +80,8 @@ MUTATIONS = (
     Mutation(
         "R50",
         "a group has only one of its incarnations",
-        "sorted({creation_id for one in copies for creation_id in one.incarnations})",
-        "copies[0].incarnations",
+        "sorted({creation_id for one in copies for creation_id in one.creation_ids})",
+        "copies[0].creation_ids",
         "tests.resp.test_consumer_groups.RowTests.test_both_sides_create_the_group",
     ),
     Mutation(

@@ -99,8 +99,8 @@ MUTATIONS = (
     Mutation(
         "R34",
         "folding drops the increments of a writer",
-        "self.add(minus(share.total, share.spent), share.last, FOLDED)",
-        "self.add(0, share.last, FOLDED)",
+        "self.add(minus(share.total, share.spent), share.last, PRUNED)",
+        "self.add(0, share.last, PRUNED)",
         "tests.protocol.test_crdts.GrowthTests."
         "test_a_counter_does_not_grow_with_restarts",
     ),

@@ -99,7 +99,7 @@ MUTATIONS = (
     Mutation(
         "R55",
         "the feed hides that early writes cannot be committed",
-        "committer.full and committer.early.owed",
+        "committer.is_failing and committer.early.pending",
         "False",
         "tests.client.test_backup.EarlyAnswerTests.test_full_disk",
     ),

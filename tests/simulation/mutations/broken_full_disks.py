@@ -22,7 +22,7 @@ MUTATIONS = (
     Mutation(
         "R6",
         "a primary without room stays although another replica has some",
-        "else int(committer.is_short)",
+        "else int(committer.is_low_on_space)",
         "else 0",
         "tests.protocol.test_full_disks.ShortTests."
         "test_a_replica_with_room_is_the_primary",

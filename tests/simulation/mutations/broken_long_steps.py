@@ -29,7 +29,7 @@ MUTATIONS = (
     Mutation(
         "R52",
         "short steps write the keys of a long one",
-        "if any(step.view.holds(key) for step in self.running):",
+        "if any(step.snapshot.holds(key) for step in self.running):",
         "if False:",
         "tests.resp.test_long_steps.LockTests.test_writers_wait",
     ),
@@ -71,7 +71,7 @@ MUTATIONS = (
     Mutation(
         "R52",
         "two long steps write each other's keys",
-        "if any(any(map(other.view.holds, keys)) for other in others):",
+        "if any(any(map(other.snapshot.holds, keys)) for other in others):",
         "if False:",
         "tests.resp.test_long_steps.LaneTests.test_long_writer_waits",
     ),

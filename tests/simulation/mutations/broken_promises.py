@@ -21,7 +21,7 @@ MUTATIONS = (
     Mutation(
         "R52",
         "a long step misses what another long step has written",
-        "other.view.ordering(keys)",
+        "other.snapshot.ordering(keys)",
         "pass",
         "tests.resp.test_long_steps.LaneTests.test_overtaken_by_a_long_step",
     ),

@@ -128,7 +128,7 @@ MUTATIONS = (
     Mutation(
         "R43",
         "a pop is undone while a retry may still fetch its element",
-        "receipt.repeatable and now - since < REPEATED_S",
+        "receipt.repeatable and now - since < RETRY_WINDOW_S",
         "False",
         "tests.web.test_sequences.LostAnswerTests.test_an_idempotency_key",
     ),

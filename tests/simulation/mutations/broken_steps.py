@@ -113,7 +113,7 @@ MUTATIONS = (
     Mutation(
         "R31",
         "a renewal has no effect",
-        "renewed = Held(held.value, expires)",
+        "renewed = KeyValue(held.value, expires)",
         "renewed = held",
         "tests.resp.test_renewals.RenewalTests.test_the_longest_renewal_wins",
     ),
@@ -252,7 +252,7 @@ MUTATIONS = (
     Mutation(
         "R38",
         "a primary that has stepped down executes the requests that have waited",
-        "order.is_primary or self._committer.full",
+        "order.is_primary or self._committer.is_failing",
         "True",
         "tests.resp.test_busy_node.ScriptTests.test_the_primary_steps_down",
     ),

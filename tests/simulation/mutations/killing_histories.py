@@ -46,7 +46,7 @@ def play(history: History) -> Outcome:
 
 def search(wanted: Search, seeds: range) -> Outcome:
     """Find a history that breaks a promise, and return it shrunk, as source code."""
-    order = runner.Order(seed=seeds.start, runs=None, modes=wanted.modes)
+    order = runner.RunOptions(seed=seeds.start, runs=None, modes=wanted.modes)
     for seed in seeds:
         plan = runner.plan_of(seed, order)
         if not isinstance(plan, Plan):

@@ -49,7 +49,7 @@ class DamageTests(FilesCase):
                 self.assertEqual((self.path / LOG).read_bytes(), before)
                 (self.path / PROGRESS_FILE).unlink()
                 self.storage.open()
-                self.storage.rest()  # Else the log keeps its unused end.
+                self.storage.clean_up_idle()  # Else the log keeps its unused end.
 
     def test_missing_log(self) -> None:
         """Nor does it start without its log."""
@@ -121,7 +121,7 @@ class PaddingTests(FilesCase):
         self.kill()
         self.assertEqual(self.logged_at_start(), "")
         self.assertEqual(self.storage.count(), self.written)
-        self.storage.rest()
+        self.storage.clean_up_idle()
         self.assertEqual(self.storage.wal_bytes, 0)
 
     def test_damage(self) -> None:

@@ -81,7 +81,7 @@ class HidingTests(HidingCase):
             self.put(*[expiring(n, f"k{n}", due - 1, B) for n in numbers[::2]])
             self.hide(due)
             self.put(*[expiring(n + 2, f"late{n}", due, C) for n in numbers])
-            self.storage.rest()
+            self.storage.clean_up_idle()
             self.restart()
             steps = count()
             self.storage._reader.set_progress_handler(lambda s=steps: next(s) < 0, 1)  # type: ignore[misc] # the default
@@ -96,7 +96,7 @@ class HidingTests(HidingCase):
         for numbers in range(1, 9), range(9, 400):
             self.put(*[tombstone(A, n, f"k{n}") for n in numbers])
             self.put(version(B, numbers[0], f"k{numbers[0]}"))
-            self.storage.rest()
+            self.storage.clean_up_idle()
             self.assertEqual(sum(table.table), len(taken) + 1)
             table.renew()
             steps = count()
@@ -108,7 +108,7 @@ class HidingTests(HidingCase):
     def test_sibling_between_slices(self) -> None:
         """A key keeps the mark that it gets after a renewal has passed it."""
         self.put(*[tombstone(A, n, key) for n, key in enumerate("abcde", 5)])
-        self.storage.rest()
+        self.storage.clean_up_idle()
         self.storage._marks.renew()
         for _ in "abc":
             self.storage._marks.renew_slice()
@@ -120,7 +120,7 @@ class HidingTests(HidingCase):
         """The marks stay, as readers may still see the forgotten rows."""
         self.put(*[tombstone(A, n, key) for n, key in enumerate("abcde", 5)])
         self.put(version(B, 1, "e"))
-        self.storage.rest()
+        self.storage.clean_up_idle()
         self.storage._marks.renew()
         self.finish(self.commits.of(forget_all=True))
         self.assertEqual(sum(self.storage._marks.table), 1)
@@ -142,18 +142,18 @@ class HidingTests(HidingCase):
     def test_expired_winner_hides_the_loser(self) -> None:
         """Whether the loser was there first or comes later."""
         self.put(expiring(5, "a", 20), expiring(6, "b", 20), version(B, 1, "a"))
-        self.storage.rest()
+        self.storage.clean_up_idle()
         self.hide(20)
         self.put(version(B, 2, "b"))
         self.assertEqual(self.shown(20), [])
-        self.storage.rest()
+        self.storage.clean_up_idle()
         self.assertEqual(self.shown(20), [])
 
     def test_deleted_value_does_not_return(self) -> None:
         """Its tombstone still wins when the clock is set back."""
         self.put(expiring(1, "a", 20), tombstone(B, 2, "a"))
         self.hide(20)
-        self.storage.rest()
+        self.storage.clean_up_idle()
         self.hide(10)
         self.assertEqual(self.shown(10), [])
 
@@ -217,7 +217,7 @@ class HidingTests(HidingCase):
     def test_store_of_format_7(self) -> None:
         """Its index is not rebuilt, and serves for hidden values."""
         self.put(expiring(1, "a", 20))
-        self.storage.rest()
+        self.storage.clean_up_idle()
         self.close()
         self.query(f"DROP INDEX version_key; {schema._INDEX_OF_FORMAT_7}")
         self.query("PRAGMA user_version = 7")
@@ -276,7 +276,7 @@ class DrawnTests(HidingCase):
             elif what == "remove":
                 self.put(remove=self.held(key)[:1])
             else:
-                (self.storage.rest if what == "rest" else self.restart)()
+                (self.storage.clean_up_idle if what == "rest" else self.restart)()
             for now in 5, *TIMES:
                 read = [
                     k for k in "abc" if visible(self.storage.versions(k), wall_us=now)

@@ -88,7 +88,7 @@ class LostStoreTests(SqliteCase):
         for n in range(1, 300):
             self.put(version(A, n, f"k{n}", value=b"1" * 500))
         # Else the rows would be read from the log.
-        self.storage.rest()
+        self.storage.clean_up_idle()
         self.restart()
         self.told.clear()
         self.storage.when_broken(self.told.append)
@@ -148,7 +148,7 @@ class LostStoreTests(SqliteCase):
     def test_a_snapshot_that_cannot_be_made_tells(self) -> None:
         """Also where the record is gone."""
         self.put(version(A, 1))
-        self.storage.rest()
+        self.storage.clean_up_idle()
         database = self.path / "kvs.sqlite"
         size = database.stat().st_size
         for snapshot in list(self.storage._idle):
@@ -175,7 +175,7 @@ class LostStoreTests(SqliteCase):
         self.stage(1, *run_of(B, range(1, 3000)))
         self.finish(self.commits.drop(1))
         self.damage()
-        self.storage.rest()
+        self.storage.clean_up_idle()
         self.assert_told()
 
     def test_maintenance_that_misses_the_files_says_so(self) -> None:

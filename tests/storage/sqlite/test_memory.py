@@ -60,7 +60,7 @@ class MemoryTests(StorageCase):
         """An idle store returns memory, over several turns of the reactor."""
         kept, *others = map(self.write, range(1, 6))
         self.put(remove=[one.dot for one in others])
-        self.storage.rest()
+        self.storage.clean_up_idle()
         self.assertGreater(self.held_bytes(), 10 * MIB)
         self.clock.pump([5] * 4)
         self.assertLess(self.held_bytes(), 3 * MIB)

@@ -92,7 +92,7 @@ class PieceTests(SqliteCase):
     def test_commit_is_short(self) -> None:
         """The commit of a preloaded value does not write it again."""
         self.preload(NEW)
-        self.storage.rest()
+        self.storage.clean_up_idle()
         self.put(version(A, 2, "other", value=NEW))
         self.assertLess(self.storage.wal_bytes, MIB / 10)
         self.assertTrue(self.storage.versions("other")[0].value == NEW)
@@ -109,7 +109,7 @@ class PieceTests(SqliteCase):
 
         self.patch(CallersThread, "run", overtaken)
         self.preload(NEW)
-        self.storage.rest()
+        self.storage.clean_up_idle()
         self.assert_holds(NEW)
         self.assertEqual(self.stored_values(), 1)
 
@@ -118,7 +118,7 @@ class PieceTests(SqliteCase):
         for end in (lambda: self.storage.end_preload(NEW)), self.restart:
             self.preload(NEW)
             end()
-            self.storage.rest()
+            self.storage.clean_up_idle()
             self.assertEqual(self.stored_values(), 1)
             self.assert_holds(OLD)
 
@@ -135,11 +135,11 @@ class PieceTests(SqliteCase):
             self.storage.commit(self.commits.part(1, [version(B, 2, value=NEW)]))
         )
         self.successResultOf(self.storage.commit(self.commits.drop(1)))
-        self.storage.rest()
+        self.storage.clean_up_idle()
         self.assertEqual(self.stored_values(), 0)
         self.overwrite(NEW, 3)
         self.successResultOf(self.storage.commit(self.commits.of(forget_all=True)))
-        self.storage.rest()
+        self.storage.clean_up_idle()
         self.assertLess(self.storage.size_bytes, MIB)
 
     def test_snapshot(self) -> None:
@@ -152,14 +152,14 @@ class PieceTests(SqliteCase):
 
     def test_full_disk(self) -> None:
         """The old value stays, and the write succeeds once there is room."""
-        self.storage.rest()
+        self.storage.clean_up_idle()
         with self.file_size_limit(3 * MIB // 2):
             self.preload(NEW)
             commit = self.commits.of(insert=[version(A, 2, value=NEW)], remove=[(A, 1)])
             self.failureResultOf(self.storage.commit(commit), DiskFull)
         self.assert_holds(OLD)
         self.overwrite(NEW)
-        self.storage.rest()
+        self.storage.clean_up_idle()
         self.assert_holds(NEW)
         self.assertEqual(self.stored_values(), 1)
 
@@ -204,5 +204,5 @@ class PieceTests(SqliteCase):
         self.storage.open()
         self.assert_holds(OLD)
         self.overwrite(NEW)
-        self.storage.rest()
+        self.storage.clean_up_idle()
         self.assertEqual(self.stored_values(), 1)

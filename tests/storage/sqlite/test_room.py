@@ -37,7 +37,7 @@ from twisted_kvs.storage.sqlite.cleanup_timer import IDLE_AFTER_S
 from twisted_kvs.storage.sqlite.heap import trim_heap
 from twisted_kvs.storage.sqlite.queries.lookups import EXPIRING
 from twisted_kvs.storage.sqlite.store import SqliteStorage
-from twisted_kvs.storage.sqlite.tables.schema import FORMAT_KEPT
+from twisted_kvs.storage.sqlite.tables.schema import FORMAT_RELEASED
 from twisted_kvs.storage.sqlite.thread import CallersThread
 
 from .store_case import SqliteCase
@@ -81,7 +81,7 @@ class GiveBackTests(_Room):
         self.storage.open()
         self.fill(counters)
         self.forget_pasts(counters)
-        self.storage.rest()
+        self.storage.clean_up_idle()
         size = self.storage.size_bytes
         self.close()
         self.storage, self.path = other, used
@@ -93,7 +93,7 @@ class GiveBackTests(_Room):
         self.patch(file_space, "trim_heap", lambda: trims.append("trimmed"))
         self.put(version(A, 1, "k"))
         self.assertEqual(trims, [])
-        self.storage.rest()
+        self.storage.clean_up_idle()
         self.assertEqual(trims, ["trimmed"])
 
     def test_a_heap_can_be_trimmed(self) -> None:
@@ -114,13 +114,13 @@ class GiveBackTests(_Room):
             self.take_away([n for n in counters if n not in left])
         self.forget_pasts(kept)
         before = self.storage.size_bytes
-        self.storage.rest()
+        self.storage.clean_up_idle()
         fresh = self.size_of_fresh_store(kept)
         self.assertLess(self.storage.size_bytes, 1.1 * fresh)
         self.assertGreater(before, 4 * fresh)
         self.assertEqual(dots(self.visible()), [(A, n) for n in kept])
         self.take_away(kept)
-        self.storage.rest()
+        self.storage.clean_up_idle()
         self.assertLess(self.storage.size_bytes, 1.1 * self.size_of_fresh_store([]))
         self.restart()
         self.assertEqual(self.visible(), [])
@@ -129,7 +129,7 @@ class GiveBackTests(_Room):
         """A demoted node that dropped its data takes no room for it any more."""
         self.fill(range(1, 5001))
         self.finish(self.commits.of(forget_all=True))
-        self.storage.rest()
+        self.storage.clean_up_idle()
         self.assertLess(self.storage.size_bytes, 1.1 * self.size_of_fresh_store([]))
 
     def test_room_is_given_back_while_commits_go_on(self) -> None:
@@ -148,12 +148,12 @@ class GiveBackTests(_Room):
         self.fill(range(1, 3001))
         snapshot = self.storage.snapshot()
         self.take_away(range(1, 3001))
-        self.storage.rest()
+        self.storage.clean_up_idle()
         self.put(version(B, 1))
         self.assertEqual(len(listed(snapshot)), 1000 * 3)
         snapshot.close()
         full = self.storage.size_bytes
-        self.storage.rest()
+        self.storage.clean_up_idle()
         self.assertLess(self.storage.size_bytes, full / 4)
         self.assertEqual(dots(self.visible()), [(B, 1)])
 
@@ -186,9 +186,9 @@ class GiveBackTests(_Room):
             Version(A, n, f"k{n}", b'"secret%d"' % n, n, {}) for n in range(1, 99)
         ]
         self.put(*values)
-        self.storage.rest()
+        self.storage.clean_up_idle()
         self.put(remove=[(A, 50)])
-        self.storage.rest()
+        self.storage.clean_up_idle()
         self.close()
         stored = (self.path / "kvs.sqlite").read_bytes()
         self.assertEqual((b"secret49" in stored, b"secret50" in stored), (True, False))
@@ -273,12 +273,12 @@ class FullDiskAtRestTests(_Room):
         snapshot = self.storage.snapshot()
         full = self.storage.size_bytes
         with self.file_size_limit(self.storage.wal_bytes):
-            self.storage.rest()
+            self.storage.clean_up_idle()
             self.assertEqual(self.storage.size_bytes, full)
         self.assertEqual(dots(self.visible()), [(A, 3000), (B, 1)])
         snapshot.close()
         self.put(remove=[(B, 1)])
-        self.storage.rest()
+        self.storage.clean_up_idle()
         self.assertLess(self.storage.size_bytes, full / 20)
         self.assertEqual(dots(self.visible()), [(A, 3000)])
 
@@ -305,7 +305,7 @@ class UpgradeTests(_Room):
     def test_upgrade_completes_the_versions(self) -> None:
         """Each version has the hash of its key, as in a new store."""
         self.storage.open()
-        self.assertEqual(self.query("PRAGMA user_version"), [(FORMAT_KEPT,)])
+        self.assertEqual(self.query("PRAGMA user_version"), [(FORMAT_RELEASED,)])
         hashes = self.query("SELECT key, key_hash FROM version")
         self.assertEqual(hashes, [(key, key_hash(key)) for key, _ in hashes])
 
@@ -324,7 +324,7 @@ class UpgradeTests(_Room):
         for protocol, raised in (4, 0), (PROTOCOL_MIN, 0), (PROTOCOL_VERSION, 1):
             self.agree_on(protocol)
             found = self.query("PRAGMA user_version")
-            self.assertEqual(found, [(FORMAT_KEPT + raised,)])
+            self.assertEqual(found, [(FORMAT_RELEASED + raised,)])
 
     def test_upgrade_replaces_the_index(self) -> None:
         """The index of keys has the tombstones apart, as in a new store."""

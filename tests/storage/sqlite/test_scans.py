@@ -11,7 +11,7 @@ from twisted_kvs.core.causality import Actor, Dot
 from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.gc.key_counts import KeyCount
 from twisted_kvs.core.gc.usage import TOMBSTONE_BYTES, Usage
-from twisted_kvs.core.keys.databases import marked_key
+from twisted_kvs.core.keys.databases import encoded_key
 from twisted_kvs.core.keys.rows import rows_of
 from twisted_kvs.core.replica.crdt_editor import CrdtEditor
 from twisted_kvs.core.versions import Antichain, Version
@@ -70,7 +70,7 @@ class SqliteScanTests(SqliteCase):
         self.put(
             Version(other, 1, "é001", None, 999, {}),
             Version(other, 2, "é002", b"1", 999, {}),
-            Version(other, 3, marked_key(3, b"k"), b"1", 1, {}, 7000),
+            Version(other, 3, encoded_key(3, b"k"), b"1", 1, {}, 7000),
             Version(other, 4, rows_of("list"), b"1", 1, {}),
         )
         counted = self.storage.readable

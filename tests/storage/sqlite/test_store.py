@@ -147,13 +147,13 @@ class JumpTests(SqliteCase):
         self.put(*run_of(A, range(1, 200)))
         self.restart()
         marked = self.searched()
-        self.storage.rest()
+        self.storage.clean_up_idle()
         self.assertLess(self.searched(), 0.8 * marked)
 
     def test_tombstone_beside_a_value(self) -> None:
         """It is found after a commit, after a stage, and after a restart."""
         self.put(version(A, 1, "a"), version(A, 2, "b"))
-        self.storage.rest()
+        self.storage.clean_up_idle()
         self.put(tombstone(B, 1, "a"))
         self.stage(1, tombstone(B, 2, "b"))
         self.finish(self.commits.validate(1, {B: 2}))
@@ -161,7 +161,7 @@ class JumpTests(SqliteCase):
             found = self.storage.listed("", deleted=False)
             self.assertEqual([len(siblings) for _, siblings in found], [2, 2])
             self.restart()
-            self.storage.rest()
+            self.storage.clean_up_idle()
 
 
 class ActorTests(SqliteCase):

@@ -10,13 +10,13 @@ from msgspec.structs import replace
 from tests.storage.commits import NAME, A, version
 from twisted_kvs.core.causality import VersionVector, make_actor
 from twisted_kvs.core.errors import StoreRefused
-from twisted_kvs.core.gc.retired_actors import MARKER, NOBODY
+from twisted_kvs.core.gc.retired_actors import MARKER, NO_RETIRED
 from twisted_kvs.core.replica.state import ReplicaState, Watermark
 
 from .store_case import FilesCase
 
 OLD = {make_actor(NAME, 100 + n): 5 for n in range(2000)}
-RETIRED = NOBODY.retire(OLD)
+RETIRED = NO_RETIRED.retire(OLD)
 OF_MAJORITY = dict.fromkeys(OLD, 3)
 
 
@@ -64,7 +64,7 @@ class VectorTests(FilesCase):
 
     def test_generation_that_is_not_stored(self) -> None:
         """After a rollback, a vector in memory may have such a base."""
-        self.retired = NOBODY
+        self.retired = NO_RETIRED
         self.assertNotIn(MARKER.encode(), self.second_commit())
 
     def test_majority_vectors_fall(self) -> None:

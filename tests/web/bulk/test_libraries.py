@@ -46,7 +46,7 @@ class LibraryTests(BulkCase):
         """A restore sends the last line of a library, and misses no key for it."""
         last = text(line_of("a", "g"), put("a"))
         with indexed(backups := [text(line_of("a")), last]) as index:
-            [stage] = index.stages(0)
+            [stage] = index.phases(0)
             self.assertEqual(list(index.only(stage, backups)), [SKIPPED, last])
             index.find([(0, b"a", 0)])
             self.assertEqual(index.missing(0, restored=True), 0)

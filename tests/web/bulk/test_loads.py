@@ -28,7 +28,7 @@ from twisted_kvs.web.bulk.lines import LINE_BYTES_MAX, LineSplitter, parse_line
 from twisted_kvs.web.bulk.loads import IN_FLIGHT, LONG_BYTES, RETRY_S
 from twisted_kvs.web.bulk.window import PAUSE_S
 from twisted_kvs.web.port.client_gate import ClientGate
-from twisted_kvs.web.port.http_port import Site
+from twisted_kvs.web.port.http_port import HttpPort
 
 
 class LoadTests(BulkCase):
@@ -222,7 +222,7 @@ class TokenTests(SynchronousTestCase):
     def test_keys_and_rights(self) -> None:
         """All keys must be below the prefix; conditions need the right to read."""
         clock, token = Clock(), AccessToken("x", frozenset({"write"}), "a/", 10.0)
-        site = Site(
+        site = HttpPort(
             match_of(FakeOperations()),
             state=PortState(Settings(), clock),
             gate=gate_of(),
@@ -301,7 +301,7 @@ class StopTests(SynchronousTestCase):
         node, clock = FakeOperations(), Clock()
         node.holds = True
         state = PortState(Settings(), clock)
-        site = Site(
+        site = HttpPort(
             match_of(node, clock=clock), state=state, gate=gate_of(), reactor=clock
         )
         client = RawClient.of(site)

@@ -21,7 +21,7 @@ from twisted_kvs.metrics import Kind
 from twisted_kvs.peers.envelope import PEER_PREFIX, Signer
 from twisted_kvs.peers.gate import PeerGate
 from twisted_kvs.web.api import Answer as Reply
-from twisted_kvs.web.port.http_port import Site
+from twisted_kvs.web.port.http_port import HttpPort
 from twisted_kvs.web.port.request import HttpRequest, Right, Route
 
 ME, PEER = Name("127.0.0.1:80"), Name("10.0.0.2:80")
@@ -136,7 +136,7 @@ class ServerCase(SynchronousTestCase):
             codec=self.codec,
             clock=self.net,
         )
-        self.site: Site = Site(
+        self.site: HttpPort = HttpPort(
             self.match,
             state=PortState(self.settings, self.net),
             gate=gate,

@@ -25,7 +25,7 @@ from twisted_kvs.limits.admission import PortState
 from twisted_kvs.peers.envelope import Signer, peer_path
 from twisted_kvs.peers.gate import PeerGate
 from twisted_kvs.web.api import Answer
-from twisted_kvs.web.port.http_port import Site
+from twisted_kvs.web.port.http_port import HttpPort
 from twisted_kvs.web.port.readers import SimpleReader
 
 ME, PEER = Name("10.0.0.21:8080"), Name("10.0.0.22:8080")
@@ -107,7 +107,7 @@ def ask(pieces: list[bytes]) -> Seen:
     gate = PeerGate(signer=signer, codec=Codec(), clock=clock)
     state = PortState(Settings(), clock)
     match = match_of(node, gate=gate, live=lambda _: Answer(200, b"alive"))
-    site = Site(match, state=state, gate=gate, reactor=clock)
+    site = HttpPort(match, state=state, gate=gate, reactor=clock)
     channel = site.buildProtocol(None)
     channel.makeConnection(transport)
     site.date = "Date: today\r\n"

@@ -200,13 +200,13 @@ def simulate(
         too_lenient,
         violation,
     )
-    from twisted_kvs.simulation.runner import INTERRUPTED, Order, explain, run_all
+    from twisted_kvs.simulation.runner import INTERRUPTED, RunOptions, explain, run_all
 
     if options["list_faults"]:
         click.echo("\n".join(fault_lines()))
         return
     seed = options["seed"]
-    order = Order(
+    order = RunOptions(
         seed=secrets.randbelow(10**9) if seed is None else cast(int, seed),
         runs=1000 if runs is None and minutes is None else runs,
         seconds=None if minutes is None else 60 * minutes,

@@ -226,7 +226,7 @@ def _add_revocation(path: Path, entry: str, comment: str) -> None:
         auth = parse_auth_file(decode(old))
         # Add the line despite a mistyped revocation (``slips``): that revokes nothing
         # at an older node, and the operator is to delete it.
-        if entry in auth.revoked and not auth.slips:
+        if entry in auth.revoked and not auth.mistyped_lines:
             return
         text = f"{decode(old).rstrip()}\nrevoked {entry}  # {comment}\n"
         parse_auth_file(text)

@@ -9,8 +9,8 @@ from tempfile import SpooledTemporaryFile
 
 from twisted_kvs.cli.transfer.live.comparison import addition_command
 from twisted_kvs.client.backup import RESET
-from twisted_kvs.commands.collection_chunks import Portion
-from twisted_kvs.commands.list_chunks import Excerpt, part_of
+from twisted_kvs.commands.collection_chunks import CollectionChunk
+from twisted_kvs.commands.list_chunks import SequenceChunk, chunk_of
 from twisted_kvs.commands.sequences.copies import FlatGroup
 from twisted_kvs.commands.sequences.stream_ids import ID_BYTES, id_at, id_text
 from twisted_kvs.core.crdt.contents import ONLY, ValueKind, content_of
@@ -38,7 +38,7 @@ def as_commands(pieces: Iterable[bytes]) -> Iterator[bytes]:
 
 def _lines(
     pieces: Iterable[bytes], libraries: list[Library]
-) -> Iterator[tuple[int, Write, Excerpt | Portion | None]]:
+) -> Iterator[tuple[int, Write, SequenceChunk | CollectionChunk | None]]:
     """Yield the lines of keys, each with its value's number; collect libraries."""
     value_number = 0
     for number, piece in enumerate(pieces):
@@ -49,7 +49,7 @@ def _lines(
             if isinstance(parsed, Library):
                 libraries.append(parsed)
             elif parsed:
-                part = part_of(parsed.write.value)
+                part = chunk_of(parsed.write.value)
                 value_number += part is None or not part.before
                 yield value_number, parsed.write, part
 
@@ -81,14 +81,16 @@ def _commands(pieces: Iterable[bytes]) -> Iterator[Words]:
 
 
 def _additions(
-    name: bytes, kind: ValueKind, parts: Iterable[Excerpt | Portion]
+    name: bytes, kind: ValueKind, parts: Iterable[SequenceChunk | CollectionChunk]
 ) -> Iterator[Iterable[Words]]:
     """Yield the commands that add each part of a value."""
     if kind is ValueKind.STREAM:
-        yield from _Stream(name).additions(x for x in parts if isinstance(x, Excerpt))
+        yield from _Stream(name).additions(
+            x for x in parts if isinstance(x, SequenceChunk)
+        )
         return
     for part in parts:
-        items = part.contents if isinstance(part, Excerpt) else part.items
+        items = part.contents if isinstance(part, SequenceChunk) else part.items
         yield [addition_command(name, kind, items)]
 
 
@@ -109,7 +111,7 @@ class _Stream:
         self._next_pending: int | None = 0
         self._placeholders = bytearray()
 
-    def additions(self, parts: Iterable[Excerpt]) -> Iterator[Iterable[Words]]:
+    def additions(self, parts: Iterable[SequenceChunk]) -> Iterator[Iterable[Words]]:
         """Yield the commands for each part; consume them before the next."""
         pending: dict[bytes, bytearray] = {}
         with SpooledTemporaryFile(MEMORY_BYTES) as file:
@@ -121,11 +123,11 @@ class _Stream:
             self._pending = heapq.merge(*map(_ids, pending.values()))
             file.seek(0)
             for size in sizes:
-                yield self._part(Excerpt.of(file.read(size)))
+                yield self._part(SequenceChunk.of(file.read(size)))
         if placeholders := self._placeholders:
             yield ([b"XDEL", self._name, id_text(at)] for at in _ids(placeholders))
 
-    def _part(self, part: Excerpt) -> Iterator[Words]:
+    def _part(self, part: SequenceChunk) -> Iterator[Words]:
         name = self._name
         if not (part.before or part.contents):
             yield from creation(name)

@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from twisted_kvs.commands.args import Args, wrong_count
 from twisted_kvs.commands.keyspace.keyspace import Keyspace
-from twisted_kvs.commands.node_state.step_context import Held
+from twisted_kvs.commands.node_state.step_context import KeyValue
 from twisted_kvs.commands.replies import OK, RedisError, Reply
 from twisted_kvs.core.messages.requests import StepKind
 from twisted_kvs.core.values import from_stored
@@ -19,7 +19,7 @@ _DEPENDENT = frozenset({b"NX", b"XX", b"IFEQ", b"GET", b"KEEPTTL"})
 _OF_GETEX = {**TIME_OPTIONS, b"PERSIST": 0}
 
 
-def _shown(args: Args, held: Held | None) -> bytes | None:
+def _shown(args: Args, held: KeyValue | None) -> bytes | None:
     if held is None:
         return None
     args.meter.charge_bytes(len(held.value))
@@ -37,7 +37,7 @@ def mget(keyspace: Keyspace, args: Args) -> Reply:
     return [_shown(args, _string(keyspace, key)) for key in keys]
 
 
-def _string(keyspace: Keyspace, key: str) -> Held | None:
+def _string(keyspace: Keyspace, key: str) -> KeyValue | None:
     kind = keyspace.kind(key)
     return keyspace.get(key) if kind is not None and kind.is_string else None
 

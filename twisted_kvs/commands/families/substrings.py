@@ -8,14 +8,14 @@ from __future__ import annotations
 
 from twisted_kvs.commands.args import Args
 from twisted_kvs.commands.keyspace.keyspace import Keyspace
-from twisted_kvs.commands.node_state.step_context import Held
+from twisted_kvs.commands.node_state.step_context import KeyValue
 from twisted_kvs.commands.replies import RedisError, Reply
 from twisted_kvs.core.values import check_size, content_view, is_binary, to_stored
 
 _COPIED_PER_US, _CONVERTED_PER_US = 16_384, 2048
 """The bytes of a string that are copied in a microsecond, and those that are converted
 from or to JSON text."""
-_EMPTY = Held(b'""')
+_EMPTY = KeyValue(b'""')
 
 
 class StringParts:

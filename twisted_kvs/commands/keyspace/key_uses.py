@@ -28,7 +28,7 @@ class KeyUses(Struct, gc=False):
 
     def note_read(self, key: str) -> None:
         if not self.inspects:
-            self.reads.note(key, self.wall_us)
+            self.reads.record_read(key, self.wall_us)
 
     def idle_s(self, version: Version) -> int:
         """Return the seconds since a version was written, or its key was read."""

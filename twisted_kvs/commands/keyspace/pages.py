@@ -13,7 +13,12 @@ from contextlib import suppress
 from itertools import chain, islice
 
 from twisted_kvs.commands.meter import BYTE_US, ITEM_US, KEY_US, STEP_US_MAX, Meter
-from twisted_kvs.commands.node_state.step_context import SEALED, Edit, Held, StepContext
+from twisted_kvs.commands.node_state.step_context import (
+    SEALED,
+    Edit,
+    KeyValue,
+    StepContext,
+)
 from twisted_kvs.core.causality import covers
 from twisted_kvs.core.crdt.contents import Items
 from twisted_kvs.core.crdt.draft import BYTES_MAX, ITEMS_MAX, Draft
@@ -360,7 +365,7 @@ class PagedDraft(PagedItems):
                     is_alone = path in self._writable and not paging.is_partial
                     page = self.draft.for_page(pages[0])
                     value = INTERNAL_VALUE + page.close(forgets=is_alone)
-                    edits[prefix + path] = Edit(Held(value))
+                    edits[prefix + path] = Edit(KeyValue(value))
                 elif self._values(prefix + path):
                     edits[prefix + path] = SEALED
         return edits

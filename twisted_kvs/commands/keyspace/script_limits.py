@@ -13,7 +13,7 @@ from msgspec import Struct
 from twisted_kvs.commands.meter import Meter, RunLong
 from twisted_kvs.commands.node_state.step_context import Lua
 from twisted_kvs.commands.replies import Reply
-from twisted_kvs.core.errors import NeedsMore
+from twisted_kvs.core.errors import NeedsLongStep
 
 _RUN_US = 200
 """The overhead of starting a further script of a transaction."""
@@ -47,7 +47,7 @@ class Scripts(Struct, gc=False):
         self.end_call()
         try:
             return self.lua.run(script, call, since_s=self.since_s)
-        except NeedsMore:
+        except NeedsLongStep:
             raise RunLong from None
 
     def end_call(self) -> None:

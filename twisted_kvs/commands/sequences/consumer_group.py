@@ -78,7 +78,7 @@ class _Rows(Generic[_Record]):
         self, stream: SequenceReader, cursor: Cursor, kind: str, record: type[_Record]
     ) -> None:
         start = rows_of(stream.key) + GROUP_ROW
-        self._prefixes = [start + one.hex() + kind for one in cursor.incarnations]
+        self._prefixes = [start + one.hex() + kind for one in cursor.creation_ids]
         self._rows, self._record = stream.rows, record
 
     def _entries(self, name: bytes) -> dict[str, tuple[bytes, int, bytes]]:

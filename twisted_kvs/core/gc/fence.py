@@ -47,7 +47,7 @@ class Fence:
         """For each actor, the counter of the last live dot that was added."""
         return {actor: listed[-1] for actor, listed in self._live.items() if listed}
 
-    def spare(self, live: Mapping[Actor, Sequence[int]]) -> None:
+    def add_live(self, live: Mapping[Actor, Sequence[int]]) -> None:
         """
         Add dots of versions that are live at the sender, and so must be kept.
 
@@ -63,7 +63,7 @@ class Fence:
                 last = counter
             listed.extend(counters)
 
-    def dooms(self, dot: Dot) -> bool:
+    def excludes(self, dot: Dot) -> bool:
         """
         Return whether a version must go: the sender has seen it and does not list it.
         """

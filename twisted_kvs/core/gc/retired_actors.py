@@ -53,7 +53,7 @@ from twisted_kvs.core.formats.wire import WireVector
 from twisted_kvs.core.names import is_actor
 
 GENERATION_BYTES = 8
-NOTHING = ""
+NO_GENERATION = ""
 """The name of the empty generation."""
 MARKER = "retired#"
 """The prefix of a marker; the generation's name follows.  Cannot be an actor: the name
@@ -83,7 +83,9 @@ class Retired:
     """The generations that a node knows; immutable."""
 
     def __init__(
-        self, generations: Mapping[str, Generation] | None = None, head: str = NOTHING
+        self,
+        generations: Mapping[str, Generation] | None = None,
+        head: str = NO_GENERATION,
     ) -> None:
         """
         :param generations: by name, parents before their children.
@@ -107,18 +109,18 @@ class Retired:
 
     def knows(self, generation: str) -> bool:
         """Return whether this node can expand the marker of a generation."""
-        return generation == NOTHING or generation in self._generations
+        return generation == NO_GENERATION or generation in self._generations
 
     def entries(self, generation: str) -> VersionVector:
         """Return the retired actors of a known generation, with their last counters."""
-        return EMPTY if generation == NOTHING else self._base(generation).entries
+        return EMPTY if generation == NO_GENERATION else self._base(generation).entries
 
     def _base(self, generation: str) -> Base:
         base = self._bases.get(generation)
         if base is None:
             added = []
             ancestor = generation
-            while ancestor != NOTHING:
+            while ancestor != NO_GENERATION:
                 added.append(self._generations[ancestor].added)
                 ancestor = self._generations[ancestor].parent
             base = Base(generation, join({}, *added))
@@ -228,11 +230,14 @@ class Retired:
         except (msgspec.DecodeError, ValueError) as error:
             raise BadPeerMessage(f"retired actors cannot be decoded: {error}") from None
         generations = {} if known is None else dict(known._generations)
-        previous, entries = NOTHING, dict[Actor, int]()
+        previous, entries = NO_GENERATION, dict[Actor, int]()
         for generation in decoded.generations:
             if generation.name in generations:
                 continue
-            if generation.parent != NOTHING and generation.parent not in generations:
+            if (
+                generation.parent != NO_GENERATION
+                and generation.parent not in generations
+            ):
                 raise BadPeerMessage(
                     "retired actors: a generation comes before its parent"
                 )
@@ -257,7 +262,7 @@ class Retired:
         return cls(generations, decoded.head)
 
 
-NOBODY = Retired()
+NO_RETIRED = Retired()
 """The initial ``Retired``: no actor is retired."""
 
 

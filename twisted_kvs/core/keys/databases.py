@@ -17,7 +17,7 @@ DATABASES = 16
 NAME_BYTES_MAX = 4096
 STORED_KEY_MAX = 1 + NAME_BYTES_MAX
 """Limit for the characters of a stored key, including the one for its database."""
-BEFORE_MARKED, FIRST_PLAIN = "\0", " "
+BEFORE_ENCODED, FIRST_PLAIN = "\0", " "
 """Encoded keys sort between these two, ordinary keys from ``FIRST_PLAIN`` on."""
 CONTROL = re.compile("[\x00-\x1f\x7f-\x9f]")
 """All control characters: Unicode's category Cc."""
@@ -25,19 +25,19 @@ _NUL = "\u0100"
 """Replaces the byte 0 in a stored key, because SQLite would end the text there."""
 
 
-def is_marked(key: str) -> bool:
+def is_encoded(key: str) -> bool:
     """Return whether a stored key or prefix is an encoded one."""
     return "" < key < FIRST_PLAIN
 
 
-def marked_key(database: int, name: bytes) -> str:
+def encoded_key(database: int, name: bytes) -> str:
     """Return the encoded key of a name; a prefix of the name gives one of the key."""
     return chr(database or DATABASES) + name.decode("latin-1").replace("\0", _NUL)
 
 
 def database_and_name(key: str) -> tuple[int, bytes]:
     """Decode a stored key into its Redis database number and key name."""
-    if not is_marked(key):
+    if not is_encoded(key):
         return 0, key.encode()
     name = key[1:].replace(_NUL, "\0").encode("latin-1", "replace")
     return ord(key[0]) % DATABASES, name
@@ -58,7 +58,7 @@ def in_words(key: str) -> str:
     """
     Quote a stored key or prefix for an error message; if encoded, with its database.
     """
-    if not is_marked(key):
+    if not is_encoded(key):
         return repr(key)
     database, name = database_and_name(key)
     quoted = repr(text_of(name) or name).removeprefix("b")
@@ -71,8 +71,8 @@ def beginnings(database: int, begins: bytes) -> list[str]:
     whose names start with ``begins``.
     """
     plain = begins.decode(errors="ignore")
-    marked = marked_key(database, begins)
-    return [marked] if database or is_marked(plain) else [marked, plain]
+    marked = encoded_key(database, begins)
+    return [marked] if database or is_encoded(plain) else [marked, plain]
 
 
 def ranges_of(prefix: str) -> tuple[str, ...]:
@@ -83,7 +83,7 @@ def ranges_of(prefix: str) -> tuple[str, ...]:
     database 0 these lie in two ranges: encoded and ordinary keys.
     """
     database, begins = database_and_name(prefix)
-    plain = text_of(begins) if is_marked(prefix) and not database else None
+    plain = text_of(begins) if is_encoded(prefix) and not database else None
     return (prefix,) if plain is None else (prefix, plain)
 
 
@@ -93,7 +93,7 @@ def in_all_databases(prefix: str) -> tuple[str, ...]:
     ``prefix`` in any database.  An empty or encoded prefix is treated as by
     ``ranges_of``.
     """
-    if not prefix or is_marked(prefix):
+    if not prefix or is_encoded(prefix):
         return ranges_of(prefix)
-    marked = [marked_key(number, prefix.encode()) for number in range(DATABASES)]
+    marked = [encoded_key(number, prefix.encode()) for number in range(DATABASES)]
     return (*sorted(marked), prefix)

@@ -10,7 +10,7 @@ from functools import lru_cache
 
 from twisted_kvs.core.errors import BadRequest, TooLarge
 
-from .databases import CONTROL, NAME_BYTES_MAX, marked_key
+from .databases import CONTROL, NAME_BYTES_MAX, encoded_key
 
 KEY_CODE_POINTS_MAX = 200
 
@@ -58,7 +58,7 @@ def stored_key(database: int, name: bytes) -> str:
             return check_not_reserved(check_key(name.decode()))
         except (UnicodeDecodeError, BadRequest, TooLarge):
             pass
-    return marked_key(database, name)
+    return encoded_key(database, name)
 
 
 def check_not_reserved(key: str) -> str:

@@ -28,7 +28,7 @@ from twisted_kvs.core.crdt.sequences.consumer_groups import GROUP_ROW, count_gro
 from twisted_kvs.core.keys.databases import (
     FIRST_PLAIN,
     in_all_databases,
-    is_marked,
+    is_encoded,
     ranges_of,
 )
 from twisted_kvs.core.keys.rows import ROWS, head_of, is_internal, outside, rows_of
@@ -70,7 +70,7 @@ class FeedPage(NamedTuple):
     those of keys without a value."""
 
 
-class Place(NamedTuple):
+class FeedCursor(NamedTuple):
     """A cursor in the feed: the checkpoint, and the end of the current scan."""
 
     since: Checkpoint | None
@@ -135,7 +135,7 @@ class Feed:
         self._first_key = "" if everywhere and not prefix else FIRST_PLAIN
         """The first key that an empty prefix matches.  It excludes the keys that only
         Redis clients can name, unless the feed has all databases."""
-        self._database_prefixes = tuple(filter(is_marked, self.prefixes))
+        self._database_prefixes = tuple(filter(is_encoded, self.prefixes))
         self._since = since
         self._values = values
         self._is_listed = has_any_value if hidden else visible
@@ -170,14 +170,14 @@ class Feed:
         return self._since
 
     @property
-    def place(self) -> Place:
+    def place(self) -> FeedCursor:
         """
         The feed's current cursor.  Feeds with equal cursors read equal results at the
         same moment, so their readers can share one result.
         """
-        return Place(self._since, self._scan_end)
+        return FeedCursor(self._since, self._scan_end)
 
-    def go_on(self, place: Place) -> None:
+    def jump_to(self, place: FeedCursor) -> None:
         """
         Take the new cursor of another feed, whose last result this feed's reader has
         shared.

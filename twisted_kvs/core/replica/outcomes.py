@@ -16,7 +16,7 @@ import msgspec
 
 from twisted_kvs.core.causality import EMPTY, Actor, VersionVector, join, leq
 from twisted_kvs.core.gc.fence import Fence
-from twisted_kvs.core.gc.retired_actors import NOBODY, Retired
+from twisted_kvs.core.gc.retired_actors import NO_RETIRED, Retired
 from twisted_kvs.core.messages.requests import Executed
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.versions import Version
@@ -36,7 +36,7 @@ class Frontier(msgspec.Struct, frozen=True, gc=False):
     floor: VersionVector = {}
     """The vector below which pasts and seals were dropped (R10, R11).  A peer that does
     not cover it may have missed deletes, and needs a full join."""
-    retired: Retired = NOBODY
+    retired: Retired = NO_RETIRED
     """The retired actors, which markers abbreviate in messages and payloads (R20)."""
     dropped: VersionVector = {}
     """Own writes that this node dropped on becoming a proxy, after all replicas had

@@ -30,7 +30,7 @@ class StagePart:
 
 
 @dataclass(frozen=True, slots=True)
-class ValidateStage:
+class RevealStage:
     """Makes a complete stage visible, in the transaction that advances VV (R7)."""
 
     stage: int

@@ -269,6 +269,6 @@ def _add_live_dots(stage: Stage, live: LiveDots) -> None:
     if stage.fence is None:
         raise BadPeerMessage("delta lists live versions but is not a full join")
     try:
-        stage.fence.spare(live)
+        stage.fence.add_live(live)
     except ValueError as error:
         raise BadPeerMessage(str(error)) from None

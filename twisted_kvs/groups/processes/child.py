@@ -59,7 +59,7 @@ briefly for them before it answers."""
 class GroupProcess(NamedTuple):
     """Connects a group's node to the other groups, and to the public port."""
 
-    links: GroupConnections
+    connections: GroupConnections
     listen: Callable[[Factory], IService]
     """Returns the service that listens on the public port."""
 

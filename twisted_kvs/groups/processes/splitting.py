@@ -53,7 +53,7 @@ from twisted_kvs.storage.sqlite.heap import trim_heap
 from twisted_kvs.storage.sqlite.reserve import BALLAST_FILE
 from twisted_kvs.storage.sqlite.split_copy import narrow_database
 from twisted_kvs.storage.sqlite.store import SqliteStorage
-from twisted_kvs.storage.sqlite.tables.schema import FORMAT_MIN, look_over
+from twisted_kvs.storage.sqlite.tables.schema import FORMAT_MIN, check_database
 from twisted_kvs.storage.sqlite.thread import CallersThread
 
 GROWTH = 1.25
@@ -156,7 +156,7 @@ class _Original(NamedTuple):
         cls, slot_range: SlotRange, database: Path, identity: Identity
     ) -> _Original:
         """:raises StoreRefused: if a node would not start with the store."""
-        format_, record = look_over(database, identity.store)
+        format_, record = check_database(database, identity.store)
         return cls(slot_range.label, database, format_, record.visible if record else 0)
 
     @property

@@ -20,7 +20,7 @@ from twisted_kvs.requests.feed.watching import Watch
 
 from .mirrors import MirrorEnd
 from .queues import QueueEnd
-from .reports import Reports
+from .reports import LinkReports
 from .store import Store, shielded
 
 
@@ -104,7 +104,7 @@ class LocalEnd:
 
     def _answer(self, call: Call[Any]) -> Awaitable[object]:
         if isinstance(call, calls.Report):
-            return Reports(self.store).save(self.shop, call)
+            return LinkReports(self.store).save(self.shop, call)
         assert isinstance(call, calls.RuleCall), call
         mirror = MirrorEnd(self.store, self.shop, call.rule)
         queue = QueueEnd(self.store, self.shop, call.rule)

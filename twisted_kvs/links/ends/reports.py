@@ -15,7 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from twisted_kvs.core.errors import KVSError
-from twisted_kvs.core.keys.databases import marked_key
+from twisted_kvs.core.keys.databases import encoded_key
 from twisted_kvs.core.keys.link_rules import LinkRules, Rule
 from twisted_kvs.core.messages.requests import Write
 from twisted_kvs.core.queries.linked_keys import SHOPS
@@ -70,7 +70,7 @@ def decoded(value: bytes | None, kind: type[_T]) -> _T | None:
 
 
 @dataclass(frozen=True)
-class Reports:
+class LinkReports:
     """Stores and reads reports and choices; ``shop`` is empty in the shop itself."""
 
     store: Store
@@ -107,7 +107,7 @@ class Reports:
 
     async def issued(self) -> dict[str, float]:
         """Return for each shop when the newest file that it has used was issued."""
-        entries = await self.store.entries(marked_key(0, SHOPS.encode()))
+        entries = await self.store.entries(encoded_key(0, SHOPS.encode()))
         shops = [decoded(entry.value, _Issued) for entry in entries]
         return {one.name: one.issued for one in shops if one}
 
@@ -116,11 +116,11 @@ class Reports:
         store, links = self.store, dict[str, LinkRules]()
         if own := store.node.linked_keys.own:
             links[""] = own
-        for entry in await store.entries(marked_key(0, SHOPS.encode())):
+        for entry in await store.entries(encoded_key(0, SHOPS.encode())):
             if rules := decoded(entry.value, LinkRules):
                 links[rules.name] = rules
         prefix = record_key("report", "")
-        entries = await store.entries(marked_key(0, prefix.encode())) if links else []
+        entries = await store.entries(encoded_key(0, prefix.encode())) if links else []
         reports = {one.key.removeprefix(prefix): one.value for one in entries}
         lengths, now = await self._lengths(links), store.node.runtime.wall_us() / 1e6
         return [
@@ -142,7 +142,7 @@ class Reports:
         for start in range(0, len(lists), LENGTHS_MAX):
             some = lists[start : start + LENGTHS_MAX]
             commands: list[Command] = [(r.db, [b"LLEN", r.name_at(n)]) for n, r in some]
-            await self.store.node.runtime.turn.keep()
+            await self.store.node.runtime.turn.wait_for_time()
             with suppress(KVSError):  # The rule reports a key of another type.
                 lengths.update(zip(some, await self.store.run(*commands), strict=True))
         return lengths

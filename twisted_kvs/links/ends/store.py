@@ -15,9 +15,9 @@ from typing import Any, Generic, NamedTuple, TypeVar, cast
 import msgspec
 from twisted.internet.defer import Deferred, ensureDeferred
 
-from twisted_kvs.commands.collection_chunks import Portion
+from twisted_kvs.commands.collection_chunks import CollectionChunk
 from twisted_kvs.commands.command import RedisCall
-from twisted_kvs.commands.list_chunks import part_of
+from twisted_kvs.commands.list_chunks import chunk_of
 from twisted_kvs.commands.replies import Reply, unpack_reply
 from twisted_kvs.commands.steps import plan
 from twisted_kvs.commands.table import KEY_COMMANDS
@@ -75,7 +75,7 @@ class Record(NamedTuple, Generic[_T]):
     def replaced(self, values: Iterable[object]) -> Write:
         """Return the write that replaces the record, on that condition."""
         items = fields_of(values)
-        value = Portion(ValueKind.HASH, items).pack() if items else None
+        value = CollectionChunk(ValueKind.HASH, items).pack() if items else None
         return Write(self.key, value, self.unchanged.expects)
 
 
@@ -127,8 +127,8 @@ class Store:
     async def load(self, key: str, kind: type[_T]) -> Record[_T]:
         """Return a record, with the writes of all members that answer."""
         read = await self.read(key, asks_all=True)
-        part = part_of(read.version.value if read.version else None)
-        texts = part.items.values() if isinstance(part, Portion) else ()
+        part = chunk_of(read.version.value if read.version else None)
+        texts = part.items.values() if isinstance(part, CollectionChunk) else ()
         try:
             values = [msgspec.json.decode(text, type=kind) for text in sorted(texts)]
         except msgspec.DecodeError as error:
@@ -161,7 +161,7 @@ class Store:
             step=msgspec.structs.replace(planned.step, whole=True),
             needs=StepKind.DECISION if only_if else planned.needs,
         )
-        result, _ = await self.node.steps.run_one(planned, only_if, after, _OWNER)
+        result, _ = await self.node.steps.run_for_http(planned, only_if, after, _OWNER)
         done = result if isinstance(result, Replied) else _checked(result, WriteOutcome)
         # A repeated request may have forgotten its replies; only reads need them.
         replies: Reply = unpack_reply(done.replies[0]) if done.replies[0] else []
@@ -178,7 +178,7 @@ class Store:
         selection = Selection(
             prefix=prefix, after=after_cursor(after), limit=LISTED_MAX, values=values
         )
-        look = partial(self.node.reads.look, Operation.KEYS, "")
+        look = partial(self.node.reads.route_read, Operation.KEYS, "")
         options = RequestOptions(selection=selection)
         result = await list_database(look, EMPTY_PAYLOAD, options)
         listed = _checked(result, Listed)
@@ -200,7 +200,9 @@ class Store:
         for at in range(0, len(keys), KEYS_MAX):
             selection = Selection(keys=tuple(keys[at : at + KEYS_MAX]), values=False)
             options = RequestOptions(selection=selection)
-            result = await self.node.reads.look(Operation.KEYS, "", after, options)
+            result = await self.node.reads.route_read(
+                Operation.KEYS, "", after, options
+            )
             listed = _check_fresh(_checked(result, Listed))
             etags |= {one.key: one.etag for one in listed.entries if one.etag}
         return etags

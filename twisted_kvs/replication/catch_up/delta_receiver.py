@@ -63,7 +63,7 @@ class DeltaReceiver:
     lost_writes: LostWrites
 
     def __post_init__(self) -> None:
-        self.receiving: Name | None = None
+        self.receiving_from: Name | None = None
         """The sender of the multi-part delta that is being received, if any."""
         self.received = 0
         """How many versions of the latest multi-part delta are stored so far."""
@@ -73,7 +73,7 @@ class DeltaReceiver:
     @property
     def takes_parts(self) -> bool:
         """Whether to ask for a multi-part delta; it costs its sender a snapshot."""
-        return self.receiving is None and not self.committer.pauses_deltas
+        return self.receiving_from is None and not self.committer.pauses_deltas
 
     def may_take(self, peer: Name, delta: Delta) -> bool:
         """
@@ -100,7 +100,7 @@ class DeltaReceiver:
             return False
         if not (delta.session or delta.versions):
             return await self._take_whole(peer, delta, asked_s)
-        if delta.session and self.receiving is not None:
+        if delta.session and self.receiving_from is not None:
             return False
         with self.committer.storing_delta(delta.claim):
             take = self._take_parts if delta.session else self._take_whole
@@ -114,7 +114,7 @@ class DeltaReceiver:
             return False
         self.applied += len(delta.versions)
         await self.committer.durable(commit)
-        self.standing.completed(peer, delta.standing, asked_s)
+        self.standing.delta_applied(peer, delta.standing, asked_s)
         return True
 
     async def _take_parts(
@@ -123,7 +123,7 @@ class DeltaReceiver:
         replica, committer = self.replica, self.committer
         # Begin first: it raises for a bad delta, which must not count as under way.
         stage = replica.staging.begin(delta)
-        self.receiving, self.received = peer, 0
+        self.receiving_from, self.received = peer, 0
         if not committer.falls_behind:
             # Not logged with a full disk, where it restarts many times a second.
             what = "missing writes and deletions" if delta.full else "missing writes"
@@ -140,7 +140,7 @@ class DeltaReceiver:
             self.applied += stage.versions
             await committer.durable(commit)
         finally:
-            self.receiving = None
+            self.receiving_from = None
             if not ended:
                 replica.staging.drop(stage)
             committer.kick()
@@ -149,7 +149,7 @@ class DeltaReceiver:
             versions=stage.versions,
             peer=peer,
         )
-        self.standing.completed(peer, delta.standing, asked_s)
+        self.standing.delta_applied(peer, delta.standing, asked_s)
         return True
 
     async def _fetch(self, peer: Name, delta: Delta, stage: Stage) -> bool:

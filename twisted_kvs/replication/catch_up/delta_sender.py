@@ -99,7 +99,7 @@ class DeltaSender:
         self._last_number = self._runtime.rng.getrandbits(NUMBER_BITS)
 
     @property
-    def sending(self) -> int:
+    def open_transfers(self) -> int:
         return sum(not s.ended for s in self._transfers.values())
 
     def offer_pulled(self, peer: Name, pull: Pull) -> Delta | None:
@@ -217,7 +217,7 @@ class DeltaSender:
         ``gossip_progress_s``.  Of several such deltas the least recently used one goes.
         """
         settings = self._runtime.settings
-        if self.sending < settings.delta_sessions_max:
+        if self.open_transfers < settings.delta_sessions_max:
             return True
         limit = self._runtime.now() - settings.gossip_progress_s
         sending = {n: one for n, one in self._transfers.items() if not one.ended}

@@ -78,7 +78,7 @@ class LostWrites:
         not yet copied them and told its peers."""
         self.given_up = 0
 
-    def wanted(self, vector: VersionVector) -> None:
+    def note_unmet_read(self, vector: VersionVector) -> None:
         """
         Record the causal payload of a read that waited in vain, so that its missing
         writes can be given up as lost.  The vector must be causally closed.
@@ -122,11 +122,11 @@ class LostWrites:
         """Adopt the cuts of peers, after copying the versions above them, if any."""
         replica = self.replica
         cuts, vv = replica.cuts, replica.applied.vv
-        if cuts.settled or self._is_copying:
+        if cuts.all_adopted or self._is_copying:
             return
         self._leave_cut_actor()
         if leq(vv, below(vv, cuts.new)):
-            cuts.take_over()
+            cuts.adopt_heard()
             self.committer.kick()
         elif self._copied is not None and self._copied.cuts is cuts.heard:
             self._finish(self._copied)
@@ -162,7 +162,11 @@ class LostWrites:
     async def _write_copies(self) -> None:
         """Copy all versions above the new cuts; ``_finish`` then adopts the cuts."""
         replica, committer = self.replica, self.committer
-        if committer.full or committer.result.unfolded or replica.antichains.validating:
+        if (
+            committer.is_failing
+            or committer.result.unfolded
+            or replica.antichains.validating
+        ):
             return  # The next beat tries again.
         await committer.durable(replica.last_commit)
         heard, upto = replica.cuts.heard, replica.durable.vv
@@ -198,7 +202,7 @@ class LostWrites:
         ):
             self._copied = None
             copied.returned.end()
-            cuts.take_over()
+            cuts.adopt_heard()
             self._has_clashed = False
             self.committer.kick()
 
@@ -216,7 +220,7 @@ class LostWrites:
         if not (
             self.standing.level is Standing.SERVING
             and replica.compactable
-            and replica.cuts.settled
+            and replica.cuts.all_adopted
             # A new, empty node may yet be added to the cluster that has the writes.
             and (self.members.view or replica.durable.vv)
         ):
@@ -236,7 +240,7 @@ class LostWrites:
         self._leave_cut_actor()
         self.given_up += sum(n - vv.get(actor, 0) for actor, n in lost.items())
         stored = self.committer.durable(replica.last_commit)
-        stored.addCallbacks(lambda _: self.standing.announce(), lambda _: None)
+        stored.addCallbacks(lambda _: self.standing.gossip_with_all(), lambda _: None)
         self._log.error(
             "gave up {writes}: no member has these writes any more; their node has "
             "lost its disk, or was removed before it had sent them",

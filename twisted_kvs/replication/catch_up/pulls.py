@@ -68,7 +68,7 @@ class Pulls:
 
     @property
     def receiving(self) -> bool:
-        return self.delta_receiver.receiving is not None
+        return self.delta_receiver.receiving_from is not None
 
     def pull(
         self, peer: Name, *, connect_s: float, large: bool = False
@@ -195,7 +195,7 @@ class Pulls:
                 whole = None
                 if answer.header.whole or answer.dropped:
                     whole = join(answer.delta.claim, answer.dropped, answer.early or {})
-                self.replica_set.told(peer, asked_at, answer.delta.claim, whole)
+                self.replica_set.learn_writes(peer, asked_at, answer.delta.claim, whole)
                 return await self.delta_receiver.take(
                     peer, answer.delta, asked_at.steady_s
                 )

@@ -37,7 +37,7 @@ from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.values import EMPTIED, merges
 from twisted_kvs.core.versions import SEAL_TS, Version, has_eviction, is_freed_early
 from twisted_kvs.replication.replica_set import ReplicaSet
-from twisted_kvs.storage.api import END, Expiry, VersionSummary, outlines_between
+from twisted_kvs.storage.api import END, Expiry, VersionSummary, versions_between
 from twisted_kvs.storage.committer import Committer
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 
@@ -116,7 +116,7 @@ class AbsenceCompaction:
         # need a full join to return.
         are_many = storage.usage.tombstones > min(budget, settings.tombstone_bytes_min)
         wanted = absence.stable if are_many else EMPTY
-        for upto, summaries in outlines_between(
+        for upto, summaries in versions_between(
             storage.by_counter, self._scanned, wanted
         ):
             self._drop_seals(summaries, absence.stable)
@@ -129,7 +129,7 @@ class AbsenceCompaction:
         peers = map(self._replica_set.of, self._members.peers - absence.members)
         if seals and is_over:
             self._record(absence, budget)
-            for _, summaries in outlines_between(
+            for _, summaries in versions_between(
                 storage.by_counter, self._sealed_until, self._scanned
             ):
                 evictions = self._evictions(summaries, self._scanned)
@@ -262,7 +262,7 @@ class AbsenceCompaction:
         self._bypassed_at |= dict.fromkeys(absence.members, self._runtime.now())
         self._were_sealed = False
 
-    def unheard(self, bypass: DroppedEvictions) -> DroppedEvictions | None:
+    def without_returned(self, bypass: DroppedEvictions) -> DroppedEvictions | None:
         """
         Return the record without the members that have reported since they were
         bypassed: this node has all writes that those members writes meanwhile.  Return

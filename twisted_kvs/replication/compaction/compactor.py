@@ -146,7 +146,7 @@ class Compactor:
         return {
             name: now - since
             for name, (_, since) in sorted(self._unreported.items())
-            if now - since >= self._runtime.settings.compact_held_s
+            if now - since >= self._runtime.settings.blocked_after_s
         }
 
     def missing(self) -> dict[Actor, int]:
@@ -158,7 +158,7 @@ class Compactor:
 
         :returns: for each actor the counter up to which writes are missing.
         """
-        return self._missing_for(self._runtime.settings.compact_held_s)
+        return self._missing_for(self._runtime.settings.blocked_after_s)
 
     def _missing_for(self, seconds: float) -> dict[Actor, int]:
         now = self._runtime.now()
@@ -383,7 +383,7 @@ class Compactor:
             wanted = self._missing.get(actor)
             if wanted is None or vv.get(actor, 0) >= wanted[0]:
                 self._missing[actor] = clock[actor], now
-        overdue = self._missing_for(self._runtime.settings.compact_held_told_s)
+        overdue = self._missing_for(self._runtime.settings.blocked_warning_s)
         # Leave out the writes that a live member has: a large batch may take that long
         # to arrive.
         had = join(*[self._replica_set.of(name).vv for name in self._members.alive()])
@@ -406,7 +406,7 @@ class Compactor:
         self._missing_logged = set(overdue)
 
     def _log_blocking_members(self) -> None:
-        now, limit = self._runtime.now(), self._runtime.settings.compact_held_told_s
+        now, limit = self._runtime.now(), self._runtime.settings.blocked_warning_s
         overdue = {
             n for n, (_, since) in self._unreported.items() if now - since >= limit
         }

@@ -252,7 +252,7 @@ class Handover:
         while names := self._find_successors(orders):
             # After a failed commit, the earlier writes must still be passed on.
             is_stored = replica.durable_commit >= commit
-            if written is None and (is_stored or committer.full):
+            if written is None and (is_stored or committer.is_failing):
                 written = replica.durable.vv
             cause, state = "its disk", list[object]([replica.durable_commit])
             if written is not None:

@@ -230,7 +230,7 @@ class Exchanges:
             acknowledged = (
                 join(vv, hello.early or EMPTY) if hello.header.whole else None
             )
-            self.replica_set.told(peer, asked_at, vv, acknowledged)
+            self.replica_set.learn_writes(peer, asked_at, vv, acknowledged)
             self.idle_peers.exchanged(peer, self._started_at[peer], hello.header.digest)
             return Outcome.EQUAL
         if self._is_stranger(peer, View(hello.vectors.view)):
@@ -238,7 +238,7 @@ class Exchanges:
         if self._learn(peer, hello.vectors):
             had = hello.vectors.vv
             acknowledged = join(had, hello.vectors.dropped, hello.early or EMPTY)
-            self.replica_set.told(peer, asked_at, had, acknowledged)
+            self.replica_set.learn_writes(peer, asked_at, had, acknowledged)
         # The digests of a proxy and a replica differ even if both are idle.  A peer
         # that cannot dial this node learns only from an exchange what it lacks.
         if self.idle_peers.has_no_news(peer, hello.header.digest) and not hello.poll_me:
@@ -466,7 +466,7 @@ class Exchanges:
                 )
         # With K=1 no other member stores the data, but all know which one is first.
         if self.replica.holds_all and (theirs.holds_all or self.members.k == 1):
-            self.standing.completed(peer, theirs.standing, asked_s)
+            self.standing.delta_applied(peer, theirs.standing, asked_s)
 
     def metrics(self) -> Iterator[Metric]:
         yield counter(

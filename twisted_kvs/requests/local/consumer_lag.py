@@ -30,7 +30,7 @@ WORK_US = 20_000
 continues there."""
 
 
-class Backlog(NamedTuple):
+class GroupLag(NamedTuple):
     """The entries that a consumer group has not been given, or not acknowledged."""
 
     key: str
@@ -47,7 +47,7 @@ class ConsumerLag:
     ) -> None:
         """:param keyspace: opens the durable state."""
         self._keyspace, self._primary_order = keyspace, primary_order
-        self._streams: OrderedDict[str, dict[bytes, Backlog]] = OrderedDict()
+        self._streams: OrderedDict[str, dict[bytes, GroupLag]] = OrderedDict()
         """The last counts, in the order in which they are renewed."""
         self._next_group = b""
         """The consumer group of the first stream at which counting continues."""
@@ -59,7 +59,7 @@ class ConsumerLag:
                 self._streams.popitem(last=False)
             self._streams[version.key] = {}
 
-    def count(self) -> list[Backlog]:
+    def count(self) -> list[GroupLag]:
         """Update as many counts as there is time for, and return all counts."""
         if not (self._streams and self._primary_order.is_primary):
             return []
@@ -89,7 +89,7 @@ class ConsumerLag:
                 self._next_group = name
                 return False
             group = groups[name]
-            counts[name] = Backlog(
+            counts[name] = GroupLag(
                 key, name, group.lag(), group.count_pending().total()
             )
         return True

@@ -100,10 +100,10 @@ class Rounds:
     @property
     def has_lease(self) -> bool:
         """Whether no other primary can have a majority yet."""
-        return self.primary_order.is_primary and self.would_write
+        return self.primary_order.is_primary and self.is_lease_valid
 
     @property
-    def would_write(self) -> bool:
+    def is_lease_valid(self) -> bool:
         """
         Whether the lease of the last successful round still holds in the present term.
         It does not check whether this node must step down as the primary.
@@ -257,7 +257,7 @@ class Rounds:
             poll.granted.add(name)
         elif isinstance(vote, Vote) and vote.vector:
             poll.lacks_writes = True
-            self.lost_writes.wanted(vote.vector)
+            self.lost_writes.note_unmet_read(vote.vector)
         if not poll.asked.witness:
             (self._skipped.discard if is_granted else self._skipped.add)(name)
         poll.awaited.discard(name)

@@ -173,7 +173,7 @@ class BlockedPopServer:
                 while self.room.parked if votes else self.room.ready:
                     if (site := self._led_site()) is None or (votes and site):
                         break
-                    await self._runtime.turn.keep()
+                    await self._runtime.turn.wait_for_time()
                     await self._serve(site, votes)
         finally:
             self._serving.remove(votes)

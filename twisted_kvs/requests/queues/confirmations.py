@@ -37,7 +37,7 @@ ORPHANS_MAX = 100_000
 _IN_TRANSIT_S = 0.5
 """Allows for clocks that run at different rates, when ages of two nodes are
 compared."""
-Settle: TypeAlias = Callable[[bool], None]
+OnReplySent: TypeAlias = Callable[[bool], None]
 """Confirms a pop, or lets the primary undo it.  Call it once: with True if the reply
 was sent."""
 
@@ -78,7 +78,7 @@ class Confirmations:
         """Let the primary undo the pops since ``begin`` that were not confirmed."""
         del self._open_requests[number]
 
-    def hold(self, receipts: list[str], past: Payload) -> Settle:
+    def hold(self, receipts: list[str], past: Payload) -> OnReplySent:
         """Keep the primary from undoing pops while their reply is being sent."""
         self._sending[number := next(self._numbers)] = receipts
 

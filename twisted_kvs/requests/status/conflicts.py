@@ -32,7 +32,7 @@ from twisted_kvs.core.crdt.cells import STAMP_BYTES, TAG_BYTES
 from twisted_kvs.core.crdt.contents import content_of, is_paged, kind_of
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.errors import ValueDamaged
-from twisted_kvs.core.keys.databases import database_and_name, is_marked, ranges_of
+from twisted_kvs.core.keys.databases import database_and_name, is_encoded, ranges_of
 from twisted_kvs.core.keys.rows import head_of, is_internal
 from twisted_kvs.core.messages.losses import (
     BYTES_MAX,
@@ -137,7 +137,7 @@ class Conflicts:
             found = [one for one in found if one.key in asked.keys]
         elif "" in prefixes:
             # The empty prefix stands only for the keys of database 0 (R35).
-            found = [v for v in found if v.key[0] in prefixes or not is_marked(v.key)]
+            found = [v for v in found if v.key[0] in prefixes or not is_encoded(v.key)]
         return newest([Losses(found[: asked.limit + 1], known.dropped_ts)], asked.limit)
 
     async def gather(self, asked: AskLosses) -> tuple[Losses, list[Name]]:

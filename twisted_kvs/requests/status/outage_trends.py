@@ -91,7 +91,7 @@ class OutageTrends:
     def _store_sites(self) -> None:
         members, replica, committer = self._members, self._replica, self._committer
         sites = {n: site for n in members.view.order if (site := members.site_of(n))}
-        if sites != replica.sites and not committer.full:
+        if sites != replica.sites and not committer.is_failing:
             replica.set_sites(sites)
             committer.kick()
 
@@ -169,7 +169,7 @@ class OutageTrends:
             for name in sorted(self._blocked_at_start.union(blocked))
         }
         # On a full disk, each try would fail and be rolled back.
-        if since.keys() != replica.blocked_since_us.keys() and not committer.full:
+        if since.keys() != replica.blocked_since_us.keys() and not committer.is_failing:
             replica.set_blocked_since({n: int(at.wall_us) for n, at in since.items()})
             committer.kick()
 

@@ -19,7 +19,7 @@ from twisted_kvs.commands.patterns.key_patterns import PatternSettings, compiled
 from twisted_kvs.commands.patterns.libraries import LIBRARIES, Library
 from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.keys.databases import is_marked
+from twisted_kvs.core.keys.databases import is_encoded
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.metrics import Metric, gauge
 from twisted_kvs.replication.replica_set import ReplicaSet
@@ -68,7 +68,7 @@ class PatternAdvice:
         # operator may ask another.
         for peer in sorted(members.peers):
             for key in self._peer(peer).keys_at_risk[:_WARNINGS_MAX]:
-                if found := _MARKERS(key, is_marked(key)):
+                if found := _MARKERS(key, is_encoded(key)):
                     self._warn(found)
         logged, self._logged_peers = self._logged_peers, self.mismatched_peers()
         for peer in [peer for peer in self._logged_peers if peer not in logged]:
@@ -94,7 +94,7 @@ class PatternAdvice:
         for plan in plans if self._has_peers else ():
             keys = plan.declared_keys()[:_KEYS_MAX]
             for key in keys:
-                found = len(key) <= _KEY_LENGTH_MAX and _MARKERS(key, is_marked(key))
+                found = len(key) <= _KEY_LENGTH_MAX and _MARKERS(key, is_encoded(key))
                 if found and _is_certain(found, keys) and self._warn(found):
                     self._gossiped.append(key)
 

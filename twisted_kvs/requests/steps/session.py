@@ -77,7 +77,7 @@ class RedisSession(SessionPast):
         self._requests, self._direct_reads = steps, direct
         self.written: VersionVector = EMPTY
         """Covers the writes of the clients' commands, at whichever node; for WAIT."""
-        self._owed, self._unsettled = door.early_answers.owed, door.unsettled
+        self._owed, self._unsettled = door.early_answers.pending, door.unsettled
         self._unsettled.on_settled.append(self._learn_settled)
         self._unsettled.on_lost += self._forget_written, on_lost
         is_early = bool(runtime.settings.redis_commit_ms)
@@ -130,7 +130,7 @@ class RedisSession(SessionPast):
     def _catch_up(self) -> bool:
         return self._door.serves and self.advance()
 
-    def known(self) -> VersionVector:
+    def known_writes(self) -> VersionVector:
         """Return the writes that this node has stored, or has shown to its clients."""
         durable = self._replica.durable
         return join(durable.expand(self.past).vector, durable.vv)
@@ -280,7 +280,7 @@ class RedisSession(SessionPast):
         return list(map(unpack_reply, result.replies))
 
     async def _unpack_long(self, replies: list[bytes]) -> list[Reply]:
-        await self._runtime.turn.keep()
+        await self._runtime.turn.wait_for_time()
         return await self._runtime.in_slices(
             lambda pause: [unpack_in_slices(one, pause) for one in replies]
         )
@@ -348,7 +348,9 @@ class RedisSession(SessionPast):
         )
         reads = self._reads
         await self._unsettled.settle(self._unsettled.vector)
-        page = await reads.look(Operation.KEYS, "", self.past, options, waits=True)
+        page = await reads.route_read(
+            Operation.KEYS, "", self.past, options, waits=True
+        )
         self._learn_result(page)
         assert isinstance(page, Listed), page
         return page

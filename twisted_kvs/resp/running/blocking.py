@@ -37,7 +37,7 @@ from twisted_kvs.core.errors import (
 )
 from twisted_kvs.core.messages.requests import StepKind, Wait
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.requests.queues.confirmations import Settle
+from twisted_kvs.requests.queues.confirmations import OnReplySent
 from twisted_kvs.requests.request import ClientLeft
 from twisted_kvs.requests.steps.sending import Routing, StepBatch
 from twisted_kvs.resp.client import RedisClient
@@ -222,5 +222,5 @@ class BlockingCommand:
         is_gone = self._has_waited() and self._client.input_ended
         return not is_gone and self._client.takes_pops()
 
-    def when_sent(self, outcome: Popped, settle: Settle) -> None:
+    def when_sent(self, outcome: Popped, settle: OnReplySent) -> None:
         self._client.when_sent(outcome, settle)

@@ -67,7 +67,7 @@ class Channels:
         :raises KVSError: if the subscription needs keyspace notifications, and the
             change feed cannot be read.
         """
-        await self._turn.keep()
+        await self._turn.wait_for_time()
         is_keyspace = hears_events(name, pattern=pattern)
         if is_keyspace:
             await self.notifications.feed.start()
@@ -117,13 +117,13 @@ class Channels:
 
         :param past: a causal payload; the subscribers' later reads see its writes.
         """
-        await self._turn.keep()
+        await self._turn.wait_for_time()
         delivered, name = 0, channel.removeprefix(SHARD)
         if listeners := self._names.get(channel):
             kind = b"message" if name == channel else b"smessage"
             delivered += await self._deliver(listeners, [kind, name, text], past)
         for pattern, matches in list(self._matchers.items() if name == channel else ()):
-            await self._turn.keep()
+            await self._turn.wait_for_time()
             if matches(channel) and (listeners := self._patterns.get(pattern)):
                 message: list[Reply] = [b"pmessage", pattern, channel, text]
                 delivered += await self._deliver(listeners, message, past)
@@ -135,7 +135,7 @@ class Channels:
         self._session.learn(past)
         delivered = 0
         for deliver in list(listeners):
-            await self._turn.keep()
+            await self._turn.wait_for_time()
             # A client that has unsubscribed would take a message for its next reply.
             if deliver in listeners:
                 deliver(Pushed(message))
@@ -149,7 +149,7 @@ class Channels:
         of_shards = (question.names or [question.matching])[0].startswith(SHARD)
         counts, size = {}, 0
         for name in question.names or list(table):
-            await self._turn.keep()
+            await self._turn.wait_for_time()
             if name in table and matches(name) and name.startswith(SHARD) == of_shards:
                 counts[name] = len(table[name])
                 size += len(name)

@@ -261,12 +261,12 @@ class Tracking:
             self._recent_changes.append(changes)
             self._batch_count += 1
             for name in filter(self.readers.__contains__, names):
-                await turn.keep()
+                await turn.wait_for_time()
                 for tracker, past in list(self.readers.get(name, {}).items()):
                     if _is_affected(tracker, name, past, changes):
                         self._invalidate(tracker, name)
             for tracker in list(self._broadcast):
-                await turn.keep()
+                await turn.wait_for_time()
                 if tracker in self._broadcast:
                     _broadcast(tracker, names, changes)
         self._reported = checkpoint.done
@@ -278,7 +278,7 @@ class Tracking:
         """
         session, clock = self._session, self._node.runtime.clock
         reported, self._reported = self._reported, None
-        self._timer = clock.callLater(CHECK_S, self._check, session.known())
+        self._timer = clock.callLater(CHECK_S, self._check, session.known_writes())
         # Checkpoints leave out the writes that were given up (R28).
         if reported is None or not leq(session.without_lost(expected), reported):
             self._drop_all()

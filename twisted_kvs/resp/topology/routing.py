@@ -58,7 +58,7 @@ class SlotRouter:
         """Check calls with very many keys; other clients get turns meanwhile."""
         keys = [k for call in calls for k in declared_keys(call.command, call.words)]
         for at in range(0, len(keys), _KEYS_AT_ONCE):
-            await self._turn.keep()
+            await self._turn.wait_for_time()
             _only_slot([keys[0], *keys[at : at + _KEYS_AT_ONCE]])
         self._check(keys[:1], reached)
 

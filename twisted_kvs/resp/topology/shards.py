@@ -51,5 +51,5 @@ class Shards:
         """Count the subscribers at all nodes, by channel or pattern."""
         return await self._node.pubsub.count(question)
 
-    async def spread_catalog(self) -> None:
+    async def spread_libraries(self) -> None:
         """Bring the libraries of functions to the other groups, if there are any."""

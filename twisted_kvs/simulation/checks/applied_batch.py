@@ -30,12 +30,12 @@ class AppliedBatch:
         """The wall clock that the commands saw, and the versions' timestamp."""
         self.long: dict[str, Version] = {}
         """The versions of a long step."""
-        if (long := batch.long) is not None:
+        if (long := batch.long_batch) is not None:
             actor, last = long.last
             for key in before:
                 [self.long[key]] = [v for v in self._read(key) if v.actor == actor]
-            self._read, self.had_all = long.view.siblings, long.view.had_all
-            self.vv = joined(long.view.frontier.vv, {actor: last})
+            self._read, self.had_all = long.snapshot.siblings, long.snapshot.had_all
+            self.vv = joined(long.snapshot.frontier.vv, {actor: last})
             self.wall_us, self.ts = batch.wall_us, long.ts
 
     def siblings_before(self, key: str) -> Antichain:

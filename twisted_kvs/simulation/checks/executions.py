@@ -55,7 +55,7 @@ class Executions:
                 self._check(applied, key, accepted)
         except Violation as violation:
             # Raise it later, or the node would send it to its client.
-            self._cluster.deaths.append(violation)
+            self._cluster.errors.append(violation)
 
     def _check(self, applied: AppliedBatch, key: str, accepted: Accepted) -> None:
         before, siblings = applied.before[key], applied.siblings_after(key)

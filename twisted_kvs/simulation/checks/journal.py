@@ -99,7 +99,7 @@ class JournalChecks:
     ) -> None:
         if self._verdicts.judges(f"journal: {part}", excuse) and not holds:
             # Raise it later, or the node would treat it as its own error.
-            self._cluster.deaths.append(Violation("journal", what))
+            self._cluster.errors.append(Violation("journal", what))
 
     def _uncommitted(self, name: Name) -> list[_EarlyAnswer]:
         answers = self._answers.setdefault(name, [])

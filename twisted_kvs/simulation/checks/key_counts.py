@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 
-from twisted_kvs.core.keys.databases import BEFORE_MARKED, database_and_name
+from twisted_kvs.core.keys.databases import BEFORE_ENCODED, database_and_name
 from twisted_kvs.core.versions import visible
 from twisted_kvs.node import Node
 from twisted_kvs.storage.api import END
@@ -23,7 +23,7 @@ def check_key_counts(node: Node) -> None:
     if storage.result.unfolded or dot != END:
         return
     listed = Counter[tuple[int, str]]()
-    for key, siblings in node.replica.antichains.lister()(BEFORE_MARKED):
+    for key, siblings in node.replica.antichains.lister()(BEFORE_ENCODED):
         if won := visible(siblings, wall_us=wall_us):
             database, _ = database_and_name(key)
             listed[database, "keys"] += 1

@@ -131,7 +131,7 @@ class DrivenCluster:
             assert isinstance(replies, list), f"at {at}: EXEC gives {replies}"
             for command, reply in zip(sent[at], replies, strict=True):
                 got[command] = _comparable(command.name, reply)
-        while any(node.early_answers.owed for node in self.cluster.nodes.values()):
+        while any(node.early_answers.pending for node in self.cluster.nodes.values()):
             self.cluster.advance(0.005)  # Only a commit fills ``written``.
         return got
 

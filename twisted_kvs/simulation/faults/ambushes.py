@@ -100,7 +100,7 @@ class Ambushes:
     def _new_events(self) -> dict[str, list[Name]]:
         """Return the node of each event since the last call."""
         commits, journals = self._commits, self._journals
-        self._commits = {one: one.disk.waiting for one in self._cluster.processes}
+        self._commits = {one: one.disk.open_commit for one in self._cluster.processes}
         self._journals = {one: one.disk.journal.size for one in self._commits}
         sent = self._network.traffic.messages - self._messages
         self._messages += sent

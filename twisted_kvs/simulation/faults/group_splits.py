@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from typing import NamedTuple
 
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.gc.retired_actors import NOTHING
+from twisted_kvs.core.gc.retired_actors import NO_GENERATION
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.workloads.clients import Clients
 from twisted_kvs.simulation.world.cluster import Process
@@ -23,13 +23,13 @@ from twisted_kvs.simulation.world.cluster import Process
 from .injector import FaultInjector
 
 MOMENTS: Mapping[str, Callable[[Process], object]] = {
-    "commit": lambda p: p.disk.waiting,
+    "commit": lambda p: p.disk.open_commit,
     "parts": lambda p: p.disk._tally.filling,
     "stage": lambda p: any(p.disk._tally.valid.values()),
     "fence": lambda p: p.disk._tally.active_fences,
     "seal": lambda p: any(one.is_seal for one in p.disk.rows()),
     "grave": lambda p: p.disk.count_graves(),
-    "retired": lambda p: p.node.replica.durable.retired.head != NOTHING,
+    "retired": lambda p: p.node.replica.durable.retired.head != NO_GENERATION,
     "cut": lambda p: p.node.replica.durable.cuts,
     "return": lambda p: p.node.replica.cuts.new,
     "proxy": lambda p: not p.node.replica.holds_all and p.node.replica.durable.vv,
@@ -86,7 +86,7 @@ class GroupSplits:
         cluster.groups[name] = groups
         self._clients.narrow(cluster.placement.foreign(groups))
         self._testbed.events["split"] += 1
-        if process := self._testbed.main(name):
+        if process := self._testbed.process_of(name):
             for moment, holds in MOMENTS.items():
                 self._testbed.events[f"split at: {moment}"] += bool(holds(process))
             self._injector.end(node)

@@ -122,7 +122,7 @@ class QueueFaults:
         near = [name] if self._cluster.settings.redis_local else near
         lines = [
             SimulatedRedisClient(self._cluster, process.ports.redis)
-            for process in map(testbed.main, (name, near[other % len(near)]))
+            for process in map(testbed.process_of, (name, near[other % len(near)]))
             if process
         ]
         client, worker = lines

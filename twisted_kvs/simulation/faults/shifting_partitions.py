@@ -39,6 +39,6 @@ class ShiftingPartitions:
     def await_absence(self) -> None:
         """Wait until compaction has gone on without the members that are cut off."""
         settings = self._testbed.cluster.settings
-        absent_s = max(settings.compact_held_s, settings.dead_after_s)
+        absent_s = max(settings.blocked_after_s, settings.dead_after_s)
         pass_s = max(settings.compact_interval_s, settings.gossip_interval_s)
         self._testbed.cluster.advance(absent_s + 2 * pass_s)

@@ -61,7 +61,7 @@ class AbsenceScenarios:
     ) -> None:
         rng, cluster = Random(draw), self._testbed.cluster
         settings = cluster.settings
-        absent_s = max(settings.compact_held_s, settings.dead_after_s)
+        absent_s = max(settings.blocked_after_s, settings.dead_after_s)
         self._injector.cut_off(node)
         for number in range(ROUNDS):
             for side in rng.sample((node, node + 1), 2):

@@ -66,7 +66,7 @@ class EvictionScenarios:
         self.evict(node, key)
         self._injector.heal()
         testbed.cluster.advance(1)
-        testbed.monitor.evictions.check_outcome(clients.key(key), testbed.known())
+        testbed.monitor.evictions.check_outcome(clients.key(key), testbed.joined_vv())
 
     @operation
     def evict_siblings(self, node: int, key: int) -> None:
@@ -91,7 +91,7 @@ class EvictionScenarios:
         for at in range(len(testbed.names)):
             clients.get(1, at, key)
             clients.until_answered(clients.sessions[1])
-        testbed.monitor.evictions.check_outcome(clients.key(key), testbed.known())
+        testbed.monitor.evictions.check_outcome(clients.key(key), testbed.joined_vv())
 
     @operation
     def evict_beside_slow_clock(self, node: int, key: int) -> None:

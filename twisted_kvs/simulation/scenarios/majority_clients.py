@@ -219,7 +219,7 @@ class MajorityClients(ScriptedClients):
         holders = [
             process.name
             for process in self._cluster.processes
-            if process.node.majority.rounds.would_write
+            if process.node.majority.rounds.is_lease_valid
             and not find(causes, since=now - SETTLED_S, node=process.name)
         ]
         gap, judges = self._gaps.between(now, now), self._testbed.verdicts.judges

@@ -189,7 +189,7 @@ class Scenarios:
 
     def _receives(self, node: int) -> bool:
         running = self.cluster.nodes.get(self.at(node))
-        return running is not None and running.delta_receiver.receiving is not None
+        return running is not None and running.delta_receiver.receiving_from is not None
 
     @operation
     def remove_all_replicas(self, at: int, key: int) -> None:

@@ -96,7 +96,9 @@ class CachingClients:
         self._caches.remove(cache)
         process, hang_up = cache.process, cache.redis.hang_up
         runs = process in self._cluster.processes
-        if runs and not self._cluster.network.held_up(process.boot_id, hang_up):
+        if runs and not self._cluster.network.queue_if_suspended(
+            process.boot_id, hang_up
+        ):
             hang_up()
 
     def _stays(self, cache: _Cache) -> bool:
@@ -145,7 +147,7 @@ class CachingClients:
     def _send(self, cache: _Cache, key: str, *words: str) -> None:
         cache.awaited.append(key)
         write = partial(cache.redis.write, encode_command(*words))
-        if not self._cluster.network.held_up(cache.process.boot_id, write):
+        if not self._cluster.network.queue_if_suspended(cache.process.boot_id, write):
             write()
 
     def _obsolete(self, cache: _Cache) -> list[str]:

@@ -391,7 +391,9 @@ class Clients:
             client = self.sessions.index(session)
             self.observe(f"  client {client} asks {node.me}: {what}")
         network = self.cluster.network
-        if not network.held_up(process.boot_id, lambda: self._arrive(request)):
+        if not network.queue_if_suspended(
+            process.boot_id, lambda: self._arrive(request)
+        ):
             self._arrive(request)
 
     def _arrive(self, request: OpenRequest) -> None:
@@ -406,7 +408,7 @@ class Clients:
         if node.standing.serves and not self.cluster.settings.spread:
             request.forwards = self.cluster.network.forwards[node.me]
         if operation is Operation.KEYS:
-            return Answers(node).look(operation, "", payload, options)
+            return Answers(node).list_entries(operation, "", payload, options)
         answer = Answers(node).get(request.key, payload, options)
         return answer if isinstance(answer, Deferred) else succeed(answer)
 

@@ -103,7 +103,7 @@ class ConcurrentClients:
         cluster = self._testbed.cluster
         self._sent[client.racer] = cluster.clock.seconds()
         write = partial(client.redis.write, client.racer.send())
-        if not cluster.network.held_up(client.process.boot_id, write):
+        if not cluster.network.queue_if_suspended(client.process.boot_id, write):
             write()
             self._testbed.monitor.record_writes()
 

@@ -126,8 +126,8 @@ class OverlappingSteps(ScriptedClients):
         for process in self._cluster.processes:
             readers = process.node.reads._queries._long_steps.running
             for step in *readers, *process.node.long_steps.running:
-                if step._has_begun and not step.view.is_fixed:
-                    self._check_snapshot(step.view)
+                if step._has_begun and not step.snapshot.is_fixed:
+                    self._check_snapshot(step.snapshot)
         disk = self._cluster.disks.get(self._testbed.at(self._primary))
         if self._writes and disk and not disk.lingers:
             self._writes -= 1

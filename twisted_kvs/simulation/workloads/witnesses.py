@@ -34,7 +34,7 @@ class Witnesses(ScriptedClients):
         rng, names = Random(draw), self._testbed.names
         keys = [f"w{next(self._jobs)}" for _ in names]
         for node, key in enumerate(keys):
-            if process := self._testbed.main(names[node]):
+            if process := self._testbed.process_of(names[node]):
                 self.connect(node, self._witness(rng, process, key, keys))
         self._cluster.advance(rng.choice((0, 0.003, 0.006, 0.012)))
 

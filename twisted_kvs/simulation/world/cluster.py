@@ -155,7 +155,7 @@ class SimulatedCluster:
         self.sites: dict[Name, str] = {}
         """The site (``KVS_SITE``) of each node that is started with one."""
         self.placement = Placement(seed)
-        self.deaths: list[Exception] = []
+        self.errors: list[Exception] = []
         """Fatal errors and failed checks; the first one is raised by the time step
         in which it came."""
         self.after_step: Callable[[], None] = lambda: None
@@ -247,7 +247,7 @@ class SimulatedCluster:
             error = failure.value
             if not isinstance(error, AssertionError):  # Those come from checkers.
                 error = Died(f"{name}: {failure.getTraceback()}")
-            self.deaths.append(error)
+            self.errors.append(error)
 
         runtime = Runtime(
             me=name,
@@ -428,8 +428,8 @@ class SimulatedCluster:
                         process.clock.run_due()
                     if process.gossip.due_at <= now:
                         self._beat(process, now)
-            if self.deaths:
-                raise self.deaths[0]
+            if self.errors:
+                raise self.errors[0]
             self.after_step()
             if until():
                 return True

@@ -22,9 +22,9 @@ def is_idle(node: Node) -> bool:
     return (
         not node.in_flight.count
         and node.replica.idle
-        and node.delta_receiver.receiving is None
+        and node.delta_receiver.receiving_from is None
         and not node.committer.result.unfolded
-        and not node.committer.full
+        and not node.committer.is_failing
         and not node.pulls._running
         and not any(q.is_in_flight or q.versions for q in node.pushes._queues.values())
         and not node.exchanges.under_way
@@ -32,7 +32,7 @@ def is_idle(node: Node) -> bool:
     )
 
 
-def still_kept(
+def not_compacted(
     cluster: SimulatedCluster, keys: Iterable[str], *, deletes: bool = True
 ) -> str | None:
     """

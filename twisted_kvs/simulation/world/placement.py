@@ -53,7 +53,7 @@ class GroupPayloads(PayloadCodec):
         self._parts = GroupParts(slot_range, secrets, self._own)
 
     def encode(self, payload: Payload) -> str:
-        return self._parts.glue({self._number: self._own.encode(payload)})
+        return self._parts.combine({self._number: self._own.encode(payload)})
 
     def decode(self, token: str, *, bytes_max: int = TOKEN_BYTES_MAX) -> Payload:
         return self._parts.open([token])[0]

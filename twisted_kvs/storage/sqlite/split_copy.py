@@ -113,8 +113,8 @@ def narrow_database(
     The copies are on disk when this returns.  After a failure or a crash they are
     useless, and nothing shows that: give them their final names afterwards.
 
-    :param whole: the source, which has passed ``look_over``.  It is upgraded as when a
-        store opens it.
+    :param whole: the source, which has passed ``check_database``.  It is upgraded as
+        when a store opens it.
     :param copies: the empty targets, made by ``create_database``.
     :param place_of: returns the index of the copy that gets a stored key.
     :param on_progress: gets the number of versions copied since its last call.

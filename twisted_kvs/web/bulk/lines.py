@@ -16,7 +16,7 @@ from typing import Annotated, NamedTuple
 
 import msgspec
 
-from twisted_kvs.commands.list_chunks import Excerpt
+from twisted_kvs.commands.list_chunks import SequenceChunk
 from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge, UnsupportedBody
 from twisted_kvs.core.formats.functions import Library
 from twisted_kvs.core.messages.requests import HIDDEN_MAX, Hidden, Write
@@ -155,7 +155,7 @@ def _write_of(key: str, item: KeyWrite, value_bytes_max: int | None) -> Write:
     if isinstance(item, BulkLine) and item.group:
         if not (value and item.last_id):
             raise BadRequest("only a stream with a last_id has a group")
-        value = Excerpt.of(value)._replace(groups=(item.group.parse(),)).pack()
+        value = SequenceChunk.of(value)._replace(groups=(item.group.parse(),)).pack()
     return expiring(Write(key, value), item)
 
 

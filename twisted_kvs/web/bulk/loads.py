@@ -28,7 +28,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from twisted_kvs.commands.list_chunks import is_sequence, part_of
+from twisted_kvs.commands.list_chunks import chunk_of, is_sequence
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.errors import (
     BadRequest,
@@ -232,7 +232,7 @@ class Load:
     def _continues_value(self, write: Write) -> bool:
         """Whether a line continues a value; raise if its offset is wrong."""
         value, self._large_value = self._large_value, None
-        if (part := part_of(write.value)) is None:
+        if (part := chunk_of(write.value)) is None:
             return False
         if value is None or not part.before:
             value = LoadedValue(write.key)

@@ -87,7 +87,9 @@ class NodeTarget:
         return (writes,)
 
     async def look(self, options: RequestOptions) -> Listed:
-        result = await self._node.reads.look(Operation.KEYS, "", self._payload, options)
+        result = await self._node.reads.route_read(
+            Operation.KEYS, "", self._payload, options
+        )
         assert isinstance(result, Listed), result
         self.stale |= not result.fresh
         return result
@@ -139,7 +141,9 @@ class NodeTarget:
         self, command: Command[Any, Any], words: list[bytes], options: RequestOptions
     ) -> Reply:
         step = plan([RedisCall(command, words, 0, 0)], {}, None)
-        result, _ = await self._node.steps.run_one(step, (), self._payload, options)
+        result, _ = await self._node.steps.run_for_http(
+            step, (), self._payload, options
+        )
         if isinstance(result, Rejected):
             raise result.error
         assert isinstance(result, Replied | WriteOutcome), result

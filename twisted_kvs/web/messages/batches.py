@@ -8,8 +8,13 @@ from typing import Annotated
 
 import msgspec
 
-from twisted_kvs.commands.collection_chunks import Portion
-from twisted_kvs.commands.list_chunks import ELEMENTS_MAX, Excerpt, needs_rows, part_of
+from twisted_kvs.commands.collection_chunks import CollectionChunk
+from twisted_kvs.commands.list_chunks import (
+    ELEMENTS_MAX,
+    SequenceChunk,
+    chunk_of,
+    needs_rows,
+)
 from twisted_kvs.core.causality import COUNTER_MAX
 from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.crdt.draft import ITEMS_MAX
@@ -18,7 +23,7 @@ from twisted_kvs.core.messages.requests import ANY_VALUE, TTL_S_MAX, WRITES_MAX,
 from twisted_kvs.core.values import VALUE_BYTES_MAX, merges
 
 from . import parsing
-from .kinds import KindName, kind_named, parse_excerpt, parse_portion
+from .kinds import KindName, kind_named, parse_collection_chunk, parse_sequence_chunk
 from .names import Database, key_of
 
 BODY_BYTES_MAX = 22 * 2**20
@@ -139,8 +144,8 @@ def parse_writes(fields: parsing.Fields, *, value_bytes_max: int) -> tuple[Write
 
 def count_items(value: bytes | None) -> int:
     """Return how many fields or members a CRDT has; a write takes time for each."""
-    if part := part_of(value):
-        groups = part.groups if isinstance(part, Excerpt) else ()
+    if part := chunk_of(value):
+        groups = part.groups if isinstance(part, SequenceChunk) else ()
         rows = sum([len(one.consumers) + len(one.pending) for _, one in groups])
         count = part.end - part.before + 2 * rows
         return count * (_ELEMENT_ITEMS if needs_rows(value) else 1)
@@ -238,16 +243,20 @@ def parse_value(
         raise BadRequest("value and deleted: true exclude each other")
     if item.kind and value_kind.is_sequence:
         last = item.last_id or "0"
-        excerpt = parse_excerpt(item.kind, bytes(value), value_bytes_max, last_id=last)
-        return _pack_if_complete(excerpt._replace(before=offset), item)
+        chunk = parse_sequence_chunk(
+            item.kind, bytes(value), value_bytes_max, last_id=last
+        )
+        return _pack_if_complete(chunk._replace(before=offset), item)
     if not isinstance(item.kind, msgspec.UnsetType):
-        portion = parse_portion(item.kind, bytes(value), value_bytes_max, offset=offset)
-        return _pack_if_complete(portion, item)
+        items = parse_collection_chunk(
+            item.kind, bytes(value), value_bytes_max, offset=offset
+        )
+        return _pack_if_complete(items, item)
     bytes_max = VALUE_BYTES_MAX if value_bytes_max is None else value_bytes_max
     return parsing.check_value(bytes(value), "value", bytes_max=bytes_max)
 
 
-def _pack_if_complete(part: Excerpt | Portion, item: KeyWrite) -> bytes:
+def _pack_if_complete(part: SequenceChunk | CollectionChunk, item: KeyWrite) -> bytes:
     """
     Encode a value; refuse it if it is empty, or lacks its stated ``length``.
 

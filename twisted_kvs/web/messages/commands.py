@@ -23,7 +23,7 @@ from twisted_kvs.commands.steps import StepPlan, plan
 from twisted_kvs.commands.table import KEY_COMMANDS, UNNAMED
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge
-from twisted_kvs.core.keys.databases import database_and_name, is_marked
+from twisted_kvs.core.keys.databases import database_and_name, is_encoded
 from twisted_kvs.core.keys.validation import check_key, check_not_reserved
 from twisted_kvs.core.messages.requests import WRITES_MAX, StepKind, Write
 from twisted_kvs.core.values import is_readable
@@ -118,7 +118,7 @@ def _call(words: list[Word], database: int | None, value_bytes_max: int) -> Redi
     call = RedisCall(command, arguments, value_bytes_max, database=database or 0)
     if database is not None:
         return call
-    for key in filter(is_marked, call.named()):
+    for key in filter(is_encoded, call.named()):
         # Such a key needs ``db``; one of these checks raises the reason.
         try:
             check_not_reserved(check_key(database_and_name(key)[1].decode()))

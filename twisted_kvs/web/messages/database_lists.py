@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 
 from msgspec.structs import replace
 
-from twisted_kvs.core.keys.databases import is_marked, ranges_of
+from twisted_kvs.core.keys.databases import is_encoded, ranges_of
 from twisted_kvs.core.messages.requests import RequestOptions
 from twisted_kvs.core.messages.results import Listed, Result
 from twisted_kvs.core.payload import Payload
@@ -43,7 +43,7 @@ async def list_database(
         if page.next is not None or not remaining:
             page = replace(page, next=page.next or _BETWEEN)
             break
-        after = wanted.after if is_marked(wanted.after) == is_marked(prefix) else ""
+        after = wanted.after if is_encoded(wanted.after) == is_encoded(prefix) else ""
         selection = replace(wanted, prefix=prefix, after=after, limit=remaining)
         found = await list_range(page.payload, replace(options, selection=selection))
         if not isinstance(found, Listed):

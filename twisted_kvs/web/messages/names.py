@@ -22,8 +22,8 @@ from twisted_kvs.core.keys.databases import (
     DATABASES,
     STORED_KEY_MAX,
     database_and_name,
-    is_marked,
-    marked_key,
+    encoded_key,
+    is_encoded,
     text_of,
 )
 from twisted_kvs.core.keys.validation import check_key, check_not_reserved, stored_key
@@ -56,7 +56,7 @@ class Named(Protocol):
 
 def fields_of(key: str) -> NameFields:
     """Return how an answer names a stored key."""
-    if not is_marked(key):
+    if not is_encoded(key):
         return {"key": key}
     database, name = database_and_name(key)
     text = text_of(name)
@@ -114,7 +114,7 @@ def prefix_in(database: int | None, prefix: str) -> str:
     """Return the stored form of a key prefix in a database."""
     if database is None:
         return prefix and check_key(prefix)
-    return marked_key(*database_and_name(key_in(database, prefix)))
+    return encoded_key(*database_and_name(key_in(database, prefix)))
 
 
 def key_in_path(path: bytes, prefix: bytes, query: bytes) -> str:

@@ -22,7 +22,7 @@ from twisted_kvs.web.messages.bodies import Success, to_json
 from twisted_kvs.web.messages.parsing import parse_query
 from twisted_kvs.web.port.request import HttpRequest
 
-STEP_S = 2.0
+SAMPLE_S = 2.0
 SAMPLES_KEPT = 150
 PAUSE_FACTOR = 200
 """If counting needs a listing of the keys, the next listing waits this many times as
@@ -87,7 +87,7 @@ class ActivityApi:
         self._samples: deque[tuple[float, ActivitySample]] = deque(maxlen=SAMPLES_KEPT)
 
     def sample(self, requests: RequestMetrics) -> None:
-        """Record request rates and replication lag; call this every ``STEP_S``."""
+        """Record request rates and replication lag; call this every ``SAMPLE_S``."""
         node, last = self._node, self._last
         self._last = now = _count_requests(requests, node.runtime.now())
         if last is None or now.at <= last.at:

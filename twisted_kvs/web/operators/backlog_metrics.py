@@ -11,7 +11,7 @@ from heapq import nlargest
 
 from twisted_kvs.core.keys.databases import database_and_name
 from twisted_kvs.metrics import Metric, gauge
-from twisted_kvs.requests.local.consumer_lag import Backlog, ConsumerLag
+from twisted_kvs.requests.local.consumer_lag import ConsumerLag, GroupLag
 
 NAMED_MAX = 100
 """Limit for the series of one metric."""
@@ -49,7 +49,7 @@ class ConsumerGroupMetrics:
             )
 
 
-def _labels(backlog: Backlog) -> tuple[str, str, str]:
+def _labels(backlog: GroupLag) -> tuple[str, str, str]:
     db, stream = database_and_name(backlog.key)
     return str(db), _label(stream), _label(backlog.group)
 

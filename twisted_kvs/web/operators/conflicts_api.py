@@ -9,7 +9,7 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.messages.losses import AskLosses, LostTo, What
 from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.web.api import Answer
-from twisted_kvs.web.messages.bodies import Optional, Success, stamp, to_json
+from twisted_kvs.web.messages.bodies import Optional, Success, format_time, to_json
 from twisted_kvs.web.messages.names import Database, fields_of
 
 
@@ -63,11 +63,11 @@ async def answer_conflicts(node: NodeApi, question: AskLosses) -> Answer:
             what=loss.what,
             field=loss.field if loss.what == "field" else UNSET,
             lost_to=loss.lost_to,
-            timestamp=stamp(loss.ts),
+            timestamp=format_time(loss.ts),
             origin=Origin(loss.node, sites.of(Name(loss.node)) or ""),
             winner=Origin(loss.winner, sites.of(Name(loss.winner)) or ""),
         )
         for loss in found.losses
     ]
-    until = stamp(found.dropped_ts) if found.dropped_ts else None
+    until = format_time(found.dropped_ts) if found.dropped_ts else None
     return Answer(200, to_json(LostWrites(lost, until, [*unanswered])))

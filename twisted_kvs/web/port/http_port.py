@@ -18,7 +18,7 @@ from .connections import Connections
 _PLAIN = "plain HTTP, but this port requires TLS; use https"
 
 
-class Site(Connections, Factory):
+class HttpPort(Connections, Factory):
     """The factory of a node's HTTP port, with TLS if configured."""
 
     # The node's start line says more than Twisted's line about a factory.

@@ -34,13 +34,13 @@ _UNUSUAL = frozenset({b"expect", b"transfer-encoding", b"upgrade"})
 _CACHED_BYTES_MAX = 512
 
 
-class Bad(Struct, gc=False):
+class BadInput(Struct, gc=False):
     """The parser event for invalid HTTP input, after which nothing more is read."""
 
     error: KVSError
 
 
-Event: TypeAlias = HttpRequest | bytes | Bad
+Event: TypeAlias = HttpRequest | bytes | BadInput
 """A request up to its headers, a piece of its body, or invalid input."""
 
 Events: TypeAlias = tuple[list[Event], bytes | None]
@@ -181,7 +181,7 @@ class WebReader(HTTPChannel):
 
     def _refuse(self, error: KVSError) -> None:
         self.clearLineBuffer()
-        self.events.append(Bad(error))
+        self.events.append(BadInput(error))
 
     def getPeer(self) -> None:
         """Return None: twisted.web's request asks, but this parser has no socket."""

@@ -108,7 +108,7 @@ class BackupIndex:
             (Phase.FITS,),
         )
 
-    def stages(self, now: float) -> list[Phase]:
+    def phases(self, now: float) -> list[Phase]:
         """Return the phases to load.  The last phase also has the unindexed lines."""
         self._execute("UPDATE last SET phase = ? WHERE ends <= ?", (Phase.DELETES, now))
         used = self._execute("SELECT DISTINCT phase FROM last WHERE first")

@@ -351,7 +351,7 @@ def _state(reader: KeyReader, kind: ValueKind) -> Iterator[object]:
     elif kind is ValueKind.STREAM:
         yield from stream_state(reader)
     else:
-        for items in _portions(reader, kind):
+        for items in _chunks(reader, kind):
             yield from items.items()
 
 
@@ -410,7 +410,7 @@ def addition_command(name: bytes, kind: ValueKind, items: Any) -> Words:
 
 def _collection_repairs(source: KeyReader, target: KeyReader, of: bytes) -> Repairs:
     name, kind, count = source.name, TYPES[of].kind, TYPES[of].measure
-    for items in _portions(source, kind):
+    for items in _chunks(source, kind):
         found = _look_up(target, kind, list(items))
         hashes = {name: list(found)} if kind is ValueKind.HASH else {}
         if _expiring(target.store, target.key[0], hashes):
@@ -419,13 +419,13 @@ def _collection_repairs(source: KeyReader, target: KeyReader, of: bytes) -> Repa
         yield [addition_command(name, kind, different)] if different else []
     if source.ask(count, name) == target.ask(count, name):
         return
-    for items in _portions(target, kind):
+    for items in _chunks(target, kind):
         found = _look_up(source, kind, list(items))
         surplus = [item for item in items if item not in found]
         yield [[_ITEM_COMMANDS[kind][1], name, *surplus]] if surplus else []
 
 
-def _portions(reader: KeyReader, kind: ValueKind) -> Iterator[Items]:
+def _chunks(reader: KeyReader, kind: ValueKind) -> Iterator[Items]:
     collection = SourceCollection(reader.pipeline, reader.name, kind)
     yield from (part.items for part in collection.parts())
     for why in collection.flaws:

@@ -21,7 +21,7 @@ from attrs import define
 
 from twisted_kvs import clock
 from twisted_kvs.cli.transfer.libraries import library_changes
-from twisted_kvs.cli.transfer.loads.migration import NAMED_MAX, LeftOut, Move
+from twisted_kvs.cli.transfer.loads.migration import NAMED_MAX, LeftOut, Migration
 from twisted_kvs.cli.transfer.progress import Progress
 from twisted_kvs.cli.transfer.redis_connection import Words
 from twisted_kvs.cli.transfer.stores import Key, Store
@@ -86,7 +86,7 @@ class Follower:
     _database: int | None
     """The only database to copy; None copies all."""
     _progress: Progress
-    _move: Move
+    _move: Migration
     """Names the keys that are left out."""
     _now: Callable[[], float] = clock.seconds
     _sleep: Callable[[float], object] = time.sleep

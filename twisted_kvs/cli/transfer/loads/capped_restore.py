@@ -118,7 +118,7 @@ class CappedRestore:
     def _load_phases(
         self, index: BackupIndex, read: Callable[[], Iterable[bytes]]
     ) -> Loaded:
-        phases = index.stages(time.time())
+        phases = index.phases(time.time())
         try:
             *first, last = [self.load(index.only(one, read())) for one in phases]
         except KVSError as error:

@@ -15,7 +15,7 @@ import msgspec
 from twisted_kvs.core.crdt.draft import ITEMS_MAX
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.formats.functions import Library
-from twisted_kvs.core.keys.databases import is_marked
+from twisted_kvs.core.keys.databases import is_encoded
 from twisted_kvs.core.keys.validation import stored_key
 from twisted_kvs.core.values import OCTETS
 from twisted_kvs.web.bulk.lines import LINE_BYTES_MAX, LineSplitter
@@ -117,7 +117,9 @@ class Downgrade:
         return ""
 
     def _supports_name(self, line: _Line) -> bool:
-        return self._protocol >= _CRDTS or not is_marked(stored_key(line.db, line.name))
+        return self._protocol >= _CRDTS or not is_encoded(
+            stored_key(line.db, line.name)
+        )
 
     def _has_kind(self, kind: str) -> bool:
         first = _SEQUENCES if kind in ("list", "stream") else _CRDTS

@@ -14,7 +14,7 @@ from twisted_kvs.cli.transfer.backups.foreign_files import EXPECTED
 from twisted_kvs.core.errors import BadRequest, TooLarge
 from twisted_kvs.core.values import VALUE_BYTES_MAX, to_stored
 
-from .migration import LeftOut, Moved, Outcome
+from .migration import ImportedKey, LeftOut, Outcome
 
 FILE_BYTES_MAX = 2**30
 """Limit for an export of Consul or etcd, which is parsed in memory as a whole."""
@@ -143,6 +143,6 @@ def _etcd_keys(name: str, answer: _EtcdAnswer) -> Iterator[Outcome]:
 
 def _moved(name: bytes, content: bytes | None) -> Outcome:
     try:
-        return Moved(0, name, to_stored(content or b"", VALUE_BYTES_MAX))
+        return ImportedKey(0, name, to_stored(content or b"", VALUE_BYTES_MAX))
     except TooLarge as error:
         return LeftOut.key(0, name, str(error))

@@ -17,7 +17,7 @@ from twisted_kvs.cli.transfer.backups.files import PIECE_BYTES
 from twisted_kvs.core.causality import COUNTER_MAX
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.formats.functions import Library
-from twisted_kvs.core.keys.databases import NAME_BYTES_MAX, in_words, marked_key
+from twisted_kvs.core.keys.databases import NAME_BYTES_MAX, encoded_key, in_words
 from twisted_kvs.core.keys.validation import stored_key
 from twisted_kvs.core.messages.results import Entry
 from twisted_kvs.web.bulk.group_lines import GroupPart
@@ -39,7 +39,7 @@ for the node, and a failure of the source would show only after that.
 """
 
 
-class Moved(NamedTuple):
+class ImportedKey(NamedTuple):
     """A key that was read from another store, such as Redis, ready to be imported."""
 
     database: int
@@ -66,13 +66,13 @@ class LeftOut(NamedTuple):
     def key(cls, database: int, name: bytes, why: str) -> LeftOut:
         if len(name) > NAME_BYTES_MAX:
             name = name[:_SHOWN_BYTES] + b"..."
-        return cls(in_words(marked_key(database, name)), why)
+        return cls(in_words(encoded_key(database, name)), why)
 
 
-Outcome: TypeAlias = Moved | Library | LeftOut
+Outcome: TypeAlias = ImportedKey | Library | LeftOut
 
 
-class Move:
+class Migration:
     """
     One import from another store: builds its bulk loads, and counts skipped keys.
 
@@ -147,7 +147,7 @@ class Move:
         self._source_has_data = True
         if isinstance(outcome, Library):
             return to_json(outcome)
-        if isinstance(outcome, Moved):
+        if isinstance(outcome, ImportedKey):
             database, name, value, expires, offset, self._has_more, group = outcome
             try:
                 key = stored_key(database, name)

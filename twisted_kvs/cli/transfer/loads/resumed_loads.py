@@ -30,6 +30,7 @@ _CONTINUATION = re.compile(rb'"offset"|"reset"')
 """Matches each line that must not be the first of a load, and some other lines."""
 
 Load: TypeAlias = Callable[[Iterable[bytes]], Loaded]
+Warn: TypeAlias = Callable[[str], object]
 
 
 def load_with_retries(

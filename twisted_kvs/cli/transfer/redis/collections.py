@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from twisted_kvs.cli.transfer.redis_connection import REPLY_BYTES_MAX, Ask, Refusal
-from twisted_kvs.commands.collection_chunks import PORTION_BYTES, Portion
+from twisted_kvs.commands.collection_chunks import CHUNK_BYTES, CollectionChunk
 from twisted_kvs.commands.list_chunks import ELEMENTS_MAX
 from twisted_kvs.core.crdt.contents import Items, ValueKind
 from twisted_kvs.core.crdt.draft import BYTES_MAX
@@ -48,14 +48,14 @@ class SourceCollection:
         self.flaws: dict[str, None] = {}
         """Why the copy is not exact; final when ``parts`` is exhausted."""
 
-    def parts(self) -> Iterator[Portion]:
-        """Yield the items; ``after`` is 0 only in the last portion."""
-        part, size = Portion(self._kind, {}), 0
+    def parts(self) -> Iterator[CollectionChunk]:
+        """Yield the items; ``after`` is 0 only in the last chunk."""
+        part, size = CollectionChunk(self._kind, {}), 0
         for items in self._sort_batches():
             for name in sorted(items, key=path_of):
-                if len(part.items) == ELEMENTS_MAX or size >= PORTION_BYTES:
+                if len(part.items) == ELEMENTS_MAX or size >= CHUNK_BYTES:
                     yield part._replace(after=1)
-                    part, size = Portion(self._kind, {}, part.end), 0
+                    part, size = CollectionChunk(self._kind, {}, part.end), 0
                 part.items[name] = content = items[name]
                 size += len(name) + len(content)
         if part.items:
@@ -97,4 +97,4 @@ class SourceCollection:
             if cursor == b"0":
                 return
             size = 1 + sum(map(len, words))
-            count = min(1 + max(len(items), 1) * PORTION_BYTES // size, ELEMENTS_MAX)
+            count = min(1 + max(len(items), 1) * CHUNK_BYTES // size, ELEMENTS_MAX)

@@ -13,7 +13,11 @@ from msgspec.msgpack import encode
 
 from twisted_kvs.cli.transfer.redis_connection import Ask, Refusal
 from twisted_kvs.commands.families.streams import STREAM
-from twisted_kvs.commands.list_chunks import ELEMENTS_MAX, EXCERPT_BYTES, Excerpt
+from twisted_kvs.commands.list_chunks import (
+    ELEMENTS_MAX,
+    SEQUENCE_CHUNK_BYTES,
+    SequenceChunk,
+)
 from twisted_kvs.commands.sequences.sequence import ELEMENT_BYTES_MAX
 from twisted_kvs.commands.sequences.stream_ids import id_text, parse_id
 from twisted_kvs.core.crdt.contents import ValueKind
@@ -46,13 +50,13 @@ class SourceSequence:
         """
         self._groups = SourceGroups(ask, self._name, self.flaws)
 
-    def parts(self) -> Iterator[Excerpt]:
-        """Yield the elements in order; ``after`` is 0 only in the last excerpt."""
-        part, size = Excerpt(self._kind, [], []), 0
+    def parts(self) -> Iterator[SequenceChunk]:
+        """Yield the elements in order; ``after`` is 0 only in the last chunk."""
+        part, size = SequenceChunk(self._kind, [], []), 0
         for entry_id, content in self._elements():
-            if len(part.contents) == ELEMENTS_MAX or size >= EXCERPT_BYTES:
+            if len(part.contents) == ELEMENTS_MAX or size >= SEQUENCE_CHUNK_BYTES:
                 yield part._replace(after=1)
-                part, size = Excerpt(self._kind, [], [], before=part.end), 0
+                part, size = SequenceChunk(self._kind, [], [], before=part.end), 0
             part.contents.append(content)
             size += len(content)
             if entry_id:
@@ -63,7 +67,7 @@ class SourceSequence:
             for group in self._groups.parts(end):
                 if part.end:
                     yield part._replace(after=1)
-                part = Excerpt(STREAM, [], [], end, part.end, groups=(group,))
+                part = SequenceChunk(STREAM, [], [], end, part.end, groups=(group,))
         if part.contents or self._kind is STREAM:
             yield part
 
@@ -85,7 +89,9 @@ class SourceSequence:
             if len(page) < count:
                 return
             done, last = done + count, page[-1]
-            count = min(1 + count * EXCERPT_BYTES // (1 + sum(sizes)), ELEMENTS_MAX)
+            count = min(
+                1 + count * SEQUENCE_CHUNK_BYTES // (1 + sum(sizes)), ELEMENTS_MAX
+            )
 
     def _page(
         self, done: int, count: int, last: tuple[int, bytes]

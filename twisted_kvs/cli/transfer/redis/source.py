@@ -19,7 +19,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from twisted_kvs.cli.transfer.libraries import read_libraries
-from twisted_kvs.cli.transfer.loads.migration import LeftOut, Moved, Outcome
+from twisted_kvs.cli.transfer.loads.migration import ImportedKey, LeftOut, Outcome
 from twisted_kvs.cli.transfer.redis_connection import (
     RedisSocket,
     RedisTls,
@@ -28,7 +28,7 @@ from twisted_kvs.cli.transfer.redis_connection import (
     Words,
 )
 from twisted_kvs.commands.families.expiry import EXPIRES_MAX_US
-from twisted_kvs.commands.list_chunks import Excerpt
+from twisted_kvs.commands.list_chunks import SequenceChunk
 from twisted_kvs.core.crdt.contents import Content, ValueKind, pack_content
 from twisted_kvs.core.crdt.draft import BYTES_MAX, ITEMS_MAX
 from twisted_kvs.core.errors import BadRequest, TooLarge, Unanswered
@@ -307,10 +307,12 @@ def _in_parts(
                 source.inspect(redis.pipeline)
         for part in source.parts():
             has_more, group = part.after > 0, None
-            if isinstance(part, Excerpt) and part.groups:
+            if isinstance(part, SequenceChunk) and part.groups:
                 group, part = GroupPart.of(*part.groups[0]), part._replace(groups=())
             value, expires = part._replace(after=0).pack(), _expiry(now_us, ttl_ms)
-            yield Moved(database, name, value, expires, part.before, has_more, group)
+            yield ImportedKey(
+                database, name, value, expires, part.before, has_more, group
+            )
         for why in source.flaws:
             yield LeftOut(f"a part of {LeftOut.key(database, name, why).what}", why, 0)
 
@@ -334,7 +336,9 @@ def _values(
             yield LeftOut.key(database, name, refusals[0].message)
         elif reply not in (None, []) and ttl_ms != _GONE:
             try:
-                yield Moved(database, name, _stored(of, reply), _expiry(now_us, ttl_ms))
+                yield ImportedKey(
+                    database, name, _stored(of, reply), _expiry(now_us, ttl_ms)
+                )
             except TooLarge as error:
                 if of is _STRING:
                     yield LeftOut.key(database, name, str(error))

@@ -27,7 +27,7 @@ pending entry that has not reached its consumer, and must be delivered again."""
 GROUP_ROW = "q"
 """Begins the name of a consumer group's row; the creation id follows."""
 HASH_BYTES, CREATION_ID_BYTES = 12, STAMP_BYTES + 3
-_STREAM = ValueKind.STREAM.head
+_STREAM = ValueKind.STREAM.stored_prefix
 _CURSOR_MARK = bytes([0xC4, 1 + HASH_BYTES + TAG_BYTES - STAMP_BYTES]) + CURSOR
 """How the name of a cursor's item begins in MessagePack."""
 
@@ -36,7 +36,7 @@ class Cursor(msgspec.Struct, array_like=True, gc=False):
     """How far a consumer group has read; ids are given in 16 bytes."""
 
     name: bytes
-    incarnations: list[bytes]
+    creation_ids: list[bytes]
     """The creation ids; several if both sides of a partition have created the group."""
     epoch: int
     """The stamp of the last ``XGROUP SETID``; only copies with the latest epoch
@@ -92,7 +92,7 @@ def _join(copies: Sequence[Cursor]) -> Cursor:
     horizons = dict(sorted([pair for one in latest for pair in one.horizons.items()]))
     return Cursor(
         copies[0].name,
-        sorted({creation_id for one in copies for creation_id in one.incarnations}),
+        sorted({creation_id for one in copies for creation_id in one.creation_ids}),
         epoch,
         horizons,
         max([one.future_id for one in latest]),
@@ -101,9 +101,9 @@ def _join(copies: Sequence[Cursor]) -> Cursor:
     )
 
 
-def incarnations_of(items: Items) -> set[bytes]:
+def creation_ids_of(items: Items) -> set[bytes]:
     """Return the creation ids of a stream's consumer groups."""
-    return {one for cursor in cursors_of(items) for one in cursor.incarnations}
+    return {one for cursor in cursors_of(items) for one in cursor.creation_ids}
 
 
 def parse_group_row(text: str) -> bytes:

@@ -38,7 +38,7 @@ class LongBatch:
     ) -> None:
         """Freeze the snapshot: it no longer advances to the present."""
         snapshot.is_fixed = True
-        self._replica, self.view, self._editor = replica, snapshot, editor
+        self._replica, self.snapshot, self._editor = replica, snapshot, editor
         self._writer, self._lamport = writer, payload.lamport
         self._minter = replace(writer)
         """A copy of the writer, whose own counter advances only when versions are
@@ -57,14 +57,14 @@ class LongBatch:
     def _follow(self, vector: VersionVector) -> None:
         # Do not come after missing writes: one may be a delete or an increment, which
         # must not be replaced unseen (R33).
-        if leq(vector, self.view.frontier.vv):
+        if leq(vector, self.snapshot.frontier.vv):
             self._past = join(self._past, vector)
 
     def follow(self, key: str) -> None:
         """
         Add a key's versions to the past; needed only if the snapshot lacks writes.
         """
-        for version in self.view.siblings(key):
+        for version in self.snapshot.siblings(key):
             self._follow(version.upto)
 
     def begin(self, count: int, *, ts: int, staged: bool) -> None:
@@ -75,7 +75,7 @@ class LongBatch:
             self._past = including(self._past, self.last)
         if staged:
             self._stage = self._replica.staging.begin_own(
-                self.last, self.view.frontier.cuts
+                self.last, self.snapshot.frontier.cuts
             )
             # Use up the counters now: the store may keep the versions of a dropped
             # stage for a while.
@@ -88,7 +88,7 @@ class LongBatch:
         edited: Collection[str],
     ) -> None:
         """Add the next write to ``versions``; see ``Replica.put_together``."""
-        siblings = self.view.siblings(key := write[0])
+        siblings = self.snapshot.siblings(key := write[0])
         version = new_version(
             self._minter,
             write,
@@ -107,7 +107,9 @@ class LongBatch:
         """Move ``versions`` to the stage; return the commit that stores them."""
         assert self._stage is not None
         versions, self.versions, self.size = self.versions, [], 0
-        return self._replica.staging.add(self._stage, versions, except_for=self.view)
+        return self._replica.staging.add(
+            self._stage, versions, except_for=self.snapshot
+        )
 
     def apply(self) -> Minted:
         """Make all writes visible; staged writes must be durable first."""

@@ -63,7 +63,7 @@ class Cuts:
         self.known = self.heard = stored
 
     @property
-    def settled(self) -> bool:
+    def all_adopted(self) -> bool:
         """Whether this node has adopted every cut that it has heard of."""
         return self.heard is self.known
 
@@ -86,7 +86,7 @@ class Cuts:
         if theirs != self.known:
             return False
         # Take no further versions above a new cut: each would have to be written again.
-        return self.settled or not any(
+        return self.all_adopted or not any(
             claim.get(actor, 0) > max(cut, vv.get(actor, 0))
             for actor, cut in self.new.items()
         )
@@ -96,9 +96,9 @@ class Cuts:
         actor: Actor = dot[0]
         return actor in self.heard and dot[1] > self.heard[actor]
 
-    def take_over(self) -> None:
+    def adopt_heard(self) -> None:
         """Adopt all cuts heard of; this node must have no version above them."""
-        if not self.settled:
+        if not self.all_adopted:
             self.known = self.heard
             self._on_change()
 
@@ -107,4 +107,4 @@ class Cuts:
         Cut each actor in ``lost`` after the last of its writes that ``vv`` covers.
         """
         self.hear({actor: vv.get(actor, 0) for actor in lost})
-        self.take_over()
+        self.adopt_heard()

@@ -55,7 +55,7 @@ class RecentReads:
     def collects(self) -> bool:
         return self.keys is not None
 
-    def note(self, key: str, wall_us: int) -> None:
+    def record_read(self, key: str, wall_us: int) -> None:
         """Record that a client of this node has read a key."""
         self._local_reads[crc32(key.encode())] = wall_us
         if self.keys is not None and len(self.keys) < KEYS_MAX:

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from twisted_kvs.core.gc.usage import measure
 from twisted_kvs.core.keys.rows import CATALOG
-from twisted_kvs.storage.api import VersionSummary, first_outlines
+from twisted_kvs.storage.api import VersionSummary, limit_to_one_query
 from twisted_kvs.storage.sqlite.tables.columns import ActorNumbers
 from twisted_kvs.storage.sqlite.tables.pieces import LENGTH
 from twisted_kvs.storage.sqlite.tables.schema import Record
@@ -44,7 +44,7 @@ def scan(
 ) -> list[VersionSummary]:
     """Return the first versions that ``BY_DOT`` or ``BY_EXPIRY`` finds."""
     with closing(connection.execute(query, bounds)) as rows:
-        return first_outlines(VersionSummary(*row) for row in rows)
+        return limit_to_one_query(VersionSummary(*row) for row in rows)
 
 
 def with_usage(connection: apsw.Connection, record: Record) -> Record:

@@ -70,7 +70,7 @@ def read_fence(
         if any(a >= b for a, b in pairwise(counters)):
             # The same part was stored twice.
             counters = array("q", sorted(set(counters)))
-        fence.spare({actors.name(number): counters.tolist()})
+        fence.add_live({actors.name(number): counters.tolist()})
     return fence
 
 

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from twisted_kvs.core.causality import EMPTY, VersionVector, as_dict, join, lacking, leq
 from twisted_kvs.core.errors import BadPeerMessage
 from twisted_kvs.core.formats.wire import WireVector
-from twisted_kvs.core.gc.retired_actors import NOBODY, Retired, has_marker
+from twisted_kvs.core.gc.retired_actors import NO_RETIRED, Retired, has_marker
 from twisted_kvs.core.replica.state import ReplicaState
 
 RISEN_MAX = 16
@@ -38,7 +38,7 @@ class StoredVectors:
 
     def __init__(self, connection: apsw.Connection) -> None:
         self._connection = connection
-        self._unpack_retired = self._pack_retired = NOBODY
+        self._unpack_retired = self._pack_retired = NO_RETIRED
         self._checkpoint = self._last = self._risen = _EMPTY_PAIR
         self.must_reload = True
         """Set by a transaction that may change a row that is cached."""
