@@ -20,6 +20,8 @@ from tests.sources import ROOTS
 
 PROJECT = Path(__file__).parent.parent
 CODE_LINES_MAX = 500
+TERMS_MAX = 100
+ITALICS = re.compile(r"(?<![\w*`/.:])\*([A-Za-z][a-z ]*[a-z])\*(?![\w*])")
 BANNED = "data|engine|handler|helper|info|manager|misc|processor|util"
 TEST = 'tests/test_it.py\n    {} test_it(self) -> {}:\n        """{}"""\n'
 
@@ -217,6 +219,21 @@ class HouseRuleTests(SynchronousTestCase):
         shared = [name for name, count in names.items() if count > 1]
         # ``KVSClient.get`` returns a subclass with the name of its base.
         self.assertEqual(shared, [("client", "Found")])
+
+    def test_terms_are_few_and_in_the_glossary(self) -> None:
+        """Each term that a docstring or the internals put in italics has an entry."""
+        glossary = (PROJECT / "docs/reference/glossary.md").read_text()
+        rows = re.findall(r"^\| (?!term|---)(.*?) \|", glossary, re.MULTILINE)
+        names = [name for row in rows for name in re.sub(r" \(.*", "", row).split(", ")]
+        terms = {name.lower() for name in names + ITALICS.findall(glossary)}
+        self.assertLessEqual(len(terms), TERMS_MAX)
+        texts = [path.read_text() for path in PROJECT.glob("docs/internals/**/*.md")]
+        for path in PROJECT.glob("twisted_kvs/**/*.py"):
+            texts += re.findall(r'"""(.*?)"""', path.read_text(), re.DOTALL)
+        defined = {term.lower() for text in texts for term in ITALICS.findall(text)}
+        known = "|".join(map(re.escape, terms))
+        unknown = [term for term in defined if not re.fullmatch(f"({known})s?", term)]
+        self.assertEqual(unknown, [])
 
     def test_rules_can_fail(self) -> None:
         """Each rule finds the text that breaks it, and nothing in the one beside."""

@@ -1,5 +1,5 @@
 """
-A *speculative* push leaves while its sender still commits the writes, so that a client
+A *speculative push* leaves while its sender still commits the writes, so that a client
 waits for two disks at the same time (R8).
 
 The sender may yet lose these writes.  So they must come after exactly its durable

@@ -6,7 +6,7 @@ Every start of a process that writes adds an actor to the version vectors, and n
 can be forgotten: its writes would count as new ones.  So the cluster agrees on lists of
 old actors and gives each list a short name:
 
-* An actor is *retired* when it writes no more and every member has its last write.
+* An actor is retired when it writes no more and every member has its last write.
 * A *generation* is a set of retired actors with their last counters.
 * A *marker* stands for all entries of a generation in a vector.  A node writes it only
   if the reader has confirmed the generation.  The reader expands it again.

@@ -74,7 +74,7 @@ class Pulls:
         self, peer: Name, *, connect_s: float, large: bool = False
     ) -> Deferred[bool]:
         """
-        Pull missing writes from a peer, with a request that is sent *after* this call.
+        Pull missing writes from a peer, with a request that is sent after this call.
 
         Calls made while a pull is under way share the next one.
 
