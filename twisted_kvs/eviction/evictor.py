@@ -17,7 +17,6 @@ from dataclasses import KW_ONLY, dataclass
 from itertools import accumulate
 from operator import attrgetter
 
-from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
@@ -48,6 +47,7 @@ from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.api import END, Expiry, VersionSummary, is_full
 from twisted_kvs.storage.committer import Committer
 from twisted_kvs.storage.sqlite.store import SqliteStorage
+from twisted_kvs.timer import Timer
 
 from .outdated import OutdatedWrites
 from .read_sharing import ReadSharing
@@ -132,7 +132,7 @@ class Evictor:
         """The commit after which the store no longer lists the evicted keys, so that
         the scan may restart; infinite if there is no such commit."""
         self._was_over = self._is_stopped = self._has_uncounted_expiries = False
-        self._timer: IDelayedCall | None = None
+        self._timer = Timer(self.runtime.clock)
         self._has_forgotten = self._settings.evicts and bool(self.replica.applied.floor)
         """Whether evictions may be gone that an absent member has not seen.  A new
         process assumes so until each member has reported the floor."""
@@ -320,9 +320,7 @@ class Evictor:
 
     def stop(self) -> None:
         self._is_stopped = True
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        self._timer.cancel()
 
     def evict(self, keys: Mapping[str, float]) -> list[Version]:
         """
@@ -458,12 +456,10 @@ class Evictor:
         committer.durable(last, with_others=True).addErrback(lambda _: None)
 
     def _schedule(self) -> None:
-        if self._timer is None and not self._is_stopped:
-            pause_s = self._settings.compact_pause_s
-            self._timer = self.runtime.clock.callLater(pause_s, self._evict_later)
+        if not self._is_stopped:
+            self._timer.start(self._settings.compact_pause_s, self._evict_later)
 
     def _evict_later(self) -> None:
-        self._timer = None
         self._commit()
         # Count again only if some were left: under a load of expiring values, there are
         # always new ones.

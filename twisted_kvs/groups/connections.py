@@ -19,7 +19,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 import msgspec
 from twisted.internet.defer import Deferred, DeferredList, fail, maybeDeferred
-from twisted.internet.interfaces import IDelayedCall, IPushProducer, IReactorTime
+from twisted.internet.interfaces import IPushProducer, IReactorTime
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -36,6 +36,7 @@ from twisted_kvs.core.errors import (
 )
 from twisted_kvs.core.settings import MIB
 from twisted_kvs.slots import SlotRange
+from twisted_kvs.timer import Timer
 
 LATE_S = 1.0
 """A call that has waited this long is refused: its client may have given up, and
@@ -101,7 +102,7 @@ class GroupConnection(Protocol):
         self._clock, self._group, self._served = clock, group, served
         self._numbers = count(1)
         self._open_calls: dict[int, _OpenCall] = {}
-        self._timer: IDelayedCall | None = None
+        self._timer = Timer(clock)
         self._input = bytearray()
         self._output: list[_Message] = []
         self._unsent_bytes = 0
@@ -118,8 +119,7 @@ class GroupConnection(Protocol):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._why_unavailable = "has stopped"
-        if self._timer is not None:
-            self._timer.cancel()
+        self._timer.cancel()
         self._expire_calls()
 
     def call(self, procedure: Procedure[_A, _R], argument: _A) -> Deferred[_R]:
@@ -132,8 +132,8 @@ class GroupConnection(Protocol):
         answered: Deferred[_R] = Deferred()
         self.send(number, procedure.name, argument)
         self._open_calls[number] = _OpenCall(answered, procedure, until)
-        if self._timer is None:
-            self._timer = self._clock.callLater(EXPIRY_CHECK_S, self._expire_calls)
+        if not self._timer.is_set:
+            self._timer.start(EXPIRY_CHECK_S, self._expire_calls)
         return answered
 
     def send(self, number: int, name: str, content: object) -> None:
@@ -218,7 +218,7 @@ class GroupConnection(Protocol):
             self.send(-number, error.code, (message, error.at))
 
     def _expire_calls(self) -> None:
-        now, self._timer = self._clock.seconds(), None
+        now = self._clock.seconds()
         late = [
             n
             for n, call in self._open_calls.items()
@@ -227,8 +227,8 @@ class GroupConnection(Protocol):
         for answered in [self._open_calls.pop(number).answered for number in late]:
             text = f"the process of group {self._group} did not answer"
             answered.errback(Unanswered(text))
-        if self._open_calls and self._timer is None:
-            self._timer = self._clock.callLater(EXPIRY_CHECK_S, self._expire_calls)
+        if self._open_calls:
+            self._timer.start(EXPIRY_CHECK_S, self._expire_calls)
 
 
 class GroupConnections:

@@ -15,7 +15,6 @@ from functools import partial
 from typing import TypeVar
 
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
 from twisted_kvs.core.errors import TooLarge, Unanswered
@@ -30,6 +29,7 @@ from twisted_kvs.resp.topology.master import (
     Master,
 )
 from twisted_kvs.resp.topology.shards import Shard, Shards
+from twisted_kvs.timer import Timer
 
 from .catalogs import spread_libraries
 from .connections import GroupConnections, Procedure, gather
@@ -164,15 +164,14 @@ class ConnectedShards(Shards):
         """
         runtime, limit_s = self._node.runtime, wait_s + MARGIN_S
         waiting: Deferred[_R | None] = Deferred()
-        timer: IDelayedCall | None = None
+        timer = Timer(runtime.clock)
         is_sent = not call.called  # An overloaded connection refuses at once.
 
         def expire(since: float) -> None:
-            nonlocal timer
             latest, now = self._answered_at[group], runtime.now()
             if latest > since:
                 left_s = max(latest + limit_s - now, 0)
-                timer = runtime.clock.callLater(left_s, expire, latest)
+                timer.start(left_s, expire, latest)
             else:
                 self._skipped_until[group] = now + runtime.settings.dead_after_s
                 waiting.callback(None)
@@ -182,8 +181,7 @@ class ConnectedShards(Shards):
                 self._skipped_until[group] = 0.0
                 if is_sent:
                     self._answered_at[group] = runtime.now()
-            if timer and timer.active():
-                timer.cancel()
+            timer.cancel()
             if waiting.called:
                 return
             if not isinstance(result, Failure):
@@ -196,7 +194,7 @@ class ConnectedShards(Shards):
         if runtime.now() < self._skipped_until[group]:
             waiting.callback(None)
         else:
-            timer = runtime.clock.callLater(limit_s, expire, runtime.now())
+            timer.start(limit_s, expire, runtime.now())
         call.addBoth(ended)
         return waiting
 

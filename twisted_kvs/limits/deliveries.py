@@ -13,8 +13,9 @@ from collections import deque
 from collections.abc import Callable, Sequence
 
 from msgspec import Struct
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 
+from ..timer import Timer
 from .outbox import Outbox, reading_limit_s
 
 POLL_S = 0.05
@@ -44,7 +45,7 @@ class Deliveries:
         self._outbox, self._clock = outbox, clock
         self.unwritten: list[_Delivery] = []
         self._written: deque[_Delivery] = deque()
-        self._timer: IDelayedCall | None = None
+        self._timer = Timer(clock)
         self._on_delivered: Callable[[], None] | None = None
         self._has_probed = False
 
@@ -103,7 +104,7 @@ class Deliveries:
             delivery.deadline = now + reading_limit_s(unsent)
         self._written += self.unwritten
         self.unwritten = []
-        if self._timer is None:
+        if not self._timer.is_set:
             self._poll()
 
     def confirm_sent(self) -> None:
@@ -123,10 +124,9 @@ class Deliveries:
             self._written.popleft().on_sent(True)
 
     def _poll(self) -> None:
-        self._timer = None
         self.confirm_sent()
         if self._written:
-            self._timer = self._clock.callLater(POLL_S, self._poll)
+            self._timer.start(POLL_S, self._poll)
         elif self._on_delivered is not None:
             self._on_delivered()
 
@@ -146,6 +146,4 @@ class Deliveries:
         for delivery in (*self._written, *self.unwritten):
             delivery.on_sent(False)
         self._written, self.unwritten = deque(), []
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        self._timer.cancel()

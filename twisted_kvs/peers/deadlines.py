@@ -10,9 +10,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 
 from twisted_kvs.core.errors import PeerError, PeerTimedOut, PeerUnreachable
+from twisted_kvs.timer import Timer
 
 
 class Alarm:
@@ -27,13 +28,13 @@ class Alarm:
         self.clock = clock
         self._deadlines: dict[Deadlines, None] = {}
         self._rings_at = 0.0
-        self._timer: IDelayedCall | None = None
+        self._timer = Timer(clock)
 
     def watch(self, deadlines: Deadlines) -> None:
         """Check a request's deadlines whenever one is due, until ``leave``."""
         self._deadlines[deadlines] = None
         next_at = deadlines.next_at
-        if self._timer is None or next_at < self._rings_at:
+        if not self._timer.is_set or next_at < self._rings_at:
             self._set(next_at)
 
     def leave(self, deadlines: Deadlines) -> None:
@@ -41,18 +42,14 @@ class Alarm:
         self._deadlines.pop(deadlines, None)
 
     def stop(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        self._timer.cancel()
 
     def _set(self, at: float) -> None:
         self.stop()
         self._rings_at = at
-        wait_s = max(at - self.clock.seconds(), 0)
-        self._timer = self.clock.callLater(wait_s, self._ring)
+        self._timer.start(max(at - self.clock.seconds(), 0), self._ring)
 
     def _ring(self) -> None:
-        self._timer = None
         for deadlines in list(self._deadlines):
             deadlines.check()
         if self._deadlines:

@@ -26,7 +26,6 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from twisted.internet.defer import Deferred, DeferredQueue, succeed
-from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
@@ -37,6 +36,7 @@ from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.metrics import Metric, gauge
 from twisted_kvs.storage.committer import Committer
+from twisted_kvs.timer import Timer
 
 from .replica_set import ReplicaSet
 
@@ -113,8 +113,8 @@ class OwnStanding:
         search is running."""
         self._search_count = 0
         """How many searches were started; only the end of the last one counts."""
-        self._search_timeout: IDelayedCall | None = None
-        self._announcing: IDelayedCall | None = None
+        self._search_timeout = Timer(self._runtime.clock)
+        self._announcing = Timer(self._runtime.clock)
 
     @property
     def serves(self) -> bool:
@@ -433,9 +433,7 @@ class OwnStanding:
             # A later search does not restart the timeout: requests would wait longer.
             self._search_waiters = []
             hold_s = self._runtime.settings.start_hold_s
-            self._search_timeout = self._runtime.clock.callLater(
-                hold_s, self._end_search
-            )
+            self._search_timeout.start(hold_s, self._end_search)
 
         def ended(_: None) -> None:
             if search == self._search_count:
@@ -476,18 +474,13 @@ class OwnStanding:
             self._end_search()
 
     def stop(self) -> None:
-        self._cancel_search_timeout()
-        if self._announcing is not None and self._announcing.active():
-            self._announcing.cancel()
-
-    def _cancel_search_timeout(self) -> None:
-        if self._search_timeout is not None and self._search_timeout.active():
-            self._search_timeout.cancel()
+        self._search_timeout.cancel()
+        self._announcing.cancel()
 
     def _end_search(self) -> None:
         if self._search_waiters is None:
             return
-        self._cancel_search_timeout()
+        self._search_timeout.cancel()
         waiters, self._search_waiters = self._search_waiters, None
         self._settle_standing()
         for waiter in waiters:
@@ -507,8 +500,7 @@ class OwnStanding:
 
     def _announce_soon(self) -> None:
         """Gossip with all members in the next turn, when this exchange has ended."""
-        if self._announcing is None or not self._announcing.active():
-            self._announcing = self._runtime.clock.callLater(0, self.gossip_with_all)
+        self._announcing.start(0, self.gossip_with_all)
 
     def gossip_with_all(self) -> None:
         """

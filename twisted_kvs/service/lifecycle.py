@@ -39,7 +39,7 @@ from twisted.internet.defer import (
     succeed,
 )
 from twisted.internet.defer import TimeoutError as DeferredTimeoutError
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import LoopingCall, deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -47,6 +47,7 @@ from twisted.python.failure import Failure
 from twisted_kvs.core.errors import KVSError, StoreRefused
 from twisted_kvs.core.release import RELEASE
 from twisted_kvs.core.replica.state import ReplicaState
+from twisted_kvs.timer import Timer
 
 from .announcing import show_endpoint
 from .configuration.options import Configuration
@@ -186,19 +187,17 @@ class GossipService(Service):
     def __attrs_post_init__(self) -> None:
         assert self._interval_s > 0 and 0 <= self._jitter < 1
         self._loop: LoopingCall | None = None
-        self._pending: IDelayedCall | None = None
+        self._pending = Timer(self._clock)
 
     def startService(self) -> None:
         super().startService()
         self._loop = LoopingCall(self._beat)
         self._loop.clock = self._clock
-        self._call_later(self._rng.random() * self._interval_s, self._begin)
+        self._pending.start(self._rng.random() * self._interval_s, self._begin)
 
     def stopService(self) -> None:
         super().stopService()
-        if self._pending is not None:
-            self._pending.cancel()
-            self._pending = None
+        self._pending.cancel()
         if self._loop is not None and self._loop.running:
             self._loop.stop()
 
@@ -216,15 +215,7 @@ class GossipService(Service):
         # The loop itself is regular.  Each round starts up to jitter * interval_s after
         # its beat, so the time between two rounds varies by at most that.
         late_s = self._rng.random() * self._jitter * self._interval_s
-        if self._pending is None:
-            self._call_later(late_s, self._round)
-
-    def _call_later(self, delay_s: float, then: Callable[[], None]) -> None:
-        def due() -> None:
-            self._pending = None
-            then()
-
-        self._pending = self._clock.callLater(delay_s, due)
+        self._pending.start(late_s, self._round)
 
     def _round(self) -> None:
         try:

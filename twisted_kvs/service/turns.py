@@ -7,9 +7,10 @@ from collections import deque
 from collections.abc import Callable, Iterator
 
 from twisted.application.service import Service
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 
 from twisted_kvs.metrics import Metric, gauge
+from twisted_kvs.timer import Timer
 
 
 class TurnProbe(Service):
@@ -38,7 +39,7 @@ class TurnProbe(Service):
         self._cpu_s, self._used_s = cpu_s, cpu_s()
         self._maxima: deque[float] = deque([0.0], maxlen=self.WINDOWS)
         self._window_ends_at = 0.0
-        self._timer: IDelayedCall | None = None
+        self._timer = Timer(clock)
         self._due_at = 0.0
 
     @property
@@ -53,9 +54,7 @@ class TurnProbe(Service):
 
     def stopService(self) -> None:
         super().stopService()
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        self._timer.cancel()
 
     def metrics(self) -> Iterator[Metric]:
         yield gauge(
@@ -71,7 +70,7 @@ class TurnProbe(Service):
         if self._used_s - used_s >= self.BUSY_FRACTION * self.INTERVAL_S:
             interval_s = self.INTERVAL_S
         self._due_at = self._clock.seconds() + interval_s
-        self._timer = self._clock.callLater(interval_s, self._woken)
+        self._timer.start(interval_s, self._woken)
 
     def _woken(self) -> None:
         now = self._clock.seconds()

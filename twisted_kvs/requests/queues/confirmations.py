@@ -14,7 +14,6 @@ from typing import TypeAlias
 
 from attrs import define
 from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred
-from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
@@ -26,6 +25,7 @@ from twisted_kvs.core.messages.peer import AskReceipts, HeldReceipts
 from twisted_kvs.core.messages.requests import WRITES_MAX
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.timer import Timer
 
 CONFIRM_S = 0.1
 """How long confirmations are collected, so that many pops share one commit."""
@@ -61,7 +61,7 @@ class Confirmations:
         self._orphans = LruCache[str, bool](ORPHANS_MAX, size=lambda *_: 1)
         """Receipts of answered pops that only a failed primary may have."""
         self.past = EMPTY_PAYLOAD
-        self._timer: IDelayedCall | None = None
+        self._timer = Timer(self._runtime.clock)
         self._lock = DeferredLock()
         self._stopped = False
 
@@ -113,12 +113,8 @@ class Confirmations:
             self._orphans.put(key, True)
 
     def _flush_soon(self) -> None:
-        if (
-            self._answered
-            and not self._stopped
-            and not (self._timer and self._timer.active())
-        ):
-            self._timer = self._runtime.clock.callLater(CONFIRM_S, self._flush)
+        if self._answered and not self._stopped:
+            self._timer.start(CONFIRM_S, self._flush)
 
     def _flush(self) -> None:
         self._lock.run(lambda: ensureDeferred(self._remove_answered()))
@@ -173,5 +169,4 @@ class Confirmations:
 
     def stop(self) -> None:
         self._stopped = True
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
+        self._timer.cancel()

@@ -13,13 +13,13 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Generic, TypeVar
 
 from twisted.internet.defer import Deferred, ensureDeferred
-from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import Overloaded, PeerError, PeerUnreachable
 from twisted_kvs.core.messages.peer import Refused
+from twisted_kvs.timer import Timer
 
 _T = TypeVar("_T")
 ALL_OVERLOADED = "all replicas are overloaded; try again later"
@@ -55,7 +55,7 @@ class HedgedRead(Generic[_T]):
         self._result: Deferred[_T | None] = Deferred()
         self._running = 0
         self._asked = self._overloaded = 0
-        self._timer: IDelayedCall | None = None
+        self._timer = Timer(runtime.clock)
 
     async def answer(self) -> _T | None:
         """
@@ -71,7 +71,7 @@ class HedgedRead(Generic[_T]):
             # Other requests under way are left to end by themselves: HTTP/1.1 can
             # cancel one only by closing its connection, which is expensive with high
             # latency.
-            self._stop_timer()
+            self._timer.cancel()
         if answer is None and 0 < self._overloaded == self._asked:
             raise Overloaded(ALL_OVERLOADED)
         return answer
@@ -79,14 +79,14 @@ class HedgedRead(Generic[_T]):
     def _next(self) -> None:
         if self._result.called:
             return
-        self._stop_timer()
+        self._timer.cancel()
         runtime, settings = self._runtime, self._runtime.settings
         left_s = self._until - runtime.now()
         name = next((n for n in self._targets if self._delay_s(n) < left_s), None)
         if name is not None:
             delay_s = self._delay_s(name)
             hedge_s = settings.read_hedge_s + delay_s
-            self._timer = runtime.clock.callLater(hedge_s, self._next)
+            self._timer.start(hedge_s, self._next)
             try_s = settings.read_try_s + delay_s + self._fetch_s
             trying = self._try(name, min(try_s, left_s))
             ensureDeferred(trying).addErrback(self._crashed)
@@ -114,7 +114,3 @@ class HedgedRead(Generic[_T]):
     def _crashed(self, failure: Failure) -> None:
         if not self._result.called:
             self._result.errback(failure)
-
-    def _stop_timer(self) -> None:
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()

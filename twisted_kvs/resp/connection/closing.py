@@ -17,11 +17,12 @@ import math
 from collections.abc import Callable
 
 from attrs import define
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.limits.outbox import Outbox
 from twisted_kvs.resp.wire import encode_error
+from twisted_kvs.timer import Timer
 
 QUIET_S = 0.05
 """A pipeline arrives in pieces.  It counts as complete after so long without input."""
@@ -41,7 +42,7 @@ class Closing:
 
     def __attrs_post_init__(self) -> None:
         self._until = self._clock.seconds() + FINISH_S
-        self._timer: IDelayedCall | None = None
+        self._timer = Timer(self._clock)
         self.ignores_input = False
         self.refusal: KVSError | None = None
         """The error for all commands that have not begun; None while they run."""
@@ -77,13 +78,12 @@ class Closing:
             # reset the connection, and destroy the replies that the client has not
             # read.
             quiet_s, error = (FINISH_S, self.refusal) if has_input else (QUIET_S, None)
-            self._timer = self._clock.callLater(quiet_s, self._close_soon, error)
+            self._timer.start(quiet_s, self._close_soon, error)
 
     def _close_soon(self, error: KVSError | None) -> None:
         # Wait one more turn: after a stall, timers run before the socket is read.
-        self._timer = self._clock.callLater(0, self._end, error)
+        self._timer.start(0, self._end, error)
 
     def cancel(self) -> None:
         """Cancel the timer that would close the connection."""
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
+        self._timer.cancel()

@@ -21,7 +21,6 @@ from itertools import islice
 from typing import NamedTuple, cast
 
 from msgspec.structs import replace
-from twisted.internet.interfaces import IDelayedCall
 
 from twisted_kvs.commands.command import Trait
 from twisted_kvs.commands.replies import Reply
@@ -37,6 +36,7 @@ from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.requests.request import ClientLeft
 from twisted_kvs.requests.steps.sending import Routing, StepBatch
 from twisted_kvs.requests.steps.session import RedisSession
+from twisted_kvs.timer import Timer
 
 from .feed_reader import FeedReader
 
@@ -130,7 +130,7 @@ class Tracking:
         self._reported: VersionVector | None = None
         """What the feed has reported; None if no batch has come since the last
         check."""
-        self._timer: IDelayedCall | None = None
+        self._timer = Timer(node.runtime.clock)
 
     async def add(self, tracker: Tracker) -> None:
         """
@@ -142,7 +142,7 @@ class Tracking:
         self.trackers[tracker] = None
         if tracker.mode == b"BCAST":
             self._broadcast[tracker] = None
-        if self._timer is None:
+        if not self._timer.is_set:
             self._check(EMPTY)
 
     def remove(self, tracker: Tracker) -> None:
@@ -151,9 +151,8 @@ class Tracking:
             self._forget(tracker, name)
         del self.trackers[tracker]
         self._broadcast.pop(tracker, None)
-        if not self.trackers and self._timer is not None:
+        if not self.trackers and self._timer.is_set:
             self._timer.cancel()
-            self._timer = None
             self._recent_changes.clear()
             self._feed.stop()
 
@@ -276,9 +275,9 @@ class Tracking:
         Invalidate all keys if the feed is silent, or has not reported ``expected``:
         what the node had stored or shown at the last check.
         """
-        session, clock = self._session, self._node.runtime.clock
+        session = self._session
         reported, self._reported = self._reported, None
-        self._timer = clock.callLater(CHECK_S, self._check, session.known_writes())
+        self._timer.start(CHECK_S, self._check, session.known_writes())
         # Checkpoints leave out the writes that were given up (R28).
         if reported is None or not leq(session.without_lost(expected), reported):
             self._drop_all()

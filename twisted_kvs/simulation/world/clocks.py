@@ -18,6 +18,8 @@ from operator import attrgetter
 from twisted.internet.base import DelayedCall
 from twisted.internet.task import Clock
 
+from twisted_kvs.timer import Timer
+
 CALLS_MAX = 1000
 """The most timers of a killed process that still run, so that its operations end."""
 
@@ -55,6 +57,12 @@ class SimulatedClock(Clock):
 
 
 _time = attrgetter("time")
+
+
+def _function(call: DelayedCall) -> object:
+    """Return the function that a call is for, also if a ``Timer`` makes the call."""
+    is_timer = isinstance(getattr(call.func, "__self__", None), Timer)
+    return call.args[0] if is_timer else call.func
 
 
 def _refuse(call: DelayedCall) -> None:
@@ -120,9 +128,9 @@ class ProcessClock(SimulatedClock):
         ran = set()
         for _ in range(CALLS_MAX):
             # Some timers repeat forever, such as the check of a port's connections.
-            if all(call.func in ran for call in self.calls):
+            if all(_function(call) in ran for call in self.calls):
                 return
-            ran.add(self.calls[0].func)
+            ran.add(_function(self.calls[0]))
             self._time.rightNow = self.next_at()
             self.run_due()
 
