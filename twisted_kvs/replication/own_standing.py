@@ -37,6 +37,7 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.metrics import Metric, gauge
 from twisted_kvs.storage.committer import Committer
 from twisted_kvs.timer import Timer
+from twisted_kvs.waiters import Waiters
 
 from .replica_set import ReplicaSet
 
@@ -108,7 +109,7 @@ class OwnStanding:
         """The last commit when this node began to serve as the only member.  If that is
         rolled back, the removal of the others may be, too, so it must catch up
         again."""
-        self._search_waiters: list[Deferred[None]] | None = None
+        self._search_waiters: Waiters[None] | None = None
         """The requests that wait for the search for a serving replica; None if no
         search is running."""
         self._search_count = 0
@@ -431,7 +432,7 @@ class OwnStanding:
         search = self._search_count
         if self._search_waiters is None:
             # A later search does not restart the timeout: requests would wait longer.
-            self._search_waiters = []
+            self._search_waiters = Waiters()
             hold_s = self._runtime.settings.start_hold_s
             self._search_timeout.start(hold_s, self._end_search)
 
@@ -458,9 +459,7 @@ class OwnStanding:
         """
         if self._search_waiters is None:
             return succeed(None)
-        waiter: Deferred[None] = Deferred()
-        self._search_waiters.append(waiter)
-        return waiter
+        return self._search_waiters.wait()
 
     def restarted(self, peer: Name) -> None:
         """Stop waiting for the data of a restarted peer, which may have lost it."""
@@ -483,9 +482,7 @@ class OwnStanding:
         self._search_timeout.cancel()
         waiters, self._search_waiters = self._search_waiters, None
         self._settle_standing()
-        for waiter in waiters:
-            if not waiter.called:
-                waiter.callback(None)
+        waiters.wake(None)
 
     def _serve(self, why: str) -> None:
         self.level = Standing.SERVING

@@ -12,6 +12,7 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.errors import Overloaded
+from twisted_kvs.waiters import Waiters
 
 _T = TypeVar("_T")
 
@@ -21,7 +22,7 @@ class InFlight:
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
-        self._idle: list[Deferred[None]] = []
+        self._idle = Waiters[None]()
         self.stopping = False
         self.count = 0
 
@@ -41,9 +42,7 @@ class InFlight:
     def _ended(self, result: _T | Failure) -> _T | Failure:
         self.count -= 1
         if not self.count:
-            waiting, self._idle = self._idle, []
-            for idle in waiting:
-                idle.callback(None)
+            self._idle.wake(None)
         return result
 
     def refuse(self) -> None:
@@ -56,7 +55,6 @@ class InFlight:
         """
         if not self.count:
             return
-        idle: Deferred[None] = Deferred()
-        self._idle.append(idle)
+        idle = self._idle.wait()
         with suppress(DeferredTimeoutError):
             await idle.addTimeout(self._runtime.settings.request_s, self._runtime.clock)

@@ -36,6 +36,7 @@ from twisted_kvs.replication.messaging.site_routes import (
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.committer import Committer
+from twisted_kvs.waiters import Waiters
 
 from .delta_receiver import DeltaReceiver
 
@@ -61,8 +62,8 @@ class Pulls:
     delta_receiver: DeltaReceiver
 
     def __post_init__(self) -> None:
-        self._running: dict[Name, list[Deferred[bool]]] = {}
-        self._queued: dict[Name, list[Deferred[bool]]] = {}
+        self._running: dict[Name, Waiters[bool]] = {}
+        self._queued: dict[Name, Waiters[bool]] = {}
         self.pulls = 0
         self.site_lock = SiteFetchLock(self.runtime, self.members, self.messenger)
 
@@ -83,12 +84,12 @@ class Pulls:
             all that it has, or cannot be reached.  Fires with False if the peer or this
             node was busy with a delta in parts.  Never fails.
         """
-        waiter: Deferred[bool] = Deferred()
         if peer in self._running:
-            self._queued.setdefault(peer, []).append(waiter)
-        else:
-            self._start(peer, [waiter], connect_s, large=large)
-        return waiter
+            return self._queued.setdefault(peer, Waiters()).wait()
+        self._running[peer] = Waiters()
+        ended = self._running[peer].wait()
+        self._start(peer, connect_s, large=large)
+        return ended
 
     def pull_soon(self, peer: Name) -> None:
         """Pull from a peer soon, unless this node is receiving a large delta."""
@@ -103,15 +104,7 @@ class Pulls:
             self.pulls,
         )
 
-    def _start(
-        self,
-        peer: Name,
-        waiters: list[Deferred[bool]],
-        connect_s: float,
-        *,
-        large: bool = False,
-    ) -> None:
-        self._running[peer] = waiters
+    def _start(self, peer: Name, connect_s: float, *, large: bool = False) -> None:
         self.pulls += 1
         ensureDeferred(self._pull(peer, connect_s, large=large)).addErrback(
             self._crashed
@@ -126,12 +119,10 @@ class Pulls:
 
     def _finished(self, is_done: bool, peer: Name, connect_s: float) -> None:
         waiters = self._running.pop(peer)
-        queued = self._queued.pop(peer, None)
-        if queued:
-            self._start(peer, queued, connect_s)
-        for waiter in waiters:
-            if not waiter.called:
-                waiter.callback(is_done)
+        if peer in self._queued:
+            self._running[peer] = self._queued.pop(peer)
+            self._start(peer, connect_s)
+        waiters.wake(is_done)
 
     async def _pull(self, peer: Name, connect_s: float, *, large: bool) -> bool:
         if not crosses_sites(self.members, peer):

@@ -74,6 +74,7 @@ from twisted_kvs.replication.own_standing import ExchangeRequest, OwnStanding
 from twisted_kvs.replication.pushes.large_values import LargeValues
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.committer import Committer
+from twisted_kvs.waiters import Waiters
 
 
 @dataclass(eq=False, repr=False)
@@ -108,7 +109,7 @@ class Exchanges:
         self._next_removed_at = 0.0
         self._started_at: dict[Name, float] = {}
         """When this node last started an exchange with each peer."""
-        self.under_way: dict[Name, list[Deferred[bool]]] = {}
+        self.under_way: dict[Name, Waiters[bool]] = {}
         """For each exchange that this node runs: the Deferreds to fire at its end."""
         self.exchanges = 0
         self.hash_mismatches = 0
@@ -169,11 +170,10 @@ class Exchanges:
 
         :returns: fires with whether the exchange succeeded; never fails.
         """
-        ended: Deferred[bool] = Deferred()
         if peer in self.under_way:
-            self.under_way[peer].append(ended)
-            return ended
-        self.under_way[peer] = [ended]
+            return self.under_way[peer].wait()
+        self.under_way[peer] = Waiters()
+        ended = self.under_way[peer].wait()
         self._started_at[peer] = self.runtime.now()
         self.exchanges += 1
 
@@ -185,8 +185,7 @@ class Exchanges:
                     failure=result,
                     peer=peer,
                 )
-            for waiting in self.under_way.pop(peer):
-                waiting.callback(result is True)
+            self.under_way.pop(peer).wake(result is True)
 
         ensureDeferred(self._exchange(peer)).addBoth(done)
         return ended
