@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import dataclass
 from itertools import accumulate
 from operator import attrgetter
 
@@ -96,7 +96,6 @@ class Evictor:
     replica: Replica
     committer: Committer
     storage: SqliteStorage
-    _: KW_ONLY
     standing: OwnStanding
     compactor: Compactor
     backpressure: Backpressure

@@ -7,7 +7,7 @@ Rule: R45, eviction.
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import KW_ONLY, dataclass, field
+from dataclasses import dataclass, field
 
 from twisted.internet.defer import ensureDeferred
 
@@ -42,7 +42,6 @@ class ReadSharing:
     members: Members
     replica_set: ReplicaSet
     replica: Replica
-    _: KW_ONLY
     messenger: Messenger
 
     def __post_init__(self) -> None:

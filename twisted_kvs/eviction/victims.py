@@ -13,6 +13,8 @@ import heapq
 import math
 from collections.abc import Iterator
 
+from attrs import define
+
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Actor
 from twisted_kvs.core.keys.rows import RECEIPTS, ROWS, head_of, is_internal, outside
@@ -41,20 +43,17 @@ dropped examines one version for this many evictions.  Otherwise it examines one
 each eviction."""
 
 
+@define(eq=False, repr=False, slots=False)
 class Victims:
     """Proposes versions to evict; a proposed version may have been replaced since."""
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        replica: Replica,
-        storage: SqliteStorage,
-        linked_keys: LinkedKeys,
-    ) -> None:
-        self._linked_keys = linked_keys
-        self._replica, self._storage = replica, storage
-        self._policy, self._rng = runtime.settings.eviction_policy, runtime.rng
-        self._wall_us = runtime.wall_us
+    _runtime: Runtime
+    _replica: Replica
+    _storage: SqliteStorage
+    _linked_keys: LinkedKeys
+
+    def __attrs_post_init__(self) -> None:
+        self._policy = self._runtime.settings.eviction_policy
         self._is_volatile = self._policy.startswith("volatile")
         majority = self._replica.majority_writes
         self._majority_keys = majority.keys if majority else ()
@@ -113,7 +112,7 @@ class Victims:
         return self._expiring() if self._is_volatile else self._all_keys()
 
     def _candidates(self, found: list[VersionSummary]) -> list[VersionSummary]:
-        wall_us = self._wall_us()
+        wall_us = self._runtime.wall_us()
         return [
             version
             for version in found
@@ -133,7 +132,7 @@ class Victims:
             first, left = outside(found[-1].key + "\0"), left - len(found)
 
     def _expiring(self) -> Iterator[list[VersionSummary]]:
-        after, self._skipped = Expiry(self._wall_us(), END), 0
+        after, self._skipped = Expiry(self._runtime.wall_us(), END), 0
         while found := self._storage.by_expiry(after):
             after = Expiry(found[-1].expires, found[-1].cursor)
             candidates = self._candidates(found)
@@ -150,7 +149,8 @@ class Victims:
     def _in_scan_order(self) -> Iterator[VersionSummary | None]:
         for found in self._scan:
             if self._policy.endswith("random"):
-                found = self._rng.sample(found, math.ceil(len(found) / RANDOM_DIVISOR))
+                count = math.ceil(len(found) / RANDOM_DIVISOR)
+                found = self._runtime.rng.sample(found, count)
             yield from found
             yield None
 

@@ -17,6 +17,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 import msgspec
+from attrs import define, field
 from msgspec.structs import replace
 from twisted.internet.defer import (
     CancelledError,
@@ -113,23 +114,20 @@ class GroupFeeds:
             watch.close()
 
 
+@define(eq=False, repr=False, slots=False)
 class MergedFeed:
     """One client's change feed stream, interleaved from the feeds of all groups."""
 
-    def __init__(
-        self,
-        connections: GroupConnections,
-        parts: GroupParts,
-        watch_options: WatchOptions,
-        *,
-        tokens: Sequence[str],
-        ends: bool,
-    ) -> None:
+    _connections: GroupConnections
+    _parts: GroupParts
+    _watch_options: WatchOptions
+    _tokens: Sequence[str] = field(kw_only=True)
+    _ends: bool = field(kw_only=True)
+
+    def __attrs_post_init__(self) -> None:
         """:raises KVSError: if a causal payload is invalid, or has too many groups."""
-        self._connections, self._parts = connections, parts
-        self._watch_options, self._ends = watch_options, ends
-        self._groups = connections.groups
-        self._client_payloads = parts.split_payloads(tokens)
+        self._groups = self._connections.groups
+        self._client_payloads = self._parts.split_payloads(self._tokens)
         self._reader = ""
         self._batches: DeferredQueue[tuple[int, GroupBatch | Failure | None]]
         self._checkpoints: dict[int, CheckpointLine] = {}

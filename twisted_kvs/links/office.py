@@ -14,6 +14,7 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 import msgspec
+from attrs import define
 from msgspec.structs import replace
 
 from twisted_kvs.core.auth.link_tokens import LinkToken
@@ -134,16 +135,13 @@ def _parse(body: bytes, link: LinkRules) -> Call[Any]:
     return call
 
 
+@define(eq=False, repr=False, slots=False)
 class _FeedBody:
     """The body of the answer to ``Follow``, as ``Chunks``."""
 
-    def __init__(
-        self,
-        pages: Pages,
-        encoded: WeakKeyDictionary[Page, bytes],
-        shop_streams: list[_FeedBody],
-    ) -> None:
-        self._pages, self._encoded, self._shop_streams = pages, encoded, shop_streams
+    _pages: Pages
+    _encoded: WeakKeyDictionary[Page, bytes]
+    _shop_streams: list[_FeedBody]
 
     async def next(self) -> bytes | None:
         if self not in self._shop_streams:

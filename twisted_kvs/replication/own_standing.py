@@ -25,6 +25,7 @@ import math
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from attrs import define
 from twisted.internet.defer import Deferred, DeferredQueue, succeed
 from twisted.logger import Logger
 
@@ -52,25 +53,20 @@ class ExchangeRequest(NamedTuple):
     """Fired by ``Exchanges`` when all requested gossip exchanges have ended."""
 
 
+@define(eq=False, repr=False, slots=False)
 class OwnStanding:
     """Decides the role of this node, replica or proxy, and its standing."""
 
     _log = Logger()
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        members: Members,
-        replica_set: ReplicaSet,
-        replica: Replica,
-        committer: Committer,
-    ) -> None:
+    _runtime: Runtime
+    _members: Members
+    _replica_set: ReplicaSet
+    _replica: Replica
+    _committer: Committer
+
+    def __attrs_post_init__(self) -> None:
         """Start as lagging; nothing happens before ``start``."""
-        self._runtime = runtime
-        self._members = members
-        self._replica_set = replica_set
-        self._replica = replica
-        self._committer = committer
         self.level = Standing.LAGGING
         self.pulling = True
         """Whether this node pulls from peers; False once a demoted replica has

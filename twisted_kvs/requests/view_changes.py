@@ -7,7 +7,7 @@ Rule: R37, nodes that join by themselves.
 
 from __future__ import annotations
 
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from twisted.internet.defer import TimeoutError as DeferredTimeoutError
@@ -60,7 +60,6 @@ class ViewRequests:
     members: Members
     replica: Replica
     committer: Committer
-    _: KW_ONLY
     standing: OwnStanding
     view_changes: ViewChanges
     messenger: Messenger

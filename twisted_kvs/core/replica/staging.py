@@ -17,6 +17,8 @@ from __future__ import annotations
 
 import random
 
+from attrs import define
+
 from twisted_kvs.core.causality import (
     DOT_COUNTER_MAX,
     EMPTY,
@@ -45,18 +47,17 @@ COUNTER_PROBE = DOT_COUNTER_MAX + 1
 real write reaches it."""
 
 
+@define(eq=False, repr=False, slots=False)
 class Staging:
     """The stages of one replica that are not visible yet."""
 
-    def __init__(
-        self,
-        commits: CommitCollector,
-        snapshots: list[OpenSnapshot],
-        rng: random.Random,
-    ) -> None:
-        """:param rng: draws the number of the first stage."""
-        self._commits, self._snapshots = commits, snapshots
-        self._last_number = rng.getrandbits(STAGE_BITS)
+    _commits: CommitCollector
+    _snapshots: list[OpenSnapshot]
+    _rng: random.Random
+    """Draws the number of the first stage."""
+
+    def __attrs_post_init__(self) -> None:
+        self._last_number = self._rng.getrandbits(STAGE_BITS)
         self._receiving: set[int] = set()
         self._finished: set[int] = set()
         """The stages in ``_receiving`` that a pending commit makes visible."""

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any, cast
 from weakref import WeakKeyDictionary
 
+from attrs import define
 from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
@@ -42,16 +43,15 @@ class Pages:
         return page
 
 
+@define(eq=False, repr=False, slots=False)
 class ReadAhead:
     """A ``Feed`` that reads one ``Page`` ahead, so that ``next`` can have a timeout."""
 
-    def __init__(
-        self,
-        read: Callable[[], Awaitable[Page]],
-        close: Callable[[], None],
-        clock: IReactorTime,
-    ) -> None:
-        self._read, self._close, self._clock = read, close, clock
+    _read: Callable[[], Awaitable[Page]]
+    _close: Callable[[], None]
+    _clock: IReactorTime
+
+    def __attrs_post_init__(self) -> None:
         self._result: Page | Failure | None = None
         self._arrived: Deferred[None] | None = None
         self._reading = ensureDeferred(self._fetch())

@@ -9,7 +9,7 @@ Rules: R7, a pull is one atomic delta; R15, roles; R28, lost writes.
 
 from __future__ import annotations
 
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import dataclass
 
 from twisted.internet.defer import ensureDeferred
 from twisted.logger import Logger
@@ -57,7 +57,6 @@ class DeltaReceiver:
     replica: Replica
     committer: Committer
     standing: OwnStanding
-    _: KW_ONLY
     messenger: Messenger
     polls: Polls
     lost_writes: LostWrites

@@ -13,7 +13,7 @@ Rules: R1, identity; R28, lost writes.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from twisted.internet.defer import ensureDeferred
@@ -59,7 +59,6 @@ class LostWrites:
     replica_set: ReplicaSet
     replica: Replica
     committer: Committer
-    _: KW_ONLY
     standing: OwnStanding
 
     def __post_init__(self) -> None:

@@ -7,7 +7,7 @@ Rules: R14, read; R41, links between sites.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import dataclass
 
 from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.logger import Logger
@@ -56,7 +56,6 @@ class Pulls:
     replica: Replica
     committer: Committer
     standing: OwnStanding
-    _: KW_ONLY
     messenger: Messenger
     polls: Polls
     delta_receiver: DeltaReceiver

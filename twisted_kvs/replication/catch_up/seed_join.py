@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import dataclass
 
 from twisted.internet.defer import ensureDeferred
 from twisted.logger import Logger
@@ -57,7 +57,6 @@ class SeedJoin:
 
     runtime: Runtime
     members: Members
-    _: KW_ONLY
     first_view: View
     """The option VIEW; empty unless it names this node."""
     view_changes: ViewChanges

@@ -23,7 +23,7 @@ Rules: R23, the primary; R38, failover and handover; R39, sites.
 from __future__ import annotations
 
 import math
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import dataclass
 
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred, succeed
 from twisted.internet.task import deferLater
@@ -75,7 +75,6 @@ class Handover:
     replica_set: ReplicaSet
     replica: Replica
     committer: Committer
-    _: KW_ONLY
     primary_order: PrimaryOrder
     messenger: Messenger
     probes: Probes

@@ -18,7 +18,7 @@ R28, lost writes; R34, garbage collection in CRDTs; R41, links between sites.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import dataclass
 
 from twisted.internet.defer import Deferred, ensureDeferred, gatherResults
 from twisted.logger import Logger
@@ -88,7 +88,6 @@ class Exchanges:
     replica_set: ReplicaSet
     replica: Replica
     committer: Committer
-    _: KW_ONLY
     standing: OwnStanding
     view_changes: ViewChanges
     messenger: Messenger

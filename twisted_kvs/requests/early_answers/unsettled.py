@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import dataclass
 
 from twisted.internet.defer import Deferred, ensureDeferred, succeed
 from twisted.logger import Logger
@@ -35,7 +35,6 @@ class UnsettledWrites:
     _log = Logger()
 
     runtime: Runtime
-    _: KW_ONLY
     ask: Callable[[RequestOptions], Deferred[Result]]
     """Routes a read of no keys."""
 

@@ -11,6 +11,8 @@ from __future__ import annotations
 
 from functools import partial
 
+from attrs import define
+
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.commands.node_state.list_reads import ListReads, RequestReads
 from twisted_kvs.commands.patterns.key_patterns import KeyPatterns, compiled
@@ -22,22 +24,21 @@ from twisted_kvs.core.settings import Settings
 from twisted_kvs.replication.own_standing import OwnStanding
 
 
+@define(eq=False, repr=False, slots=False)
 class SiteRules:
     """The key patterns of one node, and its records of reads."""
 
-    def __init__(
-        self,
-        settings: Settings,
-        members: Members,
-        replica: Replica,
-        *,
-        standing: OwnStanding,
-    ) -> None:
-        self._members, self._replica, self._standing = members, replica, standing
+    _settings: Settings
+    _members: Members
+    _replica: Replica
+    _standing: OwnStanding
+
+    def __attrs_post_init__(self) -> None:
+        settings = self._settings
         self.id_keys = compiled(settings.id_keys)
-        self.list_reads = ListReads(members.me)
+        self.list_reads = ListReads(self._members.me)
         self._ordered = compiled(settings.ordered_keys)
-        has_site = members.sites.own or members.sites.is_solitary
+        has_site = self._members.sites.own or self._members.sites.is_solitary
         self.majority_keys = compiled(settings.majority_keys)
         leaving = settings.ordered_keys if has_site else ()
         self.ordered_keys = compiled(leaving + settings.majority_keys)

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import KW_ONLY, dataclass, field
+from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, DeferredList, ensureDeferred
@@ -76,7 +76,6 @@ class Rounds:
     replica_set: ReplicaSet
     replica: Replica
     committer: Committer
-    _: KW_ONLY
     primary_order: PrimaryOrder
     messenger: Messenger
     lost_writes: LostWrites

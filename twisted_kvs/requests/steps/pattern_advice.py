@@ -12,6 +12,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 
+from attrs import define
 from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
@@ -31,21 +32,20 @@ _WARNINGS_MAX = 20
 """Limit for the warnings: clients choose the key prefixes, so there may be many."""
 
 
+@define(eq=False, repr=False, slots=False)
 class PatternAdvice:
     """Examines the keys that this node's clients write, and its peers' patterns."""
 
     _log = Logger()
 
-    def __init__(
-        self,
-        settings: Settings,
-        members: Members,
-        replica_set: ReplicaSet,
-        gossiped: list[str],
-    ) -> None:
-        """:param gossiped: the keys of which this node tells its peers."""
-        self._gossiped = gossiped
-        self._settings, self._members, self._peer = settings, members, replica_set.of
+    _settings: Settings
+    _members: Members
+    _replica_set: ReplicaSet
+    _gossiped: list[str]
+    """The keys of which this node tells its peers."""
+
+    def __attrs_post_init__(self) -> None:
+        settings = self._settings
         self.at_risk: list[str] = []
         """The libraries that were seen without their settings."""
         self.advised = PatternSettings(
@@ -67,7 +67,7 @@ class PatternAdvice:
         # Repeat the warnings of peers: a balancer leads clients to one node, and the
         # operator may ask another.
         for peer in sorted(members.peers):
-            for key in self._peer(peer).keys_at_risk[:_WARNINGS_MAX]:
+            for key in self._replica_set.of(peer).keys_at_risk[:_WARNINGS_MAX]:
                 if found := _MARKERS(key, is_encoded(key)):
                     self._warn(found)
         logged, self._logged_peers = self._logged_peers, self.mismatched_peers()
@@ -85,8 +85,8 @@ class PatternAdvice:
         return [
             peer
             for peer in sorted(self._members.peers)
-            if self._peer(peer).release is not None
-            and self._peer(peer).patterns_mark != own
+            if self._replica_set.of(peer).release is not None
+            and self._replica_set.of(peer).patterns_mark != own
         ]
 
     def examine(self, plans: Sequence[StepPlan]) -> None:

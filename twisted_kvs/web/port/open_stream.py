@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from attrs import define, field
 from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -24,27 +25,23 @@ TOKEN_CHECK_S = 5.0
 """How often the access token of a stream or bulk load is checked, as it may expire."""
 
 
+@define(eq=False, repr=False, slots=False)
 class OpenStream:
     """A streamed HTTP answer in progress: fetches and sends one piece at a time."""
 
     _log = Logger()
 
-    def __init__(
-        self,
-        stream: Stream,
-        *,
-        chunked: bool,
-        send: Callable[[bytes], None],
-        end: Callable[[bool], None],
-    ) -> None:
-        """
-        :param send: sends bytes; the caller calls ``fetch_next`` for the first piece,
-            and when there is room for more.
-        :param end: called when there are no more pieces; False: because of an error.
-        """
-        self.status = stream.status
-        self._pieces, self._chunked = stream.pieces, chunked
-        self._send, self._end = send, end
+    _stream: Stream
+    _chunked: bool = field(kw_only=True)
+    _send: Callable[[bytes], None] = field(kw_only=True)
+    """Sends bytes; the caller calls ``fetch_next`` for the first piece, and when there
+    is room for more."""
+    _end: Callable[[bool], None] = field(kw_only=True)
+    """Called when there are no more pieces; False: because of an error."""
+
+    def __attrs_post_init__(self) -> None:
+        self.status = self._stream.status
+        self._pieces = self._stream.pieces
         self._awaited: Deferred[bytes | None] | None = None
         self._closed = False
 
