@@ -62,7 +62,7 @@ def parse_name(text: str) -> Name:
         canonical = _canonical_host(host.lower())
         if canonical is not None:
             return Name(f"{canonical}:{port}")
-    raise BadName(f"got {_quoted(text)}, {_EXPECTED_FORM}")
+    raise BadName(f"got {quoted(text)}, {_EXPECTED_FORM}")
 
 
 def parse_names(text: str) -> tuple[Name, ...]:
@@ -93,7 +93,7 @@ def parse_origins(text: str) -> tuple[str, ...]:
     for origin in origins:
         if origin != "*" and not _ORIGIN.fullmatch(origin):
             raise BadName(
-                f"got {_quoted(origin)}, expected * or origins without a path, as in "
+                f"got {quoted(origin)}, expected * or origins without a path, as in "
                 "https://app.example,http://10.0.0.9:3000"
             )
     return tuple(_DEFAULT_PORT.sub(r"\1\2", origin) for origin in origins)
@@ -117,7 +117,7 @@ def split_name(name: Name) -> tuple[str, int]:
     :raises BadName: if ``name`` is not canonical.
     """
     if _order(name)[0] == _INVALID:
-        raise BadName(f"got {_quoted(name)}, not in canonical form: {_EXPECTED_FORM}")
+        raise BadName(f"got {quoted(name)}, not in canonical form: {_EXPECTED_FORM}")
     host, _, port = name.rpartition(":")
     return host.strip("[]"), int(port)
 
@@ -201,5 +201,6 @@ def _canonical_v6(text: str) -> str:
     return str(address) if mapped is None else f"::ffff:{mapped}"
 
 
-def _quoted(text: str) -> str:
+def quoted(text: str) -> str:
+    """Return a text for an error message: in quotes, and shortened if it is long."""
     return repr(text if len(text) <= 100 else text[:100] + "...")

@@ -26,7 +26,7 @@ from twisted_kvs.core.messages.requests import (
 )
 from twisted_kvs.core.messages.results import Entry, Listed, Rejected
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.queries.listing import PAGE_BYTES_MAX
+from twisted_kvs.core.queries.listing import KEYS_TOO_LARGE, PAGE_BYTES_MAX
 from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.slots import SlotRange, slot_of_key
 from twisted_kvs.web.bulk.target import BatchResult, NodeTarget
@@ -189,10 +189,7 @@ def merge_pages(pages: Sequence[Listed], selection: Selection) -> Listed:
     for at, name in enumerate(names):
         bytes_left -= len(name) + len(entries.get(name, Entry(name)).value or b"")
         if selection.keys and at and bytes_left < 0:
-            raise TooLarge(
-                f"these keys have more than {PAGE_BYTES_MAX} bytes together, so ask "
-                "for fewer keys, or with values=false"
-            )
+            raise TooLarge(KEYS_TOO_LARGE)
         if not selection.keys and at and (bytes_left < 0 or at == selection.limit):
             names, last = names[:at], names[at - 1]
             break

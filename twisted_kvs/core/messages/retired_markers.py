@@ -93,9 +93,8 @@ def _converted(
         return message  # Fast path: its only vectors are pasts.
     changed = _changes(message, _OF_MESSAGE, convert)
     changed |= _changes(message, ("vector", "early"), convert_payload)
-    if isinstance(message, Forward) and (options := message.options).early:
-        early = _changes(options, ("early",), convert_payload)
-        _replace_part(changed, "options", options, early)
+    if isinstance(message, Forward) and message.options.early:
+        changed |= _part_changes(message, "options", ("early",), convert_payload)
     if isinstance(message, ForwardGets):
         changes = [_changes(get, ("vector",), convert_payload) for get in message.gets]
         if any(changes):
@@ -107,14 +106,10 @@ def _converted(
         results = [one and _result(one, convert_payload) for one in message.results]
         if any(map(is_not, results, message.results)):
             changed["results"] = results
-    vectors = getattr(message, "vectors", None)
-    if isinstance(vectors, Vectors):
-        _replace_part(
-            changed, "vectors", vectors, _changes(vectors, _OF_VECTORS, convert)
-        )
-    delta = getattr(message, "delta", None)
-    if isinstance(delta, Delta):
-        _replace_part(changed, "delta", delta, _changes(delta, _OF_DELTA, convert))
+    if isinstance(getattr(message, "vectors", None), Vectors):
+        changed |= _part_changes(message, "vectors", _OF_VECTORS, convert)
+    if isinstance(getattr(message, "delta", None), Delta):
+        changed |= _part_changes(message, "delta", _OF_DELTA, convert)
     if not changed:
         return message
     converted: _Message = msgspec.structs.replace(message, **changed)
@@ -142,8 +137,10 @@ def _changes(
     return changed
 
 
-def _replace_part(
-    changed: dict[str, Any], field: str, part: msgspec.Struct, changes: dict[str, Any]
-) -> None:
-    if changes:
-        changed[field] = msgspec.structs.replace(part, **changes)
+def _part_changes(
+    message: msgspec.Struct, name: str, fields: tuple[str, ...], convert: _Conversion
+) -> dict[str, Any]:
+    """Like ``_changes``, for the fields of the struct in the message's ``name``."""
+    part = getattr(message, name)
+    changes = _changes(part, fields, convert)
+    return {name: msgspec.structs.replace(part, **changes)} if changes else {}

@@ -346,9 +346,8 @@ class RedisSession(SessionPast):
             max_staleness_s=0.0 if routing.recent else None,
             site=routing.site,
         )
-        reads = self._reads
         await self._unsettled.settle(self._unsettled.vector)
-        page = await reads.route_read(
+        page = await self._reads.route_read(
             Operation.KEYS, "", self.past, options, waits=True
         )
         self._learn_result(page)

@@ -28,6 +28,7 @@ from twisted_kvs.core.names import (
     parse_name,
     parse_names,
     parse_origins,
+    quoted,
     split_name,
 )
 from twisted_kvs.core.settings import EVICTION_POLICIES, NO_EVICTION, Settings
@@ -210,7 +211,7 @@ class Options(usage.Options):
     def parseArgs(self, *arguments: str) -> None:
         if arguments:
             raise BadConfiguration(
-                f"unexpected argument {_quoted(arguments[0])}; see --help for the "
+                f"unexpected argument {quoted(arguments[0])}; see --help for the "
                 "options"
             )
 
@@ -377,7 +378,7 @@ class Options(usage.Options):
             return Secrets([secret])
         if given is not None:
             raise BadConfiguration(
-                f"{SECRET_FILE.shown}: got {_quoted(path)}, but {SECRET} is set, "
+                f"{SECRET_FILE.shown}: got {quoted(path)}, but {SECRET} is set, "
                 "too; expected only one of the two"
             )
 
@@ -438,7 +439,7 @@ class Options(usage.Options):
         chosen = default if text is None else text.strip().lower()
         if chosen not in choices:
             raise BadConfiguration(
-                f"{variable.shown}: got {_quoted(chosen)}, expected one of "
+                f"{variable.shown}: got {quoted(chosen)}, expected one of "
                 f"{', '.join(choices)}"
             )
         return chosen
@@ -506,7 +507,7 @@ class Options(usage.Options):
         text = unquoted(self._environ.get(variable.name, str(int(default)))).lower()
         if text not in _TRUE + _FALSE:
             raise BadConfiguration(
-                f"{variable.shown}: got {_quoted(text)}, expected one of "
+                f"{variable.shown}: got {quoted(text)}, expected one of "
                 f"{', '.join(_TRUE + _FALSE)}"
             )
         return text in _TRUE
@@ -548,10 +549,6 @@ def _not_empty(variable: Variable, text: str) -> str:
     return text
 
 
-def _quoted(text: str) -> str:
-    return repr(text if len(text) <= 100 else text[:100] + "...")
-
-
 def _means_all(name: Name) -> bool:
     host, _ = split_name(name)
     return bool(ip_version(name)) and ipaddress.ip_address(host).is_unspecified
@@ -586,6 +583,6 @@ def _number(
             return number
     kind = "whole number" if whole else "number"
     raise BadConfiguration(
-        f"{variable.shown}: got {_quoted(text)}, expected a {kind} from {least} "
+        f"{variable.shown}: got {quoted(text)}, expected a {kind} from {least} "
         f"to {most}"
     )

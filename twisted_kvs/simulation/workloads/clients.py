@@ -390,8 +390,7 @@ class Clients:
             what = f"{operation.lower()} {told}"
             client = self.sessions.index(session)
             self.observe(f"  client {client} asks {node.me}: {what}")
-        network = self.cluster.network
-        if not network.queue_if_suspended(
+        if not self.cluster.network.queue_if_suspended(
             process.boot_id, lambda: self._arrive(request)
         ):
             self._arrive(request)
