@@ -27,7 +27,7 @@ from twisted_kvs.core.versions import Version
 from twisted_kvs.peers.api import Reply
 from twisted_kvs.replication.catch_up.delta_receiver import DeltaReceiver
 from twisted_kvs.replication.catch_up.delta_sender import DeltaSender
-from twisted_kvs.replication.catch_up.lost_writes import LostWrites
+from twisted_kvs.replication.lost_writes import LostWrites
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.messaging.polls import Polls
 from twisted_kvs.replication.own_standing import OwnStanding

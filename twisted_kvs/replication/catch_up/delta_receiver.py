@@ -32,6 +32,7 @@ from twisted_kvs.core.messages.peer import (
 from twisted_kvs.core.replica.outcomes import Stage
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Version
+from twisted_kvs.replication.lost_writes import LostWrites
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.messaging.polls import Polls
 from twisted_kvs.replication.own_standing import OwnStanding
@@ -39,7 +40,6 @@ from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.committer import Committer
 
 from .delta_sender import EXPIRED
-from .lost_writes import LostWrites
 
 PART_TRIES = 3
 """How often one part of a delta is requested.  A lost message costs only

@@ -38,6 +38,7 @@ from twisted_kvs.core.messages.peer import (
 from twisted_kvs.core.replica.outcomes import Frontier
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Version
+from twisted_kvs.replication.lost_writes import LostWrites
 from twisted_kvs.replication.messaging.site_routes import (
     PART_SCALE,
     crosses_sites,
@@ -48,8 +49,6 @@ from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.api import START, Cursor, SnapshotLost
 from twisted_kvs.storage.sqlite.snapshot import SqliteSnapshot
 from twisted_kvs.storage.sqlite.store import SqliteStorage
-
-from .lost_writes import LostWrites
 
 NUMBER_BITS = 48
 EXPIRED = 404

@@ -60,8 +60,8 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.metrics import Metric, Outcome, counter
 from twisted_kvs.replication.catch_up.delta_receiver import DeltaReceiver
 from twisted_kvs.replication.catch_up.delta_sender import DeltaSender
-from twisted_kvs.replication.catch_up.lost_writes import LostWrites
 from twisted_kvs.replication.catch_up.pulls import Pulls
+from twisted_kvs.replication.lost_writes import LostWrites
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.messaging.peer_problems import PeerProblems
 from twisted_kvs.replication.messaging.polls import Polls

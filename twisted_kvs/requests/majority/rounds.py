@@ -26,7 +26,7 @@ from twisted_kvs.core.causality import Name, VersionVector
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.peer import AskVote, Hello, Vote
 from twisted_kvs.core.replica.replica import Replica
-from twisted_kvs.replication.catch_up.lost_writes import LostWrites
+from twisted_kvs.replication.lost_writes import LostWrites
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
