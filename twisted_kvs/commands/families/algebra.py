@@ -16,7 +16,7 @@ from twisted_kvs.commands.keyspace.pages import PagedItems
 from twisted_kvs.commands.meter import ITEM_US
 from twisted_kvs.commands.replies import RedisError, Reply, Shape, Shaped
 from twisted_kvs.core.crdt.contents import Content, Items
-from twisted_kvs.core.crdt.numbers import doubles
+from twisted_kvs.core.crdt.numbers import parse_scores
 from twisted_kvs.core.crdt.ranking import by_score
 
 from .items import listed
@@ -190,7 +190,7 @@ def _weighed(
 
     :param nan: the score that replaces NaN, which is infinity times 0.
     """
-    numbers = doubles([text or b"1" for text in source.values()])
+    numbers = parse_scores([text or b"1" for text in source.values()])
     if weight != 1:
         numbers = [number * weight for number in numbers]
     if not weight or math.isinf(weight):

@@ -70,7 +70,7 @@ def spell_score(score: float) -> bytes:
     return text.removesuffix(b".0")
 
 
-def doubles(texts: Collection[bytes]) -> list[float]:
+def parse_scores(texts: Collection[bytes]) -> list[float]:
     """Convert sorted-set scores from their stored text to floats."""
     try:
         return floats_from_json(b"[%b]" % b",".join(texts))

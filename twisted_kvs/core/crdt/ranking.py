@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterable
 
 from sortedcontainers import SortedList
 
-from .numbers import doubles
+from .numbers import parse_scores
 
 SCORE_BYTES = 8
 _SIGN, _ALL = 2**63, 2**64 - 1
@@ -68,7 +68,7 @@ class Ranking:
     @classmethod
     def of(cls, names: Iterable[bytes], scores: Collection[bytes]) -> Ranking:
         """Sort members, given with their stored scores."""
-        return cls(sorted(sort_keys_of(names, doubles(scores))))
+        return cls(sorted(sort_keys_of(names, parse_scores(scores))))
 
     def __len__(self) -> int:
         return len(self.entries)
