@@ -218,7 +218,7 @@ class WritesLost(Unanswered):
 
 class NotServing(KVSError):
     """
-    This node cannot serve the request now: it has not joined a cluster yet, or cannot
+    This node cannot answer the request now: it has not joined a cluster yet, or cannot
     check a write's condition or move a member in the view.
     """
 
@@ -361,9 +361,9 @@ class StoreLocked(DiskFull):
 
 def error_of(code: str) -> type[KVSError]:
     """Return the error class for a peer's ``code``; ``KVSError`` if it is unknown."""
-    known = [KVSError]
-    for kind in known:
-        if kind.code == code:
-            return kind
-        known += kind.__subclasses__()
+    classes = [KVSError]
+    for cls in classes:
+        if cls.code == code:
+            return cls
+        classes += cls.__subclasses__()
     return KVSError

@@ -84,9 +84,9 @@ class LruCache(Generic[K, V]):
             if self._large is not None:
                 self._large.put(key, value)
             return
-        replaced = self._young.get(key)
-        if replaced is not None:
-            self._young_bytes -= replaced[1]
+        previous = self._young.get(key)
+        if previous is not None:
+            self._young_bytes -= previous[1]
         elif self._large is not None:
             self._large.pop(key)
         self._young_bytes += size

@@ -2,8 +2,8 @@
 Names of nodes: ``ip:port`` in one canonical form, and their order; web origins.
 
 Invariants: an address has exactly one canonical form, so names are compared and hashed
-as plain text.  The order covers all texts, so nodes agree on it even if a peer has
-sent an invalid name.
+as plain text.  The order is defined for all texts, so nodes agree on it even if a peer
+has sent an invalid name.
 
 IPv6 addresses are written as RFC 5952 recommends.
 
@@ -29,7 +29,7 @@ _EXPECTED_FORM = (
     "expected an IPv4 address, an IPv6 address in brackets or a host name, "
     "then a colon and a port from 1 to 65535, as in 10.0.0.21:8080"
 )
-# RFC 1123 does not allow underscores, but container names have them.
+# Allow underscores: RFC 1123 does not, but container names have them.
 _LABEL = "[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9_])?"
 _HOST = re.compile(rf"{_LABEL}(?:\.{_LABEL})*")
 # Resolvers read a host that ends with a number as an IPv4 address in an old notation,

@@ -152,7 +152,7 @@ def to_stored(content: bytes, bytes_max: int) -> bytes:
         except UnicodeDecodeError:
             pass
         else:
-            # Escapes can double the size of the text.
+            # Check the size again: escapes can double it.
             if len(text) <= STORED_BYTES_MAX:
                 return text
     return pack(Binary(OCTETS, content))
@@ -208,7 +208,7 @@ def content_view(value: bytes) -> memoryview:
 
 
 def media_type_of(value: bytes) -> str:
-    """Return the media type under which a stored value, not a CRDT, is served raw."""
+    """Return the media type under which a stored value, not a CRDT, is sent raw."""
     if value.startswith(_BINARY):
         return value[1 : value.index(_BINARY, 1)].decode()
     return TEXT if value.startswith(b'"') else JSON

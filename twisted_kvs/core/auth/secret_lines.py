@@ -1,8 +1,8 @@
 """
 The lines of a file with secrets: the auth file, and the cluster's secret file.
 
-Invariant: a comment never counts as a secret.  It can be guessed, or is a secret that
-was revoked.
+Invariant: a comment never counts as a secret.  A comment can be guessed, or is a secret
+that was revoked.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class SecretLine(NamedTuple):
 
 def split_lines(text: str) -> list[str]:
     """Split a file at Unix, Windows or old Mac line ends, and strip each line."""
-    # Files that were joined have a byte order mark where each of them began.
+    # Strip byte order marks from every line: concatenated files have several.
     return [line.lstrip("\ufeff").strip() for line in re.split(r"\r\n?|\n", text)]
 
 

@@ -116,7 +116,7 @@ def parse_secret_file(text: str) -> tuple[bytes, ...]:
     lines, secrets = secret_lines(text), []
     for number, line, is_comment in lines:
         if "\0" in line and not is_comment:
-            # The end of a line in UTF-16 would be a secret of one zero byte.
+            # Refuse UTF-16: each of its line ends would be a secret of one zero byte.
             raise BadConfiguration(
                 f"got a zero byte in line {number}, as in UTF-16; save the whole file "
                 "as UTF-8"

@@ -2,8 +2,8 @@
 Gossip: what an exchange compares first, and which member is asked next (R19).
 
 An exchange starts with one hash of the version vector, the view, the replication factor
-K and the retired actors.  If it is equal on both sides there is nothing to exchange,
-and it costs the same for ten keys and for a million.
+K and the retired actors.  If the hash is equal on both sides there is nothing to
+exchange, and the check costs the same for ten keys and for a million.
 
 The next member is drawn from a shuffled deck of all members.  Each member is drawn
 once per deck.  In small clusters, random choice would leave some members out for a long
@@ -41,7 +41,8 @@ def digest(
     cuts: VersionVector = EMPTY,
 ) -> bytes:
     """
-    Return the 16-byte hash with which an exchange starts; it covers cuts, too (R28).
+    Return the 16-byte hash with which an exchange starts; it includes the cuts, the
+    limits of lost writes (R28).
 
     :param retired: the hash of the known retired actors, ``Retired.log``.
     """

@@ -57,7 +57,7 @@ class View:
     """
 
     def __init__(self, entries: Mapping[Name, Member] | None = None) -> None:
-        """A node that serves alone has no entries."""
+        """A node that runs alone has no entries."""
         given = entries or {}
         # Sorted, so that equal views are encoded and hashed equally.
         self._entries = {name: given[name] for name in sorted(given)}
@@ -86,7 +86,7 @@ class View:
 
         The sides of a partition can remove each other's nodes until none is left.  Then
         the nodes that were removed since the partition began still count as members; if
-        no partition shows, the last removed one does.
+        the counters show no partition, the node that was removed last counts as one.
         """
         present = frozenset(name for name, x in self._entries.items() if x.present)
         if present or not self._entries:
@@ -94,9 +94,9 @@ class View:
         # Both sides have counted on from the same n, so the lowest n that occurs twice
         # shows when they parted.
         counts = Counter(member.n for member in self._entries.values())
-        twice = (n for n, count in counts.items() if count > 1)
-        parted = min(twice, default=max(counts))
-        return frozenset(name for name, x in self._entries.items() if x.n >= parted)
+        repeated = (n for n, count in counts.items() if count > 1)
+        parted_n = min(repeated, default=max(counts))
+        return frozenset(name for name, x in self._entries.items() if x.n >= parted_n)
 
     @cached_property
     def order(self) -> tuple[Name, ...]:

@@ -18,7 +18,8 @@ from .state import History, State
 
 WRITERS_MAX = 64
 """A deferred delete keeps at most this many writers, the oldest ones.  While a member
-is away, each eviction adds a writer, and that member has the oldest value."""
+is away, each eviction adds a writer.  The oldest writers matter most, because that
+member has the oldest value."""
 
 
 def defer_delete(state: State, stamp: int) -> list[bytes]:
@@ -84,15 +85,15 @@ def _is_replaced(state: State, evicting: State) -> bool:
     return any(delete.history.born != state.history.born for delete in deletes)
 
 
-def _is_needed(seen: dict[bytes, int], kept: list[dict[bytes, int]]) -> bool:
+def _is_needed(seen: dict[bytes, int], kept_seen: list[dict[bytes, int]]) -> bool:
     """
-    Whether the ``kept`` siblings include copies of the same value, and each copy lacks
-    a TTL change or removal that is in ``seen``.
+    Whether the ``kept_seen`` siblings include copies of the same value, and each copy
+    lacks a TTL change or removal that is in ``seen``.
     """
-    same = [other for other in kept if not other.keys().isdisjoint(seen)]
-    return bool(same) and all(
+    copies = [other for other in kept_seen if not other.keys().isdisjoint(seen)]
+    return bool(copies) and all(
         any(stamp > other.get(writer, 0) for writer, stamp in seen.items())
-        for other in same
+        for other in copies
     )
 
 

@@ -5,7 +5,7 @@ A HyperLogLog is a binary value in the format of Redis, with the same hash funct
 it can be copied from and to a Redis, and both give the same estimate.  In memory it is
 one byte for each of its registers.  The union of two has the maximum of each register.
 
-After Flajolet et al., "HyperLogLog" (2007), with the estimator of Ertl, "New
+Follows Flajolet et al., "HyperLogLog" (2007), with the estimator of Ertl, "New
 cardinality estimation algorithms for HyperLogLog sketches" (arXiv 1702.01284).
 
 Rule: R32, join.
@@ -27,8 +27,8 @@ from twisted_kvs.core.values import Binary, pack
 MEDIA_TYPE = "application/x-hyperloglog"
 _STORED_PREFIX = pack(Binary(MEDIA_TYPE, b""))
 _INDEX_BITS, _RANK_BITS = 14, 50
-"""The bits of an element's hash that choose a register, and those whose trailing zeros
-give the value for that register."""
+"""``_INDEX_BITS`` of an element's hash choose a register.  The trailing zeros of the
+other ``_RANK_BITS`` give the value for that register."""
 REGISTERS = 1 << _INDEX_BITS
 _Each: TypeAlias = Callable[[Iterable[int]], Iterable[int]]
 SPARSE_MAX = 500

@@ -2,7 +2,7 @@
 Exact arithmetic for the numbers in CRDTs: counters, hash fields and scores.
 
 Fractions are added as decimals without rounding.  So a sum does not depend on the order
-of its parts, and what a removal has seen can be taken away exactly.
+of its parts, and a removal can subtract exactly the increments that it has seen.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ Number: TypeAlias = int | Decimal
 
 TEXT_BYTES_MAX = 5 * 1024
 """Limit for the length of a text that is parsed as a number, as in Redis."""
-_WHOLE = re.compile(rb"0|-?[1-9][0-9]{0,17}").fullmatch
+_match_integer = re.compile(rb"0|-?[1-9][0-9]{0,17}").fullmatch
 # Four digits of exponent keep a sum below 20,000 digits.
-_REAL = re.compile(
+_match_decimal = re.compile(
     rb"[-+]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][-+]?[0-9]{1,4})?"
 ).fullmatch
 EXACT = Context(prec=MAX_PREC)
@@ -33,9 +33,9 @@ def parse(text: bytes) -> Number | None:
     """
     Parse a text as an integer or an exact decimal; None if it is not a finite number.
     """
-    if _WHOLE(text):
+    if _match_integer(text):
         return int(text)
-    if len(text) < TEXT_BYTES_MAX and _REAL(text):
+    if len(text) < TEXT_BYTES_MAX and _match_decimal(text):
         return Decimal(text.decode())
     return None
 

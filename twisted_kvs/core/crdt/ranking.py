@@ -18,7 +18,7 @@ from sortedcontainers import SortedList
 from .numbers import parse_scores
 
 SCORE_BYTES = 8
-_SIGN, _ALL = 2**63, 2**64 - 1
+_SIGN, _ONES = 2**63, 2**64 - 1
 
 
 def sort_keys_of(names: Iterable[bytes], scores: Iterable[float]) -> list[bytes]:
@@ -26,7 +26,7 @@ def sort_keys_of(names: Iterable[bytes], scores: Iterable[float]) -> list[bytes]
     score_bits = array("Q", array("d", scores).tobytes())
     # -0 sorts as 0.
     return [
-        (bits ^ _ALL if bits > _SIGN else bits | _SIGN).to_bytes(SCORE_BYTES) + name
+        (bits ^ _ONES if bits > _SIGN else bits | _SIGN).to_bytes(SCORE_BYTES) + name
         for bits, name in zip(score_bits, names, strict=True)
     ]
 
@@ -49,7 +49,7 @@ def names_in(sort_keys: Iterable[bytes]) -> list[bytes]:
 def scores_in(sort_keys: Iterable[bytes]) -> list[float]:
     """Return the scores in sort keys."""
     numbers = [int.from_bytes(sort_key[:SCORE_BYTES]) for sort_key in sort_keys]
-    packed = array("Q", [n ^ (_SIGN if n >= _SIGN else _ALL) for n in numbers])
+    packed = array("Q", [n ^ (_SIGN if n >= _SIGN else _ONES) for n in numbers])
     return array("d", packed.tobytes()).tolist()
 
 
@@ -63,7 +63,7 @@ class Ranking:
 
     def __init__(self, entries: list[bytes] | SortedList[bytes]) -> None:
         self.entries = entries
-        self._untracked_blocks = 0
+        self._untracked_block_count = 0
 
     @classmethod
     def of(cls, names: Iterable[bytes], scores: Collection[bytes]) -> Ranking:
@@ -82,8 +82,8 @@ class Ranking:
         """
         # A private name of sortedcontainers, which has no public way to the blocks.
         blocks = vars(self.entries)["_lists"]
-        if len(blocks) != self._untracked_blocks:
-            self._untracked_blocks = len(blocks)
+        if len(blocks) != self._untracked_block_count:
+            self._untracked_block_count = len(blocks)
             for block in filter(gc.is_tracked, blocks):
                 ctypes.pythonapi.PyObject_GC_UnTrack(ctypes.py_object(block))
 

@@ -1,10 +1,11 @@
 """
-Seals many keys in bulk, with a single version (R9).
+Writes the seals (final tombstones) of many keys in bulk, as a single version (R9).
 
 The seals of the keys have the dots just before the dot of this version, but no replica
 stores them.  A replica only removes the versions that the seals replace, and raises its
-floor over these versions.  So a ``BulkSeal`` carries the floor of its writer, and a
-node below that floor cannot apply it.
+floor over these versions.  (The floor is the vector below which history is forgotten.)
+So a ``BulkSeal`` carries the floor of its writer, and a node below that floor cannot
+apply it.
 
 Rules: R9, delete; R20, retired actors; R29, protocol version.
 """

@@ -81,7 +81,7 @@ def forget_stable(
     # CRDT siblings whose merge is empty keep their pasts: compaction finds the key only
     # by these, and still has to seal it (R32).
     keeps_pasts = len(siblings) > 1 and _is_emptied(winner(siblings))
-    # They need not keep them if a sibling is a tombstone: compaction finds the key by
+    # Drop their pasts anyway if a sibling is a tombstone: compaction finds the key by
     # the tombstone, which may stay for months (R28).
     keeps_pasts = keeps_pasts and all(
         v.value is not None or v.is_seal for v in siblings
@@ -123,8 +123,8 @@ def is_sealed_soon(lone: Version) -> bool:
     return lone.value is None and not lone.expires
 
 
-def _is_emptied(won: Version | None) -> bool:
-    return won is not None and won.expires == EMPTIED and merges(won.value)
+def _is_emptied(winning: Version | None) -> bool:
+    return winning is not None and winning.expires == EMPTIED and merges(winning.value)
 
 
 def dropped_seals(before: Antichain, after: Antichain) -> list[tuple[Dot, str]]:
@@ -147,20 +147,20 @@ def awaits_seal(
     Return whether a key may be sealed: it is deleted or expired, and stable (R9, R27).
 
     :param passed_us: a time that the wall clocks of all members have passed.
-    :param cuts: if there are any, a tombstone with an expiry is kept until it expires
-        (R28).
+    :param cuts: the limits of lost writes.  If there are any, a tombstone with an
+        expiry is kept until it expires (R28).
     :param kept_from_us: CRDTs that became empty at or after this time are kept (R34).
     """
     if cuts and any(v.value is None and v.expires > passed_us for v in siblings):
-        # The tombstone may be stable only because the write that it replaces was given
-        # up.  If that write returns under a new dot, it would win against a seal (hole
-        # H27).
+        # Keep the tombstone: it may be stable only because the write that it replaces
+        # was given up.  If that write returns under a new dot, it would win against a
+        # seal (hole H27).
         return False
-    won = winner(siblings)
+    winning = winner(siblings)
     return (
-        won is not None
-        and won.is_over(passed_us)
-        and not won.is_seal
-        and not (won.ts >= kept_from_us and _is_emptied(won))
+        winning is not None
+        and winning.is_over(passed_us)
+        and not winning.is_seal
+        and not (winning.ts >= kept_from_us and _is_emptied(winning))
         and all(leq(version.upto, stable) for version in siblings)
     )

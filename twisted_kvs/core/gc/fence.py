@@ -69,8 +69,8 @@ class Fence:
         """
         if not covers(self.claim, dot):
             return False
-        counters = self._live.get(dot[0])
-        if counters is None:
+        live = self._live.get(dot[0])
+        if live is None:
             return True
-        index = bisect_left(counters, dot[1])
-        return index == len(counters) or counters[index] != dot[1]
+        index = bisect_left(live, dot[1])
+        return index == len(live) or live[index] != dot[1]

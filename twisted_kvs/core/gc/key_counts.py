@@ -39,7 +39,7 @@ class KeyCount(Struct, frozen=True, array_like=True, gc=False):
 
 
 KeyCounts: TypeAlias = dict[int, KeyCount]
-"""By database; one without keys is left out.  Replaced, and never modified."""
+"""By database; an empty database is left out.  Replaced, and never modified."""
 
 
 def recounted(
@@ -82,5 +82,5 @@ def shown_after(siblings: Antichain, passed: Collection[int]) -> list[Shown]:
     :param passed: those expiry times of the siblings that have passed.  A store looks
         at a key again only at these times, so no other time may change the result.
     """
-    won = visible(siblings, wall_us=max(passed, default=0))
-    return [] if won is None else [(won.key, won.expires)]
+    winner = visible(siblings, wall_us=max(passed, default=0))
+    return [] if winner is None else [(winner.key, winner.expires)]

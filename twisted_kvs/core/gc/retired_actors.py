@@ -17,8 +17,8 @@ If generation ``5f0c...`` retires ``a`` at 7 and ``b`` at 2::
 
 In memory, such a vector is ``Layered``: it shares the entries of the generation.
 
-A wrong decision to retire costs a few bytes only: an actor that writes after all is
-listed in vectors again.
+A wrong decision to retire costs a few bytes only: if a retired actor does write again,
+vectors list it again.
 
 Invariants: the name of a generation is computed from the hashes of all its entries, so
 it means the same on every node, for good.  A node never forgets a generation, because
@@ -129,14 +129,14 @@ class Retired:
             self._bases[generation] = base
         return base
 
-    def retire(self, more: VersionVector) -> Retired:
+    def retire(self, actors: VersionVector) -> Retired:
         """
-        Return the retired actors extended by ``more``, as a new current generation.
+        Return the retired actors extended by ``actors``, as a new current generation.
 
         :returns: this object itself if all of them are retired already.
         """
         before = self.entries(self.head)
-        after = join(before, more)
+        after = join(before, actors)
         if after is before:
             return self
         added = {a: n for a, n in after.items() if before.get(a, 0) < n}
@@ -158,11 +158,11 @@ class Retired:
         known = {**self._generations}
         for name, generation in other._generations.items():
             known.setdefault(name, generation)
-        both = Retired(known, self.head)
+        merged = Retired(known, self.head)
         theirs = other.entries(other.head)
         if leq(self.entries(self.head), theirs):
             return Retired(known, other.head)
-        return both.retire(theirs)
+        return merged.retire(theirs)
 
     def pack(self, vector: VersionVector, generation: str) -> VersionVector:
         """

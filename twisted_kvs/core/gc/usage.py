@@ -1,5 +1,6 @@
 """
-The bytes that versions take in a store, and those that count for the cap (R45).
+The bytes that versions take in a store, and those that count for the cap, the limit on
+the size of the data (R45).
 
 Rules: R45, eviction; R46, absent members.
 """

@@ -71,8 +71,8 @@ def beginnings(database: int, begins: bytes) -> list[str]:
     whose names start with ``begins``.
     """
     plain = begins.decode(errors="ignore")
-    marked = encoded_key(database, begins)
-    return [marked] if database or is_encoded(plain) else [marked, plain]
+    encoded = encoded_key(database, begins)
+    return [encoded] if database or is_encoded(plain) else [encoded, plain]
 
 
 def ranges_of(prefix: str) -> tuple[str, ...]:
@@ -95,5 +95,5 @@ def in_all_databases(prefix: str) -> tuple[str, ...]:
     """
     if not prefix or is_encoded(prefix):
         return ranges_of(prefix)
-    marked = [encoded_key(number, prefix.encode()) for number in range(DATABASES)]
-    return (*sorted(marked), prefix)
+    encoded = [encoded_key(number, prefix.encode()) for number in range(DATABASES)]
+    return (*sorted(encoded), prefix)

@@ -40,8 +40,8 @@ class Rule(msgspec.Struct, frozen=True):
     @classmethod
     def parse(cls, kind: RuleKind, text: str) -> Rule:
         """Return the rule for ``NAME``, or for ``DATABASE/NAME``."""
-        found = _DATABASE.fullmatch(text)
-        return cls(kind, found[2], int(found[1])) if found else cls(kind, text)
+        match = _DATABASE.fullmatch(text)
+        return cls(kind, match[2], int(match[1])) if match else cls(kind, text)
 
     def __str__(self) -> str:
         database = f"{self.db}/" if self.db or _DATABASE.match(self.name) else ""
@@ -85,11 +85,11 @@ class LinkRules(msgspec.Struct, frozen=True, omit_defaults=True):
             if expected := _fault(rule):
                 got = f"{rule!s:.120}"
                 raise BadConfiguration(f"got {got!r}, expected {expected}")
-        for one, other in combinations(rules, 2):
+        for first, other in combinations(rules, 2):
             for shop, where in ("", "in the shop"), (self.name, "at head office"):
-                if _covers(one, other, shop) or _covers(other, one, shop):
+                if _includes(first, other, shop) or _includes(other, first, shop):
                     raise BadConfiguration(
-                        f"'{one}' and '{other}' name the same keys {where}; expected "
+                        f"'{first}' and '{other}' name the same keys {where}; expected "
                         "one rule for each key"
                     )
 
@@ -114,10 +114,10 @@ def _fault(rule: Rule) -> str | None:
         f"other keys than those of the links, {RECORDS}": name.startswith(RECORDS)
         or RECORDS.startswith(name),
     }
-    return next((expected for expected, holds in faults.items() if holds), None)
+    return next((expected for expected, applies in faults.items() if applies), None)
 
 
-def _covers(rule: Rule, other: Rule, shop: str) -> bool:
+def _includes(rule: Rule, other: Rule, shop: str) -> bool:
     own, name = rule.name_at(shop), other.name_at(shop)
     return rule.db == other.db and (
         name.startswith(own) if rule.is_mirror else name == own

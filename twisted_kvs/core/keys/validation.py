@@ -20,8 +20,8 @@ RESERVED = frozenset(
 """Names of HTTP routes that cannot be used as keys.  Add none: clients may have a value
 under any other name."""
 NO_KEY = "update_view"
-"""A reserved name: the key of the tombstone that giving up lost writes mints, so that
-it replaces no client's value (R28)."""
+"""A reserved name: a node that gives up lost writes creates a tombstone under this key,
+where the tombstone replaces no client's value (R28)."""
 
 
 def check_key(key: str) -> str:
@@ -42,8 +42,8 @@ def check_key(key: str) -> str:
     return key
 
 
-# A command asks for its keys when it is accepted, and again when it runs.  A worker
-# may wait on hundreds of queues.
+# Cached: a command asks for its keys when it is accepted, and again when it runs.  The
+# cache is large because a worker may wait on hundreds of queues.
 @lru_cache(maxsize=1024)
 def stored_key(database: int, name: bytes) -> str:
     """

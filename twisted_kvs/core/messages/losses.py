@@ -1,8 +1,8 @@
 """
 The list of writes that have lost to concurrent ones, as nodes keep and exchange it.
 
-Invariant: a list has no values.  Members of sets and sorted sets count as values, and
-the names of a hash's fields do not.
+Invariant: a list has no values.  Members of sets and sorted sets count as values; the
+names of a hash's fields do not.
 
 Rule: R5, winner.
 """
@@ -28,7 +28,7 @@ LostTo: TypeAlias = Literal["write", "delete", "type"]
 
 
 class Loss(msgspec.Struct, frozen=True, array_like=True, order=True, gc=False):
-    """One write that has lost.  It is equal at all replicas that find it."""
+    """A write that has lost a conflict; all replicas make the same record of it."""
 
     ts: Natural
     key: str

@@ -1,5 +1,6 @@
 """
 Shortens the version vectors in peer messages by markers, and expands them again (R20).
+A marker stands for a generation, a named list of actors that write no more.
 
 A message has a marker only if its receiver is believed to know the generation.  Markers
 are expanded before a received message is used.  Only a client's causal payload can keep
@@ -29,9 +30,9 @@ from .results import Result
 
 _Conversion = Callable[[VersionVector], VersionVector]
 _Message = TypeVar("_Message", bound=PeerRequest | PeerAnswer)
-_OF_MESSAGE = ("base", "staged", "upto")
-_OF_VECTORS = ("vv", "clock", "dropped")
-_OF_DELTA = ("base", "claim", "floor")
+_MESSAGE_FIELDS = ("base", "staged", "upto")
+_VECTORS_FIELDS = ("vv", "clock", "dropped")
+_DELTA_FIELDS = ("base", "claim", "floor")
 
 
 class UnknownMarker(BadPeerMessage):
@@ -91,7 +92,7 @@ def _converted(
 ) -> _Message:
     if isinstance(message, Push):
         return message  # Fast path: its only vectors are pasts.
-    changed = _changes(message, _OF_MESSAGE, convert)
+    changed = _changes(message, _MESSAGE_FIELDS, convert)
     changed |= _changes(message, ("vector", "early"), convert_payload)
     if isinstance(message, Forward) and message.options.early:
         changed |= _part_changes(message, "options", ("early",), convert_payload)
@@ -107,9 +108,9 @@ def _converted(
         if any(map(is_not, results, message.results)):
             changed["results"] = results
     if isinstance(getattr(message, "vectors", None), Vectors):
-        changed |= _part_changes(message, "vectors", _OF_VECTORS, convert)
+        changed |= _part_changes(message, "vectors", _VECTORS_FIELDS, convert)
     if isinstance(getattr(message, "delta", None), Delta):
-        changed |= _part_changes(message, "delta", _OF_DELTA, convert)
+        changed |= _part_changes(message, "delta", _DELTA_FIELDS, convert)
     if not changed:
         return message
     converted: _Message = msgspec.structs.replace(message, **changed)

@@ -31,7 +31,7 @@ def is_full(state: State, size: PageSize, times: int = 1) -> bool:
     """Return whether a state is larger than ``times`` pages."""
     history = state.history
     count = len(state.items) + len(history.removed) + len(history.leaving)
-    # A few long items stay together, or each would need a row of its own.
+    # Keep a few long items together; otherwise each would need a row of its own.
     return (
         count > times * size.items
         or (count > times * 4 and history.size > times * size.size)

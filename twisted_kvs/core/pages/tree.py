@@ -117,7 +117,7 @@ class PageTree:
         pages = self._root
         for depth, digit in enumerate(path):
             if pages := self.at(path[:depth]) + pages:
-                pages = [quarters(one, depth, self._path)[digit] for one in pages]
+                pages = [quarters(page, depth, self._path)[digit] for page in pages]
         return pages
 
     def join(self, pages: list[State]) -> State:
@@ -126,7 +126,8 @@ class PageTree:
     def page_of(self, name: bytes) -> State:
         """Return a page that shows the present state of a name."""
         full, depth = self._path(name), self.paging.depth
-        # A head that returns after a forgotten eviction (R46) has missed some splits.
+        # Also look deeper: a head that returns after a forgotten eviction (R46) has
+        # missed some splits.
         depths = chain(range(depth, -1, -1), range(depth + 1, len(full) + 1))
         path = next(filter(self.at, (full[:n] for n in depths)), "")
         if path not in self._joined:
@@ -155,8 +156,8 @@ class PageTree:
 
     def leaves(self, first: str = "", under: str = "") -> Iterator[tuple[str, State]]:
         """
-        Yield the leaves in order, each with a page that shows its items.  They cover
-        all names from where ``first`` begins to the end of ``under``.
+        Yield the leaves in order, each with a page that shows its items.  They span all
+        names from where ``first`` begins to the end of ``under``.
         """
         paths = self.paths(first, under)
         next_path = next(paths, None)

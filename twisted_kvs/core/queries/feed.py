@@ -1,9 +1,9 @@
 """
 The change feed: which keys have changed since a reader's checkpoint (R26).
 
-The server keeps nothing for a reader that is away.  Each answer (``FeedPage``) shows
+A node keeps nothing for a reader that is away.  Each answer (``FeedPage``) shows
 the current durable state, and its checkpoint says what the reader has then received.
-Any node that covers the checkpoint can continue from there.
+Any node whose version vector covers the checkpoint can continue from there.
 
 A feed begins with a listing of all keys, in their order.  Then the feed scans the
 changes again and again.  Each scan reports the changed keys in the order of dots, up to
@@ -60,8 +60,7 @@ class FeedPage(NamedTuple):
     """Whether the reader must discard its copy of the keys before it applies this
     page."""
     keys: list[tuple[str, Antichain]]
-    """The changed keys, each once, with its siblings; those of a deleted key show no
-    value."""
+    """The changed keys, each once with its siblings; a deleted key shows no value."""
     checkpoint: Checkpoint
     live: bool
     """Whether the reader has caught up with this node; otherwise more pages follow."""
@@ -164,8 +163,8 @@ class Feed:
     @property
     def checkpoint(self) -> Checkpoint | None:
         """
-        The checkpoint after the last page that was read; before the first page, the one
-        that the feed began with, or None.
+        The checkpoint after the last page that was read; before the first page, the
+        checkpoint that the feed began with, or None.
         """
         return self._since
 
@@ -224,7 +223,7 @@ class Feed:
             since = since._replace(after=after)
         live = since.after is None and leq(vv, since.done)
         if live:
-            # The same vectors for all readers that have received everything.
+            # Give the same vectors to all readers that have received everything.
             since = since._replace(done=vv, seen=vv)
         self._since = since
         return FeedPage(reset, list(page.keys.items()), since, live, upto)
@@ -239,7 +238,7 @@ class Feed:
         all_read: list[Antichain] = []
         for key, siblings in self._following(antichains, after):
             if len(all_read) == self._examined_max or (
-                # The reader has no copy of a deleted key.
+                # Skip a deleted key: the reader has no copy of it.
                 self._is_listed(siblings)
                 and not page.add(key, siblings, values=self._values)
             ):

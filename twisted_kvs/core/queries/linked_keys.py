@@ -60,7 +60,7 @@ class LinkedKeys:
         its keys; empty if they may."""
         self.has_shops = False
         for value in stored:
-            with suppress(msgspec.DecodeError):  # A client may have had such a key.
+            with suppress(msgspec.DecodeError):  # Skip a client's old value.
                 self._add(rules := _decode(value or b""), rules.name)
                 self.has_shops = True
         if self.own is not None:
@@ -87,8 +87,8 @@ class LinkedKeys:
         same_length[db, name] = reason or same_length.get((db, name), "")
 
     def _reasons(self, db: int, name: bytes) -> list[str]:
-        found = [one.get((db, name[:length])) for length, one in self._prefixes.items()]
-        return [reason for reason in found if reason is not None]
+        hits = [one.get((db, name[:length])) for length, one in self._prefixes.items()]
+        return [reason for reason in hits if reason is not None]
 
     def __contains__(self, key: str) -> bool:
         if not self.any:

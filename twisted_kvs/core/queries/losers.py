@@ -24,9 +24,9 @@ ITEMS: dict[ValueKind, What] = {ValueKind.HASH: "field", ValueKind.ZSET: "score"
 
 def lost_versions(siblings: Antichain, won: Version) -> Iterator[Loss]:
     """
-    Yield the siblings that have lost as a whole.  That includes a mere change of the
-    TTL: it cannot be distinguished from the write whose value and timestamp it has
-    (R31).
+    Yield the siblings that have lost a conflict entirely.  That includes a mere change
+    of the TTL: it cannot be distinguished from the write whose value and timestamp it
+    has (R31).
     """
     writes = [v for v in siblings if not (v.is_seal or v.evicted or v.is_freed)]
     last = winner(tuple([v for v in siblings if not merges(v.value)]))

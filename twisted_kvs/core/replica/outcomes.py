@@ -45,8 +45,8 @@ class Frontier(msgspec.Struct, frozen=True, gc=False):
     """The vector above which the change feed knows every delete.  A reader whose
     checkpoint does not cover it must start over (R26)."""
     cuts: VersionVector = {}
-    """``vv`` also covers the writes above these cuts, which were given up as lost
-    (R28)."""
+    """For each actor with lost writes, the last counter before them.  ``vv`` also
+    covers the writes above these cuts, which were given up (R28)."""
 
     @classmethod
     def of(cls, state: ReplicaState, retired: Retired) -> Frontier:

@@ -39,5 +39,5 @@ class RevealStage:
     applied or overwritten while the delta was in transit."""
     fence: Fence | None = None
     """For a full join: decides which local versions to remove.  They become invisible
-    now, and are removed while the stage is folded (R10).  The live dots were stored
-    with the parts."""
+    now, and are removed while the stage is merged into the ordinary versions (R10).
+    The live dots were stored with the parts."""

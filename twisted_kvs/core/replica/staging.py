@@ -149,7 +149,7 @@ class Staging:
         check_claim(versions, stage.claim)
         if live:
             _add_live_dots(stage, live)
-            # The list comes after all versions.
+            # All versions are staged now: the sender lists live dots last.
             stage.staged = dict(stage.claim)
         if self._commits.filling:
             self._commits.close()
@@ -172,8 +172,8 @@ class Staging:
 
     def void(self, stage: Stage, vv: VersionVector) -> bool:
         """
-        Return whether a stage must be discarded: this node has lost writes that the
-        delta's base assumes (hole H5), or has dropped all its data meanwhile.
+        Return whether a stage must be discarded: this node no longer has writes that
+        the delta's base assumes (hole H5), or has dropped all its data meanwhile.
         """
         return stage.number <= self._void_upto or not leq(stage.base, vv)
 

@@ -39,10 +39,10 @@ class Cursor(msgspec.Struct, array_like=True, gc=False):
     creation_ids: list[bytes]
     """The creation ids; several if both sides of a partition have created the group."""
     epoch: int
-    """The stamp of the last ``XGROUP SETID``; only copies with the latest epoch
+    """The timestamp of the last ``XGROUP SETID``; only copies with the latest epoch
     count."""
     horizons: dict[bytes, int]
-    """The first entry that was not delivered, in each lane and of each writer."""
+    """The first undelivered entry in each lane (a log in rows), and of each writer."""
     future_id: bytes
     """The id after which to read, if the stream had not reached that id when it was
     set; otherwise empty."""

@@ -2,9 +2,10 @@
 How a long list or stream records which elements it has, and how that merges (R42).
 
 A *lane* is an append-only log: the elements of similar size that one process has pushed
-to one end.  They have consecutive numbers, and are stored in rows.  The head has only
-the ranges of the numbers that were not removed, the *runs*.  So it is an
-observed-remove set in which a million queued jobs take one range.
+to one end.  They have consecutive numbers, and are stored in rows.  The head, the value
+under the list's key, has only the ranges of the numbers that were not removed, the
+*runs*.  So the head is an observed-remove set in which a million queued jobs take one
+range.
 
 Rules: R34, garbage collection in CRDTs; R42, sequences and rows.
 """

@@ -1,9 +1,10 @@
 """
 The positions that order the elements of a list, the same on all nodes (R42).
 
-A position is a string of bytes that ends with the tag of its write, so it is unique.
-Pushes move outwards from the middle by the clock, so those of two sides of a partition
-interleave by time.
+A position is a string of bytes that ends with the tag of its write: a timestamp (stamp)
+and the writer's id.  So each position is unique.  A pushed element's distance from the
+middle grows with the time of the push, so pushes from both sides of a partition sort by
+time.
 
 The position of an inserted element has a causal context before its tag: the changes of
 the list that its writer had seen (R49).
@@ -20,15 +21,15 @@ from twisted_kvs.core.crdt.cells import STAMP_BYTES, TAG_BYTES, is_process, make
 from twisted_kvs.core.crdt.state import History
 
 INLINE = b"e"
-"""The first byte of the name of an item that is an element of a list or stream, stored
-in the value itself and not in a row.  The element's position follows."""
+"""An element that is stored inside the value, not in a row, is named by this byte
+followed by its position."""
 LAST_ID = b"i"
-"""The name of the item with the greatest id that a stream has had.  It also keeps a
-stream without entries from counting as deleted."""
+"""The name of the item that records the greatest id a stream has ever had.  This item
+also keeps a stream without entries from counting as deleted."""
 _MIDDLE = 2**63
 _CONTEXT_WRITERS_MAX = 8
 """A causal context names at most this many other writers, the latest ones, in 16 bytes
-each.  All further writers count as seen up to the last stamp of any of them."""
+each.  The remaining writers are summarized by one stamp, the highest of theirs."""
 
 
 def tag_of(position: bytes) -> tuple[int, bytes]:
@@ -53,7 +54,8 @@ def between(low: bytes, high: bytes, ending: bytes) -> bytes:
     Return a position between two neighbours, for LINSERT.
 
     The position lies near the newer neighbour.  That leaves room for a series of
-    insertions at one place, whose positions would otherwise grow by a bit each.
+    insertions at one place; otherwise each position would be one bit longer than the
+    last.
 
     :param ending: the causal context and the tag.
     """
@@ -70,28 +72,29 @@ def between(low: bytes, high: bytes, ending: bytes) -> bytes:
 
 def pack_context(history: History, writer: bytes) -> bytes:
     """
-    Return the causal context of an insertion: a stamp as in ``History.horizon``, some
-    tags, and their number.
+    Return the causal context of an insertion: one stamp for all omitted writers (as
+    ``History.horizon``), the tags of the latest writers, then a byte with the count of
+    tags.
     """
     others = [
-        (at, w) for w, at in history.seen.items() if w != writer and is_process(w)
+        (stamp, w) for w, stamp in history.seen.items() if w != writer and is_process(w)
     ]
     others.sort(reverse=True)
-    tags = [make_tag(*one) for one in others[:_CONTEXT_WRITERS_MAX]]
-    horizon = max([history.horizon, *[at for at, _ in others[len(tags) :]]])
+    tags = [make_tag(*pair) for pair in others[:_CONTEXT_WRITERS_MAX]]
+    horizon = max([history.horizon, *[stamp for stamp, _ in others[len(tags) :]]])
     return b"".join([horizon.to_bytes(STAMP_BYTES), *tags, bytes([len(tags)])])
 
 
 def context_of(position: bytes) -> History | None:
     """Return what the writer of an inserted element had seen; None for a pushed one."""
     stamp, inserter = tag_of(position)
-    # Only a causal context makes the length odd.
+    # An even length means no causal context: only its count byte makes the length odd.
     if len(position) % 2 == 0:
         if len(position) == STAMP_BYTES + TAG_BYTES and outermost([position]) >= stamp:
             return None
         return History(horizon=stamp)  # Release 0.5.0 inserts without a context.
     seen, context = {inserter: stamp}, position[: -TAG_BYTES - 1]
     for _ in range(position[-TAG_BYTES - 1]):
-        at, writer = tag_of(context)
-        seen[writer], context = at, context[:-TAG_BYTES]
+        seen_stamp, writer = tag_of(context)
+        seen[writer], context = seen_stamp, context[:-TAG_BYTES]
     return History(seen=seen, horizon=int.from_bytes(context[-STAMP_BYTES:]))

@@ -1,12 +1,12 @@
 """
 The versions by which a replica evicts keys, or frees the space of expired values (R45).
 
-Invariant: an eviction replaces only what its node has, and loses against a concurrent
-write as a whole.  The eviction of a plain value ranks just below the value, so that a
-write which the value has beaten stays hidden.  It also names the value, so that a write
-which has replaced it wins with any timestamp.  The eviction of a CRDT is a value that
-has seen nothing, so it removes no item from a concurrent version; see
-``crdt/evictions.py``.
+Invariant: an eviction replaces only what its node has, and loses entirely against a
+concurrent write.  The eviction of a plain value ranks just below the value, so that a
+write which the value has beaten stays hidden.  The eviction also names the value, so
+that a write which has replaced the value wins with any timestamp.  The eviction of a
+CRDT is a value that has seen nothing, so it removes no item from a concurrent version;
+see ``crdt/evictions.py``.
 
 Rules: R3, write; R9, delete; R12, stable; R45, eviction; R46, absent members;
 R47, pages.
@@ -107,7 +107,8 @@ def _remove(replica: Replica, removals: list[_Removal]) -> list[Version]:
     versions = []
     for write, ts, evicted in removals:
         past, vv = replica.replaced([write[0]]), replica.applied.vv
-        # A write of the second actor comes after all that this actor has named (R3).
+        # Skip a write that would replace missing writes: under the second actor, it
+        # comes after all that this actor has named (R3).
         if leq(past, vv) or leq(replica.writers.second.upto, join(past, vv)):
             versions += replica.put_dated([(write, ts, evicted)])
     return versions
@@ -117,8 +118,8 @@ def _eviction(replica: Replica, shown: Version, stable: VersionVector) -> _Remov
     key, below = shown.key, max(shown.ts - 1, 0)
     siblings = replica.antichains.applied(key)
     if has_crdt(siblings):
-        emptied = replica.editor.forgetting(shown)
-        return (key, emptied, EMPTIED), below, ()
+        value = replica.editor.forgetting(shown)
+        return (key, value, EMPTIED), below, ()
     # No older write can follow a stable value, so the first phase of R9 is not needed.
     if len(siblings) == 1 and leq(shown.upto, stable):
         return (key, None, EMPTIED), SEAL_TS, ()
@@ -135,7 +136,7 @@ def is_evicting(version: Version) -> bool:
 
     The seal of an eviction has an expiry, unlike the seals of compaction.  The
     tombstone of an eviction names versions.  So does the tombstone that release 0.5.0
-    wrote for an expired value, but that one has the expiry ``EMPTIED``.
+    wrote for an expired value, but that tombstone has the expiry ``EMPTIED``.
     """
     if version.value is None:
         is_marked = version.expires == EMPTIED

@@ -45,12 +45,12 @@ def hidden_versions(siblings: Antichain) -> tuple[list[Version], int]:
     }
     if merges(won.value):
         # Only values of another type have lost; the others are part of the join (R32).
-        shown = kind_of(won.value or b"").type
+        shown_type = kind_of(won.value or b"").type
         distinct = {
-            same: version
-            for same, version in distinct.items()
+            ts_and_value: version
+            for ts_and_value, version in distinct.items()
             if not (won.is_over(0) or version.is_over(0))
-            and kind_of(version.value or b"").type != shown
+            and kind_of(version.value or b"").type != shown_type
         }
     else:
         distinct.pop((won.ts, won.value), None)
@@ -83,7 +83,7 @@ def put_hidden(
 
     :param winners: what ``Replica.put_together`` has returned, in this turn.
     :param hidden: by key, highest rank first.
-    :returns: the new versions; the payload of the last one covers all writes.
+    :returns: the new versions; the causal payload of the last one covers all writes.
     """
     first, writers = winners[0].version, replica.writers
     writer = writers.first if first.actor == writers.first.actor else writers.second

@@ -45,7 +45,7 @@ class LongBatch:
         stored."""
         self._stage: Stage | None = None
         self.versions: list[Version] = []
-        """The minted versions that are not stored yet."""
+        """The new versions that are not stored yet."""
         self.size = 0
         """The bytes of their values."""
         vv = snapshot.frontier.vv

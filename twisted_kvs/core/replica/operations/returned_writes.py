@@ -45,7 +45,7 @@ class ReturnedWrites:
         replaced.
         """
         applied, copies = self._replica.antichains.applied, list[Version]()
-        # The copy of a bulk seal lists no keys, but the feed must report them.
+        # Copy a bulk seal's seals singly: its copy lists no keys for the feed.
         for bulk in filter(is_bulk, applied(key)):
             for seal in BulkSeal.of(bulk).seals():
                 copies += [] if applied(seal.key) else self._copy(seal.key, (seal,))
@@ -79,14 +79,15 @@ class ReturnedWrites:
         Make the other nodes apply the deletes among the returned writes.
 
         Compaction may have left no trace of such a delete here.  So this writes a seal
-        that replaces nothing, and raises the floor over it.  The other nodes then need
-        a full join (R10).
+        (a final tombstone) that replaces nothing, and raises the floor over that seal.
+        The other nodes then need a full join (R10).
         """
         replica, writer = self._replica, self._new_writer()
         # Skip a counter: a peer then refuses a push of the seal, and pulls it together
         # with everything else that is here (R8).
         writer.counter = 1
-        # Under a client's key the seal would replace the versions below the floor.
+        # Use ``NO_KEY``: at a client's key the seal would replace versions below the
+        # floor.
         seal = writer.mint((NO_KEY, None, 0), ts=SEAL_TS, past=replica.applied.floor)
         replica.add_concurrent(seal)
         replica.raise_floor(seal.upto)

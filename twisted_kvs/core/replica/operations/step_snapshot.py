@@ -29,7 +29,7 @@ from twisted_kvs.core.versions import Antichain
 
 FORMER_BYTES_MAX = 256 * 2**20
 """Limit for the former siblings that a snapshot keeps; above it, the snapshot is
-void."""
+invalid (``is_void``)."""
 
 
 class StepSnapshot:
@@ -45,7 +45,7 @@ class StepSnapshot:
         self._former: SortedDict[str, Antichain] = SortedDict()
         self._written_by_steps: set[str] = set()
         """The keys that other steps have written since the snapshot's moment.  Unlike
-        other writes, their writes must not be concurrent with this step."""
+        other writes, these must not be concurrent with this step."""
         self.restart()
 
     def restart(self) -> None:
@@ -120,7 +120,7 @@ class StepSnapshot:
     def lock(self, key: str) -> Antichain:
         """Return the siblings of a key, and lock it; its rows share the lock."""
         siblings = self.siblings(key)
-        # The key may have changed while a stage kept the snapshot from advancing.
+        # Stop advancing if the key has changed while a stage held the snapshot back.
         self.is_behind |= self.locks and key in self._former
         if self.locks and key[0] != ROWS:
             self._locked[key] = not siblings

@@ -25,7 +25,7 @@ ID_BITS = 56
 
 
 def earliest(cuts: VersionVector, more: VersionVector) -> VersionVector:
-    """Merge two nodes' cuts; for each actor, the lower one wins."""
+    """Merge two nodes' cuts; for each actor, the lower cut wins."""
     new = {a: n for a, n in more.items() if a not in cuts or n < cuts[a]}
     return {**cuts, **new} if new else cuts
 

@@ -89,7 +89,7 @@ class ExecutedRequests:
         self._long_bytes = 0
         self.elsewhere: VersionVector = EMPTY
         """Covers the writes of the requests that other nodes have executed for this
-        one; goes into the causal payload when this node answers a retry."""
+        node; goes into the causal payload when this node answers a retry."""
 
     def __len__(self) -> int:
         return len(self._by_id)
@@ -103,7 +103,7 @@ class ExecutedRequests:
 
     def add_forwarded(self, request: Executed, vector: VersionVector) -> None:
         """
-        Remember a request that another node has executed for this one.
+        Remember a request that another node has executed for this node.
 
         :param vector: the vector of the causal payload in the answer.
         """
@@ -131,9 +131,9 @@ class ExecutedRequests:
             self._indexed.setdefault(actor, {})[counter] = known
 
     def _schedule_removal(self, request: Executed) -> None:
-        forwarded = is_forwarding_id(request.id)
-        keep_s = FORWARDED_S if forwarded else CLIENTS_S
-        self._deadlines[forwarded].append((self._now + keep_s, request))
+        is_forwarded = is_forwarding_id(request.id)
+        keep_s = FORWARDED_S if is_forwarded else CLIENTS_S
+        self._deadlines[is_forwarded].append((self._now + keep_s, request))
         if request.replies and max(map(len, request.replies)) > KEPT_BYTES_MAX:
             self._track_long_replies(request.replies)
 
@@ -147,7 +147,7 @@ class ExecutedRequests:
             oldest[:] = shortened(oldest)
 
     def add_known(self, requests: Iterable[Executed], vv: VersionVector) -> None:
-        """Remember those of a peer's executed requests whose writes ``vv`` covers."""
+        """Remember a peer's executed requests whose writes ``vv`` covers."""
         for request in sorted(requests, key=lambda request: request.first):
             if covers(vv, request.first):
                 self.add(request)
@@ -192,8 +192,8 @@ class ExecutedRequests:
         Forget the requests whose writes ``vv`` does not cover.
 
         Call this after a rollback (R6), or when the node has dropped its data (R15).
-        Without the versions of a request, the node cannot return a payload that covers
-        them.
+        Without the versions of a request, the node cannot return a causal payload that
+        covers them.
         """
         for queue in self._deadlines:
             for _ in range(len(queue)):

@@ -7,8 +7,9 @@ the store keeps the dot and the key of each dropped seal, which is a *grave*, an
 feed reports it like a version.
 
 ``Graveyard.horizon`` is the version vector above which the graves are complete: a
-reader whose checkpoint covers it misses no deletion.  It rises to the floor if there
-are too many graves, or if keys were removed without a grave.
+reader whose checkpoint covers it misses no deletion.  The horizon rises to the
+replica's floor (R10) if there are too many graves, or if keys were removed without a
+grave.
 
 Invariant: graves are removed one commit after ``horizon`` has risen above them.  The
 store may show a commit before it is published, and until then the old horizon counts.
@@ -98,14 +99,14 @@ class Graveyard:
         """
         if not (self._new or self._lacks_graves or self._horizon_rose):
             return None
-        new, emptied = self._new, self._horizon_rose
-        graves = len(new) if emptied else self._grave_count + len(new)
+        new, is_emptied = self._new, self._horizon_rose
+        graves = len(new) if is_emptied else self._grave_count + len(new)
         limit = max(self._graves_min, self._reader.count() // VERSIONS_PER_GRAVE)
-        rises = self._lacks_graves or graves > limit
+        must_rise = self._lacks_graves or graves > limit
         self._clear(graves)
-        if rises:
+        if must_rise:
             self.horizon = floor
             self.packed_horizon = retired.shortest(floor)
             self._horizon_rose = True
             new = []
-        return GraveyardChanges(emptied=emptied, graves=tuple(new))
+        return GraveyardChanges(emptied=is_emptied, graves=tuple(new))

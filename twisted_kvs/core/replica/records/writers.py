@@ -2,8 +2,8 @@
 The actors under which one process writes (R1, R3).
 
 Each write of an actor causally follows the actor's previous write, and so everything
-that the previous one followed.  If a client's payload names writes that are missing
-here, the client's writes follow these missing ones, and get the second actor.
+that the previous one followed.  If a client's causal payload names writes that are
+missing here, the client's writes follow these missing ones, and get the second actor.
 Otherwise all later writes, also those of other clients, would replace the missing ones
 without a trace.
 
@@ -37,7 +37,7 @@ weeks; the limit frees the space if it never returns."""
 
 @dataclass(slots=True)
 class Writer:
-    """Mints versions under one actor, with consecutive counters."""
+    """Creates (mints) versions under one actor, with consecutive counters."""
 
     actor: Actor
     counter: int = 0
