@@ -1,8 +1,9 @@
 """
 Parses the arguments of a Redis command.
 
-The meter is charged for each argument that a parser takes, so no loop over options
-stalls the node.  A parser that uses ``rest`` must charge for the arguments itself.
+Each argument that a parser takes is charged to the step's CPU meter, so no loop over
+options stalls the node.  A parser that uses ``rest`` must charge for the arguments
+itself.
 """
 
 from __future__ import annotations
@@ -19,11 +20,11 @@ from .replies import RedisError
 
 SYNTAX = "ERR syntax error"
 INTEGERS = range(-(2**63), 2**63)
-_INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
+_INTEGER_PATTERN = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 _CURSOR = re.compile(rb"(?:[-+]?[0-9]{1,20})?")
 NO_INTEGER = "ERR value is not an integer or out of range"
-_FREE_WORDS = 16
-"""The overhead of a command covers this many arguments."""
+_UNCHARGED_WORDS = 16
+"""This many arguments are not charged: the overhead of a command includes them."""
 
 
 class Args:
@@ -64,7 +65,7 @@ class Args:
         except IndexError:
             raise wrong_count(self.name) from None
         self._at += 1
-        if self._at > _FREE_WORDS:
+        if self._at > _UNCHARGED_WORDS:
             self.meter.charge_overhead(WORD_US)
         return word
 
@@ -182,7 +183,7 @@ def database_of(raw: bytes) -> int:
 
 def integer(raw: bytes, error: str = NO_INTEGER) -> int:
     """Parse a signed 64-bit integer as Redis does: no plus, no leading zeros."""
-    if _INTEGER.fullmatch(raw) and (len(raw) < 19 or int(raw) in INTEGERS):
+    if _INTEGER_PATTERN.fullmatch(raw) and (len(raw) < 19 or int(raw) in INTEGERS):
         return int(raw)
     raise RedisError(error)
 

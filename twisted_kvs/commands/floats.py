@@ -22,17 +22,17 @@ from .meter import WORD_US, Meter
 from .replies import RedisError
 
 NO_FLOAT = "ERR value is not a valid float"
-_INFINITY = re.compile(rb"[-+]?inf(?:inity)?", re.IGNORECASE).fullmatch
+_match_infinity = re.compile(rb"[-+]?inf(?:inity)?", re.IGNORECASE).fullmatch
 _LONG_DOUBLE_MAX = Decimal("1.1897e4932")
 _PLACES = Decimal("1e-17")
-_USUAL = re.compile(rb"[-0-9.,]*").fullmatch
-_USUAL_BYTES_MAX = 100
+_match_plain = re.compile(rb"[-0-9.,]*").fullmatch
+_PLAIN_BYTES_MAX = 100
 """The longest score for the fast parser.  Without an exponent, it fits a double."""
 
 
 def texts_of(numbers: list[float]) -> list[bytes]:
     """Convert sorted-set scores to their stored text; as in Redis, -0 becomes 0."""
-    # Several times as fast as ``repr``, and with the same digits.
+    # Use JSON: it is several times as fast as ``repr``, and gives the same digits.
     joined = msgspec.json.encode(numbers)[1:-1] + b","
     texts = joined.replace(b"-0.0,", b"0,").replace(b".0,", b",").split(b",")
     return [
@@ -44,7 +44,7 @@ def texts_of(numbers: list[float]) -> list[bytes]:
 def scores(words: list[bytes], meter: Meter) -> list[float]:
     """Parse many score arguments, faster than ``score``; -0 may become 0."""
     joined = b",".join(words)
-    if _USUAL(joined) and max(map(len, words)) <= _USUAL_BYTES_MAX:
+    if _match_plain(joined) and max(map(len, words)) <= _PLAIN_BYTES_MAX:
         with suppress(msgspec.DecodeError):
             if len(parsed := floats_from_json(b"[%b]" % joined)) == len(words):
                 return parsed
@@ -53,7 +53,7 @@ def scores(words: list[bytes], meter: Meter) -> list[float]:
 
 def double(raw: bytes, error: str) -> float:
     """Parse a decimal number or ``inf`` to the nearest float; else raise ``error``."""
-    if parse(raw) is None and not _INFINITY(raw):
+    if parse(raw) is None and not _match_infinity(raw):
         raise RedisError(error)
     return float(raw)
 
@@ -73,7 +73,7 @@ def fraction(raw: bytes, error: str = NO_FLOAT) -> Number | None:
     As in Redis, the number must be within the range of a long double.
     """
     number = parse(raw)
-    if number is None and _INFINITY(raw):
+    if number is None and _match_infinity(raw):
         return None
     if number is None or Decimal(number).copy_abs() > _LONG_DOUBLE_MAX:
         raise RedisError(error)

@@ -26,7 +26,7 @@ class Place(NamedTuple):
     @classmethod
     def of(cls, score: float) -> Place:
         """Return the middle of the square that a score stands for."""
-        # ZADD may have given a member any score.
+        # Wrap the score into 64 bits: ZADD may have given a member any score.
         bits = f"{int(score) % 2**64 if abs(score) < 2**64 else 0:064b}"
         column, row = int(bits[::2], 2), int(bits[1::2], 2)
         return cls(_middle(column, LONGITUDE_MAX), _middle(row, LATITUDE_MAX))

@@ -1,6 +1,6 @@
 """
-Finds the elements that a merge has put into the part of a list which was read before,
-so that commands with an index from that read do not destroy them (R49).
+Finds the elements that a merge has put into a part of a list that a client has already
+read.  Commands with an index from that read must not destroy these elements (R49).
 
 Such an element has arrived late for that read: the read has not seen it, and the
 element's writer lacked a change of the list that the read has seen.  So without
@@ -35,7 +35,7 @@ def note_read(keyspace: Keyspace, sequence: SequenceReader, count: int) -> None:
     history, dots = keyspace.history(key)
     horizons = _horizons(sequence, history)
     reach, total = outermost(sequence.edges()), count
-    # The read has left out the elements whose rows are missing.
+    # Count elements whose rows are missing as late: the read has left them out.
     late = [{name: (start, stop)} for name, start, stop in sequence.missing]
     for known in reads.find(key):
         # The first read after a trim begins the consumer's next round.
@@ -60,7 +60,7 @@ def late_for_trim(
     if reads is None or not (records := reads.find(sequence.key)):
         return {}
     record, history = records[-1], sequence.draft.state.history
-    # A script or transaction may have just read all that it trims.
+    # Spare nothing if this script or transaction has just read all that it trims.
     if reads.elements_read_in_step(sequence.key) >= count:
         reads.put(sequence.key, replace(record, count=0, is_trimmed=True))
         return {}
@@ -85,7 +85,7 @@ def late_for_trim(
 def element_as_read(
     reads: RequestReads | None, sequence: SequenceDraft, index: int
 ) -> Element | None:
-    """Return the element at an index; those late for the last read do not count."""
+    """Return the element at an index; elements late for the last read do not count."""
     if reads is not None and (records := reads.find(sequence.key)):
         last, history = records[-1], sequence.draft.state.history
         if not last.is_trimmed and (late := _late(reads, sequence, history, last)):

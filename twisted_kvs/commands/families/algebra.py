@@ -21,7 +21,7 @@ from twisted_kvs.core.crdt.ranking import by_score
 
 from .items import listed
 from .sets import SET, members
-from .zsets import ZSET, spelled
+from .zsets import ZSET, score_texts
 
 _AGGREGATES: dict[bytes, Callable[[float, float], float]] = {
     b"SUM": operator.add,
@@ -31,7 +31,7 @@ _AGGREGATES: dict[bytes, Callable[[float, float], float]] = {
 }
 _NEGATIVE_LIMIT = "ERR LIMIT can't be negative"
 _LOOKUP_FACTOR = 10
-"""To look up one name in pages costs as much as to read this many."""
+"""Looking up one name in pages costs as much as reading this many names in order."""
 _SOURCE_US = 2
 _Source: TypeAlias = Mapping[bytes, bytes]
 
@@ -53,7 +53,7 @@ def _size(args: Args, source: _Source) -> int:
     return len(source)
 
 
-def _among(args: Args, source: _Source, names: Collection[bytes]) -> Items:
+def _items_named(args: Args, source: _Source, names: Collection[bytes]) -> Items:
     """Return the items of a source that have the given names, and maybe others."""
     if not isinstance(source, PagedItems) or _LOOKUP_FACTOR * len(names) > len(source):
         return _all_items(source)
@@ -63,18 +63,18 @@ def _among(args: Args, source: _Source, names: Collection[bytes]) -> Items:
 
 def _combine(args: Args, how: Combination, sources: Sequence[_Source]) -> list[bytes]:
     if how is Combination.UNION:
-        united: Items = {}
+        union: Items = {}
         for items in map(_all_items, args.meter.each(sources)):
             args.meter.charge(len(items) // 8)
-            united.update(items)
-        return list(united)
-    wanted = how is Combination.INTER
-    first, *others = sorted(sources, key=partial(_size, args)) if wanted else sources
+            union.update(items)
+        return list(union)
+    in_both = how is Combination.INTER
+    first, *others = sorted(sources, key=partial(_size, args)) if in_both else sources
     names = list(_all_items(first))
     for source in args.meter.each(others):
-        items = _among(args, source, names)
+        items = _items_named(args, source, names)
         args.meter.charge(len(names) // 8)
-        names = [name for name in names if (name in items) is wanted]
+        names = [name for name in names if (name in items) is in_both]
     return names
 
 
@@ -137,52 +137,52 @@ def _scored(
     keyspace: Keyspace, args: Args, how: Combination, *, stores: bool
 ) -> tuple[dict[bytes, float], bool]:
     """Compute ZUNION, ZINTER or ZDIFF; also return whether WITHSCORES was given."""
-    sources, weighs = _sources(keyspace, args), how is not Combination.DIFF
-    weights, aggregate, scored = [1.0] * len(sources), _AGGREGATES[b"SUM"], False
+    sources, has_weights = _sources(keyspace, args), how is not Combination.DIFF
+    weights, aggregate, with_scores = [1.0] * len(sources), _AGGREGATES[b"SUM"], False
     while args:
         word = args.take().upper()
-        if word == b"WEIGHTS" and weighs and len(args) >= len(sources):
+        if word == b"WEIGHTS" and has_weights and len(args) >= len(sources):
             error = "ERR weight value is not a float"
             weights = [score(args.take(), error) for _ in sources]
-        elif word == b"AGGREGATE" and weighs and args:
+        elif word == b"AGGREGATE" and has_weights and args:
             if (name := args.take().upper()) not in _AGGREGATES:
                 raise RedisError(SYNTAX)
             aggregate = _AGGREGATES[name]
         elif word == b"WITHSCORES" and not stores:
-            scored = True
+            with_scores = True
         else:
             raise RedisError(SYNTAX)
-    if not weighs:
+    if not has_weights:
         names = _combine(args, how, sources)
         args.meter.charge(len(names) // 4)
         left = {name: sources[0][name] for name in names}
-        return dict(_weighed(left, 1.0, nan=0.0)), scored
+        return dict(_weighted(left, 1.0, nan=0.0)), with_scores
     # Take the smallest source first, as Redis does: the order changes the last digits
     # of a sum.
     pairs = zip(sources, weights, strict=True)
-    weighted = sorted(pairs, key=lambda one: _size(args, one[0]))
+    weighted = sorted(pairs, key=lambda pair: _size(args, pair[0]))
     first, weight = weighted[0]
     args.meter.charge(len(first) * 2 // 3)
-    scores = dict(_weighed(_all_items(first), weight, nan=0.0))
+    scores = dict(_weighted(_all_items(first), weight, nan=0.0))
     for other, weight in weighted[1:]:
-        unites = how is Combination.UNION
-        source = _all_items(other) if unites else _among(args, other, scores)
+        is_union = how is Combination.UNION
+        source = _all_items(other) if is_union else _items_named(args, other, scores)
         args.meter.charge(_SOURCE_US + len(source) * 2 // 3 + len(scores) // 64)
-        if unites:
-            for name, new in _weighed(source, weight, nan=0.0):
+        if is_union:
+            for name, new in _weighted(source, weight, nan=0.0):
                 old = scores.get(name)
                 scores[name] = new if old is None else aggregate(old, new)
         else:
             scores = {
                 name: aggregate(old, new)
-                for name, new in _weighed(source, weight, nan=math.nan)
+                for name, new in _weighted(source, weight, nan=math.nan)
                 if (old := scores.get(name)) is not None
             }
         scores = _without_nan(scores)
-    return scores, scored
+    return scores, with_scores
 
 
-def _weighed(
+def _weighted(
     source: Items, weight: float, *, nan: float
 ) -> Iterator[tuple[bytes, float]]:
     """
@@ -207,11 +207,11 @@ def _without_nan(scores: dict[bytes, float]) -> dict[bytes, float]:
 
 def combine_zsets(keyspace: Keyspace, args: Args, *, how: Combination) -> Reply:
     """ZUNION, ZINTER, ZDIFF: return the result of a set operation on sorted sets."""
-    scores, scored = _scored(keyspace, args, how, stores=False)
-    args.meter.charge(ITEM_US * len(scores) * (1 + scored))
+    scores, with_scores = _scored(keyspace, args, how, stores=False)
+    args.meter.charge(ITEM_US * len(scores) * (1 + with_scores))
     names = by_score(scores, scores.values())
     flat = listed(args, names)
-    if not scored:
+    if not with_scores:
         return flat
     flat *= 2
     flat[::2], flat[1::2] = names, map(scores.__getitem__, names)
@@ -223,5 +223,5 @@ def store_zsets(keyspace: Keyspace, args: Args, *, how: Combination) -> Reply:
     target = args.key()
     scores, _ = _scored(keyspace, args, how, stores=True)
     args.meter.charge(ITEM_US * len(scores))
-    keyspace.replace(target, Content(ZSET, spelled(scores)))
+    keyspace.replace(target, Content(ZSET, score_texts(scores)))
     return len(scores)

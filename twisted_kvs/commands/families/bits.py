@@ -45,7 +45,7 @@ def _flip(content: bytearray, offset: int, width: int, mask: int) -> None:
 
 
 def _offset(raw: bytes, width: int = 0) -> int:
-    """Parse a bit offset; with a ``width``, ``#n`` is that of the field number n."""
+    """Parse a bit offset; with a ``width``, ``#n`` means n times the width."""
     error = "ERR bit offset is not an integer or out of range"
     is_index = width and raw.startswith(b"#")
     offset = integer(raw[1:], error) * width if is_index else integer(raw, error)
@@ -115,8 +115,8 @@ def bitpos(keyspace: Keyspace, args: Args) -> Reply:
     offsets = _range(args, len(string.content))
     for offset, width in _pieces(args, offsets):
         inverted = 0 if bit else (1 << width) - 1
-        if found := _read(string.content, offset, width) ^ inverted:
-            return offset + width - found.bit_length()
+        if matches := _read(string.content, offset, width) ^ inverted:
+            return offset + width - matches.bit_length()
     return -1 if bit or has_end or not offsets else offsets.stop
 
 
@@ -161,14 +161,14 @@ class _Field(NamedTuple):
 
     def after(self, before: int) -> int | None:
         """Return the value that SET or INCRBY leaves; None if OVERFLOW FAIL applies."""
-        wanted = before + self.argument
+        exact = before + self.argument
         if self.action == b"SET":
             # For an unsigned field, Redis takes a negative number for a large one.
-            wanted = self.argument if self.least else self.argument % 2**64
+            exact = self.argument if self.least else self.argument % 2**64
         if self.overflow == b"SAT":
-            return min(max(wanted, self.least), self.wrapped(self.least - 1))
-        wrapped = self.wrapped(wanted)
-        return wrapped if wrapped == wanted or self.overflow == b"WRAP" else None
+            return min(max(exact, self.least), self.wrapped(self.least - 1))
+        wrapped = self.wrapped(exact)
+        return wrapped if wrapped == exact or self.overflow == b"WRAP" else None
 
 
 def _fields(args: Args) -> Iterator[_Field]:

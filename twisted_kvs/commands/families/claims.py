@@ -25,7 +25,7 @@ from twisted_kvs.commands.sequences.stream_ids import (
 from twisted_kvs.commands.sequences.tracks import Element
 from twisted_kvs.core.keys.validation import stored_key
 
-from .consumer_groups import COUNT_MAX, REPLY_BYTES_MAX, no_group, note_consumer
+from .consumer_groups import COUNT_MAX, REPLY_BYTES_MAX, no_key_or_group, note_consumer
 from .pops import NO_ARRAY
 from .streams import STREAM, entries_of, entry_with_id
 
@@ -40,7 +40,7 @@ def _group(
     opens = keyspace.edit_sequence if changes else keyspace.sequence
     group = ConsumerGroup.find(opens(stored_key(args.database, key), STREAM), name)
     if group is None:
-        raise no_group(key, name)
+        raise no_key_or_group(key, name)
     return group
 
 
@@ -59,9 +59,9 @@ def xpending(keyspace: Keyspace, args: Args) -> Reply:
     count = max(integer(words[2]), 0)
     low, high = parse_bound(words[0], is_end=False), parse_bound(words[1], is_end=True)
     group = _group(keyspace, args, names, changes=False)
-    listed = group.pending(low, words[3] if len(words) > 3 else None)
+    pendings = group.pending(low, words[3] if len(words) > 3 else None)
     replies: list[Reply] = []
-    for entry_id, pending in takewhile(lambda pair: pair[0] <= high, listed):
+    for entry_id, pending in takewhile(lambda pair: pair[0] <= high, pendings):
         if len(replies) == count:
             break
         if (since_ms := max(now_ms - pending.delivered_ms, 0)) >= idle_ms:
@@ -120,7 +120,7 @@ def xclaim(keyspace: Keyspace, args: Args) -> Reply:
     words, ids = args.rest(), list[int]()
     with suppress(RedisError):
         ids.extend(map(parse_id, args.meter.charging(words, WORD_US)))
-    forces, last = _claim_options(claim, args.of(args.name, words[len(ids) :]))
+    is_forced, last = _claim_options(claim, args.of(args.name, words[len(ids) :]))
     if not 0 <= claim.delivered_ms <= now_ms:
         claim.delivered_ms = now_ms
     if last > id_at(group.cursor.last):
@@ -133,18 +133,18 @@ def xclaim(keyspace: Keyspace, args: Args) -> Reply:
         if (entry := entry_with_id(args, group.stream, entry_id)) is None:
             if pending and not group.may_come(entry_id):
                 claim.drop(group, entry_id)
-        elif claim.is_idle(pending) if pending else forces:
+        elif claim.is_idle(pending) if pending else is_forced:
             claimed.append(claim.take(group, entry, pending or Pending(b"", 0, 1)))
     return claimed
 
 
 def _claim_options(claim: _Claim, args: Args) -> tuple[bool, int]:
     """Apply the options of XCLAIM to a claim; return FORCE and LASTID."""
-    forces, last, now_ms = False, 0, claim.delivered_ms
+    is_forced, last, now_ms = False, 0, claim.delivered_ms
     for word in args:
         name = word.upper()
         if name in {b"FORCE", b"JUSTID"}:
-            forces |= name == b"FORCE"
+            is_forced |= name == b"FORCE"
             claim.only_ids |= name == b"JUSTID"
         elif name == b"LASTID" and args:
             last = parse_id(args.take())
@@ -157,7 +157,7 @@ def _claim_options(claim: _Claim, args: Args) -> tuple[bool, int]:
                 claim.delivered_ms = number if name == b"TIME" else now_ms - number
         else:
             raise RedisError(f"ERR Unrecognized XCLAIM option '{quoted(word)}'")
-    return forces, last
+    return is_forced, last
 
 
 def _claim_count(raw: bytes) -> int:
@@ -179,12 +179,12 @@ def xautoclaim(keyspace: Keyspace, args: Args) -> Reply:
     claim = _Claim(keyspace, args, consumer, idle_ms, now_ms, b"JUSTID" in given)
     note_consumer(keyspace, group, consumer, is_active=False)
     oldest = next(group.stream.walk(), None)
-    # The stream has every pending entry from this id on.
+    # From this id on the stream has every pending entry, so only idle ones are read.
     complete_from = oldest and max(
         id_at(oldest.position), Removals.of(group.stream).greatest_id + 1
     )
-    claimed, deleted, listed = list[Reply](), list[Reply](), group.pending(first)
-    for entry_id, pending in islice(listed, count * _ATTEMPTS):
+    claimed, deleted, pendings = list[Reply](), list[Reply](), group.pending(first)
+    for entry_id, pending in islice(pendings, count * _ATTEMPTS):
         is_idle = claim.is_idle(pending)
         if is_idle or not complete_from or entry_id < complete_from:
             entry = entry_with_id(args, group.stream, entry_id)
@@ -196,4 +196,4 @@ def xautoclaim(keyspace: Keyspace, args: Args) -> Reply:
         is_long = args.meter.copied_bytes >= REPLY_BYTES_MAX
         if is_long or len(claimed) + len(deleted) == count:
             break
-    return [id_text(next(listed, (0,))[0]), claimed, deleted]
+    return [id_text(next(pendings, (0,))[0]), claimed, deleted]

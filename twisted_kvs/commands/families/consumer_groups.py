@@ -2,8 +2,9 @@
 The Redis commands that make consumer groups and read through them: XGROUP, XREADGROUP
 and XACK (R50).
 
-Whatever decides who gets an entry counts as a pop, so only the primary of the cluster
-does it (R43).  A command that finds nothing to do stays in its site.
+Any command that changes which consumer gets an entry is treated like a pop: only the
+primary of the cluster runs it (R43).  If the command changes nothing, the primary of
+the client's site answers it.
 
 Rules: R43, pops; R50, consumer groups.
 """
@@ -36,12 +37,13 @@ from twisted_kvs.core.keys.validation import stored_key
 from .pops import NO_ARRAY
 from .streams import STREAM, entries_of, entry_with_id, read_options
 
-UNCOUNTED_MAX, COUNT_MAX, REPLY_BYTES_MAX = 1000, 5000, 8 * 2**20
-"""The most entries of a stream that a read or claim returns without COUNT, and with
-COUNT.  A reply also ends with the entry that reaches this many bytes."""
+COUNT_DEFAULT, COUNT_MAX, REPLY_BYTES_MAX = 1000, 5000, 8 * 2**20
+"""XREADGROUP returns up to ``COUNT_DEFAULT`` entries of a stream if COUNT is absent.  A
+read or claim returns at most ``COUNT_MAX``, and ends once its entries have
+``REPLY_BYTES_MAX`` bytes."""
 ACTIVE_MS, SEEN_MS = 1000, 10_000
-"""The times of a consumer are written at most this often: when it gets entries, and
-when it gets none."""
+"""The least time between two updates of a consumer's timestamps: ``ACTIVE_MS`` if it
+has got entries, ``SEEN_MS`` if not."""
 _ARITIES = {
     b"CREATE": range(3, 7),
     b"SETID": range(3, 6),
@@ -60,14 +62,14 @@ _HELP = (
 )
 
 
-def no_group(key: bytes, name: bytes, where: str = "") -> RedisError:
+def no_key_or_group(key: bytes, name: bytes, where: str = "") -> RedisError:
     """Return the error for a missing stream or group."""
     return RedisError(
         f"NOGROUP No such key '{quoted(key)}' or consumer group '{quoted(name)}'{where}"
     )
 
 
-def no_group_in(key: bytes, name: bytes) -> RedisError:
+def missing_group_error(key: bytes, name: bytes) -> RedisError:
     """Return the error for a missing group of a stream that exists."""
     return RedisError(
         f"NOGROUP No such consumer group '{quoted(name)}' for key name '{quoted(key)}'"
@@ -106,16 +108,16 @@ def check_xgroup(word: bytes, words: Sequence[bytes]) -> None:
 
 def xgroup(keyspace: Keyspace, args: Args) -> Reply:
     """XGROUP: create, move or remove a consumer group, or one of its consumers."""
-    word = args.take()
-    action, words = word.upper(), args.rest()
-    check_xgroup(word, words)
+    verb = args.take()
+    action, words = verb.upper(), args.rest()
+    check_xgroup(verb, words)
     if action == b"HELP":
         return [Status(line) for line in _HELP]
     key, name, *operands = words
     options = operands[1:] if len(_ARITIES[action]) > 1 else []
-    creates, read = _options(word, args.of(args.name, options))
+    mkstream, entries_read = _options(verb, args.of(args.name, options))
     stream = keyspace.edit_sequence(stored_key(args.database, key), STREAM)
-    if not (stream.items or creates):
+    if not (stream.items or mkstream):
         raise RedisError(
             "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE "
             "you may want to use the MKSTREAM option to create an empty stream "
@@ -129,41 +131,41 @@ def xgroup(keyspace: Keyspace, args: Args) -> Reply:
         keyspace.pops.check_may_pop()
         if not stream.items:
             Removals().store(stream, 0)
-        ConsumerGroup.create(stream, name, last, read)
+        ConsumerGroup.create(stream, name, last, entries_read)
         return OK
     if group is None:
         if action == b"DESTROY":
             return 0
-        raise no_group_in(key, name)
+        raise missing_group_error(key, name)
     keyspace.pops.check_may_pop()
-    return _change(keyspace, group, action, operands, read)
+    return _run_subcommand(keyspace, group, action, operands, entries_read)
 
 
 def _options(word: bytes, args: Args) -> tuple[bool, int | None]:
     """Parse MKSTREAM and ENTRIESREAD."""
-    creates, read = False, -1
+    mkstream, entries_read = False, -1
     for name in map(bytes.upper, args):
         if name == b"MKSTREAM" and word.upper() == b"CREATE":
-            creates = True
+            mkstream = True
         elif name == b"ENTRIESREAD" and args:
-            if (read := args.integer()) < -1:
+            if (entries_read := args.integer()) < -1:
                 raise RedisError("ERR value for ENTRIESREAD must be positive or -1")
         else:
             raise bad_subcommand("XGROUP", word)
-    return creates, None if read < 0 else read
+    return mkstream, None if entries_read < 0 else entries_read
 
 
-def _change(
+def _run_subcommand(
     keyspace: Keyspace,
     group: ConsumerGroup,
     action: bytes,
     operands: list[bytes],
-    read: int | None,
+    entries_read: int | None,
 ) -> Reply:
     if action == b"SETID":
         named = {b"$": last_id(group.stream), b"-": 0, b"+": ID_MAX}
         raw = operands[0]
-        group.move(named[raw] if raw in named else parse_id(raw), read)
+        group.move(named[raw] if raw in named else parse_id(raw), entries_read)
         return OK
     if action == b"DESTROY":
         group.destroy()
@@ -191,14 +193,14 @@ def xreadgroup(keyspace: Keyspace, args: Args) -> Reply:
     for key, raw in zip(keys, words[-len(keys) :], strict=True):
         stream = keyspace.edit_sequence(stored_key(args.database, key), STREAM)
         if (group := ConsumerGroup.find(stream, name)) is None:
-            raise no_group(key, name, " in XREADGROUP with GROUP option")
+            raise no_key_or_group(key, name, " in XREADGROUP with GROUP option")
         stored_keys.append(stream.key)
         starts.append(_start(raw))
     replies: list[Reply] = []
-    count = min(options.count or UNCOUNTED_MAX, COUNT_MAX)
+    count = min(options.count or COUNT_DEFAULT, COUNT_MAX)
     for key, stored, start in zip(keys, stored_keys, starts, strict=True):
         if len(keys) > 1:
-            # A stream may be named twice.
+            # Open the group again: if the stream is named twice, it has changed.
             group = ConsumerGroup.find(keyspace.edit_sequence(stored, STREAM), name)
         assert group is not None
         if start is not None:
@@ -229,22 +231,24 @@ def _deliver(
     args: Args,
     group: ConsumerGroup,
     consumer: bytes,
-    wanted: tuple[bool, int],
+    acks_and_count: tuple[bool, int],
 ) -> list[Reply]:
-    """:param wanted: whether the entries become pending, and how many at most."""
-    (acks, count), entries, size = wanted, [], 0
-    returned = list(islice(group.returned(), count))
-    for one in islice(chain(returned, group.undelivered()), count):
-        entries.append(one)
-        if (size := size + len(one.content)) >= REPLY_BYTES_MAX:
+    """
+    :param acks_and_count: whether the entries become pending, and how many at most.
+    """
+    (acks, count), entries, size = acks_and_count, [], 0
+    put_back = list(islice(group.returned(), count))
+    for entry in islice(chain(put_back, group.undelivered()), count):
+        entries.append(entry)
+        if (size := size + len(entry.content)) >= REPLY_BYTES_MAX:
             break
     note_consumer(keyspace, group, consumer, is_active=bool(entries))
     if not entries:
         return []
     keyspace.pops.check_may_pop()
-    if new := entries[len(returned) :]:
+    if new := entries[len(put_back) :]:
         group.advance(new)
-    ids = [id_at(one.position) for one in entries]
+    ids = [id_at(entry.position) for entry in entries]
     if acks:
         for entry_id in ids:
             group.put_pending(entry_id, Pending(consumer, keyspace.wall_us // 1000, 1))
@@ -252,7 +256,7 @@ def _deliver(
         receipt = Receipt([*map(id_text, ids)], group=names)
         keyspace.pops.keep_receipt(key, keyspace.draft(key, STREAM), receipt)
     else:
-        for entry_id in ids[: len(returned)]:
+        for entry_id in ids[: len(put_back)]:
             group.drop_pending(entry_id)
     return entries_of(args, entries)
 
@@ -262,23 +266,24 @@ def _deliver_again(
     args: Args,
     group: ConsumerGroup,
     consumer: bytes,
-    wanted: tuple[int, int],
+    start_and_count: tuple[int, int],
 ) -> list[Reply]:
-    """:param wanted: the id after which to begin, and how many at most."""
-    (start, count), replies = wanted, list[Reply]()
+    """:param start_and_count: the id after which to begin, and how many at most."""
+    (start, count), replies = start_and_count, list[Reply]()
     note_consumer(keyspace, group, consumer, is_active=False)
     consumer_pending = group.pending(start + 1, consumer) if start < ID_MAX else ()
     for entry_id, pending in list(islice(consumer_pending, count)):
         if args.meter.copied_bytes >= REPLY_BYTES_MAX and replies:
             break
         if (entry := entry_with_id(args, group.stream, entry_id)) is None:
-            # Clients acknowledge an entry that is shown as deleted.
+            # Show a missing entry as deleted only if it cannot still arrive, because
+            # clients acknowledge deleted entries.
             if not group.may_come(entry_id):
                 replies.append([id_text(entry_id), NO_ARRAY])
             continue
         keyspace.pops.check_may_pop()
-        again = Pending(consumer, keyspace.wall_us // 1000, pending.deliveries + 1)
-        group.put_pending(entry_id, again)
+        redelivery = Pending(consumer, keyspace.wall_us // 1000, pending.deliveries + 1)
+        group.put_pending(entry_id, redelivery)
         replies += entries_of(args, [entry])
     return replies
 
@@ -290,5 +295,6 @@ def xack(keyspace: Keyspace, args: Args) -> Reply:
         return 0
     ids = list(map(parse_id, args))
     if any(map(group.is_in_row, args.meter.each(ids))):
-        keyspace.pops.check_may_pop()  # The row of a consumer counts them.
+        # Run at the cluster's primary: this changes the count in a consumer's row.
+        keyspace.pops.check_may_pop()
     return sum(map(group.drop_pending, args.meter.each(ids)))

@@ -23,7 +23,7 @@ def _text(draft: ItemsDraft, name: bytes) -> bytes:
 def _add(
     draft: ItemsDraft, name: bytes, amount: int, error: str, id_offset: int | None
 ) -> int:
-    """:param id_offset: if given, an increment goes on to this node's next id (R48)."""
+    """:param id_offset: if given, round the sum up to this node's next id (R48)."""
     before = integer(_text(draft, name), error)
     total = before + amount
     if id_offset is not None:
@@ -73,6 +73,6 @@ def hincrbyfloat(keyspace: Keyspace, args: Args) -> Reply:
 
 def _sum_shown(args: Args, draft: ItemsDraft, name: bytes) -> bytes:
     text = draft.shown[name]
-    # A sum may have thousands of digits.
+    # Charge by length: a sum may have thousands of digits.
     args.meter.charge(len(text) // 20)
     return text

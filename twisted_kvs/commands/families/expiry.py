@@ -1,4 +1,4 @@
-"""The Redis commands for TTLs, and the options EX, PX, EXAT and PXAT of others."""
+"""The Redis commands for TTLs, and the options EX, PX, EXAT and PXAT."""
 
 from __future__ import annotations
 
@@ -91,17 +91,18 @@ def expire(keyspace: Keyspace, args: Args, *, unit: TimeUnit) -> Reply:
     expires = expiry_of(keyspace, args, time, unit, least=INTEGERS.start)
     before = keyspace.expiry(key)
     if before is None:
-        # The value may have been evicted.  Only LT holds whatever its TTL was.
+        # For a past time, delete a value that may have been evicted.  Of the
+        # conditions, only LT is then true whatever TTL that value had.
         if expires <= keyspace.wall_us and options.keys() <= {b"LT"}:
             keyspace.delete(key, is_blind=False)
         return 0
-    holds = {
+    is_met = {
         b"NX": not before,
         b"XX": before > 0,
         b"GT": 0 < before < expires,
         b"LT": not before or expires < before,
     }
-    if not all(holds[option] for option in options):
+    if not all(is_met[option] for option in options):
         return 0
     renew(keyspace, key, expires)
     return 1

@@ -17,14 +17,14 @@ from twisted_kvs.core.crdt.contents import Content
 from twisted_kvs.core.crdt.ranking import names_in, scores_in, sort_key_of
 
 from .pops import NO_ARRAY
-from .zsets import ZSET, spelled, zadd
+from .zsets import ZSET, score_texts, zadd
 
 _METRES = {b"M": 1.0, b"KM": 1000.0, b"FT": 0.3048, b"MI": 1609.34}
 _PLACE_US, _AT_ONCE = 8, 500
 """The cost of converting and measuring one place, and how many a search reads ahead."""
 _DETAILS = b"WITHDIST", b"WITHHASH", b"WITHCOORD"
-_OF_ALL = dict.fromkeys((*_DETAILS, b"ANY", b"ASC", b"DESC"), 0) | {b"COUNT": 1}
-_OF_GEOSEARCH = {b"FROMMEMBER": 1, b"FROMLONLAT": 2, b"BYRADIUS": 2, b"BYBOX": 3}
+_COMMON_OPTIONS = dict.fromkeys((*_DETAILS, b"ANY", b"ASC", b"DESC"), 0) | {b"COUNT": 1}
+_SEARCH_OPTIONS = {b"FROMMEMBER": 1, b"FROMLONLAT": 2, b"BYRADIUS": 2, b"BYBOX": 3}
 STORES = {b"STORE": 1, b"STOREDIST": 1}
 """The options of GEORADIUS that write, with their numbers of arguments."""
 _CHOICES = {
@@ -88,8 +88,8 @@ def geodist(keyspace: Keyspace, args: Args) -> Reply:
     if len(args) > 1:
         raise RedisError(SYNTAX)
     unit_m = _unit_m(args.take() if args else b"M")
-    one, other = _places(keyspace, key, names)
-    return b"%.4f" % (one.metres_to(*other) / unit_m) if one and other else None
+    start, end = _places(keyspace, key, names)
+    return b"%.4f" % (start.metres_to(*end) / unit_m) if start and end else None
 
 
 def georadius(
@@ -109,7 +109,7 @@ def georadius(
 def geosearch(keyspace: Keyspace, args: Args, *, stores: bool) -> Reply:
     """GEOSEARCH, GEOSEARCHSTORE: search in a circle or a box."""
     search = _Search(keyspace, args, args.key() if stores else None)
-    search.read_options(_OF_GEOSEARCH | ({b"STOREDIST": 0} if stores else {}))
+    search.read_options(_SEARCH_OPTIONS | ({b"STOREDIST": 0} if stores else {}))
     for text, pair in _CHOICES.items():
         if not pair & search.options:
             raise RedisError(
@@ -135,9 +135,11 @@ class _Search:
         self.exists = bool(keyspace.items(self._key, ZSET))
         self.options: set[bytes] = set()
 
-    def read_options(self, more: Mapping[bytes, int]) -> None:
-        """:param more: the command's own options, with their numbers of arguments."""
-        args, known = self._args, {**_OF_ALL, **more}
+    def read_options(self, own_options: Mapping[bytes, int]) -> None:
+        """
+        :param own_options: the command's own options, with their numbers of arguments.
+        """
+        args, known = self._args, {**_COMMON_OPTIONS, **own_options}
         while args:
             args.meter.charge(_PLACE_US)
             self.options.add(name := args.take().upper())
@@ -146,9 +148,9 @@ class _Search:
                 raise RedisError(SYNTAX)
             self.read(name)
         if self._target is not None and self.options.intersection(_DETAILS):
-            what = "STORE option in GEORADIUS"
+            option = "STORE option in GEORADIUS"
             raise RedisError(
-                f"ERR {'GEOSEARCHSTORE' if self._has_own_target else what} is not "
+                f"ERR {'GEOSEARCHSTORE' if self._has_own_target else option} is not "
                 "compatible with WITHDIST, WITHHASH and WITHCOORD options"
             )
 
@@ -198,7 +200,7 @@ class _Search:
             return [self._described(*one) for one in chosen]
         by_distance = self._stores_distance
         members = {name: far if by_distance else at for far, name, at in chosen}
-        self._keyspace.replace(self._target, Content(ZSET, spelled(members)))
+        self._keyspace.replace(self._target, Content(ZSET, score_texts(members)))
         return len(members)
 
     def _matches(self) -> Iterator[_Match]:

@@ -64,8 +64,8 @@ def hgetdel(keyspace: Keyspace, args: Args) -> Reply:
         raise RedisError(SYNTAX)
     contents = hmget(keyspace, args.of("hmget", [key, *names]))
     remove(keyspace, args.of("hdel", [key, *names]), kind=HASH)
-    found = dict(zip(names, contents, strict=True))
-    return [found.pop(name, None) for name in names]
+    by_field = dict(zip(names, contents, strict=True))
+    return [by_field.pop(name, None) for name in names]
 
 
 def hstrlen(keyspace: Keyspace, args: Args) -> Reply:

@@ -18,11 +18,11 @@ _HASHED_BYTES_PER_US = 16
 
 
 def _registers(keyspace: Keyspace, key: str) -> bytes | None:
-    held = keyspace.get(key)
-    if held is None:
+    stored = keyspace.get(key)
+    if stored is None:
         return None
-    keyspace.meter.charge_bytes(max(len(held.value), hyperloglog.REGISTERS))
-    content = from_stored(held.value)
+    keyspace.meter.charge_bytes(max(len(stored.value), hyperloglog.REGISTERS))
+    content = from_stored(stored.value)
     if not hyperloglog.has_header(content):
         raise RedisError("WRONGTYPE Key is not a valid HyperLogLog string value.")
     if (registers := hyperloglog.decode(content)) is None:

@@ -66,8 +66,8 @@ def lrange(keyspace: Keyspace, args: Args) -> Reply:
     """LRANGE: return the elements between two indexes."""
     key, first, last = args.key(), args.integer(), args.integer()
     sequence = keyspace.sequence(key, LIST)
-    wanted = span(first, last, len(sequence))
-    elements = sequence.collect(islice(sequence.walk(wanted.start), len(wanted)))
+    indexes = span(first, last, len(sequence))
+    elements = sequence.collect(islice(sequence.walk(indexes.start), len(indexes)))
     if elements:
         keyspace.pops.read_lists.add(key)
     note_read(keyspace, sequence, len(elements))
@@ -104,7 +104,7 @@ def lset(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def _check_repush(keyspace: Keyspace) -> None:
-    """Check that no other replica pushes the elements anew, which would double them."""
+    """Raise if another replica might also push the elements anew, doubling them."""
     keyspace.access.check_first_run()
     keyspace.pops.check_may_pop()
 
@@ -131,9 +131,9 @@ def linsert(keyspace: Keyspace, args: Args) -> Reply:
 
 def lrem(keyspace: Keyspace, args: Args) -> Reply:
     """LREM: remove the first, the last or all elements that equal a given one."""
-    key, count, wanted = args.key(), args.integer(), args.take()
+    key, count, value = args.key(), args.integer(), args.take()
     sequence = keyspace.edit_sequence(key, LIST)
-    equal = (one for one in sequence.walk(reverse=count < 0) if one.content == wanted)
+    equal = (one for one in sequence.walk(reverse=count < 0) if one.content == value)
     removed = sequence.collect(islice(equal, min(abs(count), LENGTH_MAX) or None))
     if removed:
         keyspace.pops.check_removal(key)
@@ -143,29 +143,30 @@ def lrem(keyspace: Keyspace, args: Args) -> Reply:
 
 def ltrim(keyspace: Keyspace, args: Args) -> Reply:
     """
-    LTRIM: keep only the elements between two indexes, and spare late elements (R49).
+    LTRIM: keep only the elements between two indexes, and those that a merge has added
+    since the list was read (late elements, R49).
     """
     key, first, last = args.key(), args.integer(), args.integer()
     if not (first == 0 <= last or first <= last == -1):
         keyspace.access.check_first_run()  # A second run would remove more.
     sequence = keyspace.edit_sequence(key, LIST)
-    kept = span(first, last, size := len(sequence))
-    if len(kept) < size:
+    kept_range = span(first, last, size := len(sequence))
+    if len(kept_range) < size:
         keyspace.pops.check_removal(key)
-        late = late_for_trim(keyspace.list_reads, sequence, size - len(kept))
-        sequence.trim(kept.start, kept.stop, late)
+        late = late_for_trim(keyspace.list_reads, sequence, size - len(kept_range))
+        sequence.trim(kept_range.start, kept_range.stop, late)
     return OK
 
 
 def lpos(keyspace: Keyspace, args: Args) -> Reply:
     """LPOS: return the indexes of elements that equal a given one."""
-    key, wanted = args.key(), args.take()
+    key, value = args.key(), args.take()
     rank, count, maxlen = lpos_options(args)
     sequence = keyspace.sequence(key, LIST)
     size = len(sequence)
     walked = enumerate(islice(sequence.walk(reverse=rank < 0), maxlen or None))
     equal = (
-        size - 1 - at if rank < 0 else at for at, one in walked if one.content == wanted
+        size - 1 - at if rank < 0 else at for at, one in walked if one.content == value
     )
     from_rank = islice(equal, abs(rank) - 1, None)
     indexes: list[Reply] = [*islice(from_rank, 1 if count is None else count or None)]

@@ -33,8 +33,8 @@ from .ranges import pop_members
 ZSET = ValueKind.ZSET
 NO_ARRAY = Shaped(Shape.MISSING, [])
 _ENDS = b"LEFT", b"RIGHT"
-_RESTORED_MAX = 250
-"""This many elements of any size are within the limit for the work of one push."""
+_RESTORE_BATCH = 250
+"""How many elements one push puts back; at any size they fit its work limit."""
 
 
 def timeout_at(words: Sequence[bytes], at: int) -> float:
@@ -51,7 +51,7 @@ def offers(keyspace: Keyspace, key: str, kind: ValueKind) -> bool:
     Return whether a key has a value of the type that a blocking command waits for.
 
     As in Redis, another type is an error only before the command has blocked, and
-    afterwards only the key that has woken it counts.
+    afterwards only the key whose write has woken the command counts.
     """
     stored_kind, wait = keyspace.kind(key), keyspace.wait
     if stored_kind not in (None, kind) and not (wait and wait.again):
@@ -173,14 +173,14 @@ def _pop_list(keyspace: Keyspace, key: str, count: int, *, left: bool) -> list[b
 
 def serve(keyspace: Keyspace, args: Args) -> Reply:
     """
-    KVS.SERVE: do nothing.  Its request makes the primary serve the blocked clients
-    whose keys were written, as any request does.
+    KVS.SERVE: do nothing.  Like any request, it makes the primary rerun the blocked
+    commands whose keys were written.
     """
     return None
 
 
 def confirm(keyspace: Keyspace, args: Args) -> Reply:
-    """KVS.CONFIRM: seal the receipts of pops whose replies were sent."""
+    """KVS.CONFIRM: delete the receipts of pops whose replies were sent."""
     for key in args.rest():
         keyspace.rows.seal(key.decode())
     return OK
@@ -209,10 +209,11 @@ def restore(keyspace: Keyspace, args: Args) -> Reply:
     is_new = not keyspace.has(key)
     if receipt.kind is LIST:
         contents = receipt.contents[::-1]
-        for at in range(0, len(contents), _RESTORED_MAX):
-            part = contents[at : at + _RESTORED_MAX]
+        for at in range(0, len(contents), _RESTORE_BATCH):
+            part = contents[at : at + _RESTORE_BATCH]
             keyspace.edit_sequence(key, LIST).push(part, left=receipt.left)
-            # Pushes cost more than pops, and no limit may keep elements from returning.
+            # Restart the work limit: pushes cost more than pops, and all elements must
+            # return.
             keyspace.meter.renew_limit()
     else:
         draft = keyspace.edit_collection(key, ZSET)

@@ -66,7 +66,7 @@ def _chooser(by: By, low: bytes, high: bytes, *, reverse: bool = False) -> Choos
         if (score := entries[0][:SCORE_BYTES]) == entries[-1][:SCORE_BYTES]:
             end = len(ranking) if beyond is None else ranking.rank(score + beyond)
             return range(ranking.rank(score + least), end)[::order]
-        # The names are sorted only if all scores are equal.
+        # Check each name: names are in order only if all scores are equal.
         args.meter.charge(len(ranking) // 4)
         return [
             rank
@@ -164,8 +164,8 @@ def zrangestore(keyspace: Keyspace, args: Args) -> Reply:
     """ZRANGESTORE: store a range of a sorted set under another key."""
     target = args.key()
     entries, _ = _select(keyspace, args, None, None, stores=True)
-    kept = dict(zip(names_in(entries), texts_of(scores_in(entries)), strict=True))
-    keyspace.replace(target, Content(ZSET, kept))
+    items = dict(zip(names_in(entries), texts_of(scores_in(entries)), strict=True))
+    keyspace.replace(target, Content(ZSET, items))
     return len(entries)
 
 
@@ -203,12 +203,12 @@ def pop_members(
 
 def zpop(keyspace: Keyspace, args: Args, *, reverse: bool) -> Reply:
     """ZPOPMIN, ZPOPMAX: remove and return the lowest or highest members."""
-    key, counted = args.key(), bool(args)
+    key, has_count = args.key(), bool(args)
     if len(args) > 1:
         raise RedisError(SYNTAX)
     count = args.count() if args else 1
     reply = pop_members(keyspace, args, key, count, -1 if reverse else 1)
-    return reply if counted else reply.items
+    return reply if has_count else reply.items
 
 
 def zmpop(keyspace: Keyspace, args: Args) -> Reply:

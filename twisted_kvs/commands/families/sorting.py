@@ -127,7 +127,7 @@ def _look_up(
     keyspace: Keyspace, args: Args, pattern: bytes, element: bytes
 ) -> bytes | None:
     """
-    Return what a pattern of BY or GET names for an element; None if that is missing.
+    Return the value that a pattern of BY or GET names for an element, or None.
 
     ``#`` is the element, ``a*b`` a string, and ``a*b->field`` a field of a hash.
     """

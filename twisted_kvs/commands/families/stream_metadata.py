@@ -1,4 +1,4 @@
-"""The Redis commands for what a stream knows of itself: XINFO and XSETID."""
+"""The Redis commands for the metadata of a stream: XINFO and XSETID."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from twisted_kvs.commands.sequences.stream_ids import (
 )
 from twisted_kvs.core.keys.validation import stored_key
 
-from .consumer_groups import no_group_in
+from .consumer_groups import missing_group_error
 from .streams import STREAM, entries_of
 
 _ARITIES = {b"STREAM": 1, b"GROUPS": 1, b"CONSUMERS": 2, b"HELP": 0}
@@ -57,7 +57,7 @@ def xinfo(keyspace: Keyspace, args: Args) -> Reply:
     if action == b"STREAM":
         return _describe_stream(args, stream, word, words[1:])
     if (group := ConsumerGroup.find(stream, words[1])) is None:
-        raise no_group_in(*words)
+        raise missing_group_error(*words)
     counts, now_ms = group.count_pending(), keyspace.wall_us // 1000
     return [
         {
@@ -124,8 +124,8 @@ def _describe_fully(group: ConsumerGroup, count: int | None) -> Reply:
             b"active-time": consumer.active_ms,
             b"pel-count": counts[consumer.name],
             b"pending": [
-                [id_text(entry_id), one.delivered_ms, one.deliveries]
-                for entry_id, one in islice(
+                [id_text(entry_id), entry.delivered_ms, entry.deliveries]
+                for entry_id, entry in islice(
                     group.pending(0, consumer.name) if counts[consumer.name] else (),
                     count,
                 )
@@ -138,8 +138,8 @@ def _describe_fully(group: ConsumerGroup, count: int | None) -> Reply:
         **_progress(group),
         b"pel-count": counts.total(),
         b"pending": [
-            [id_text(entry_id), one.consumer, one.delivered_ms, one.deliveries]
-            for entry_id, one in islice(group.pending(), count)
+            [id_text(entry_id), entry.consumer, entry.delivered_ms, entry.deliveries]
+            for entry_id, entry in islice(group.pending(), count)
         ],
         b"consumers": consumers,
     }

@@ -15,15 +15,15 @@ from twisted_kvs.core.values import from_stored
 from .expiry import TIME_OPTIONS, TimeUnit, expiry_in, expiry_of, renew
 
 _OF_SET = {b"NX": 0, b"XX": 0, b"IFEQ": 1}, {b"GET": 0}, {**TIME_OPTIONS, b"KEEPTTL": 0}
-_DEPENDENT = frozenset({b"NX", b"XX", b"IFEQ", b"GET", b"KEEPTTL"})
-_OF_GETEX = {**TIME_OPTIONS, b"PERSIST": 0}
+_READING_OPTIONS = frozenset({b"NX", b"XX", b"IFEQ", b"GET", b"KEEPTTL"})
+_GETEX_OPTIONS = {**TIME_OPTIONS, b"PERSIST": 0}
 
 
-def _shown(args: Args, held: KeyValue | None) -> bytes | None:
-    if held is None:
+def _shown(args: Args, stored: KeyValue | None) -> bytes | None:
+    if stored is None:
         return None
-    args.meter.charge_bytes(len(held.value))
-    return from_stored(held.value)
+    args.meter.charge_bytes(len(stored.value))
+    return from_stored(stored.value)
 
 
 def get(keyspace: Keyspace, args: Args) -> Reply:
@@ -47,25 +47,25 @@ def set_(keyspace: Keyspace, args: Args) -> Reply:
     key, value = args.key(), args.value(keyspace.converted)
     options = args.options(*_OF_SET)
     expires = expiry_in(keyspace, args, options)
-    gets, keeps = b"GET" in options, b"KEEPTTL" in options
-    before = keyspace.get(key) if gets else None
+    has_get, keep_ttl = b"GET" in options, b"KEEPTTL" in options
+    before = keyspace.get(key) if has_get else None
     if b"NX" in options or b"XX" in options:
-        wanted = b"XX" in options
-        if keyspace.has(key) != wanted:
-            return _shown(args, before) if gets else None
+        must_exist = b"XX" in options
+        if keyspace.has(key) != must_exist:
+            return _shown(args, before) if has_get else None
     if b"IFEQ" in options and [_shown(args, keyspace.get(key))] != options[b"IFEQ"]:
         return _shown(args, before)
     if 0 < expires <= keyspace.wall_us:
         keyspace.delete(key)
     else:
-        keyspace.put(key, value, (keyspace.expiry(key) or 0) if keeps else expires)
-    return _shown(args, before) if gets else OK
+        keyspace.put(key, value, (keyspace.expiry(key) or 0) if keep_ttl else expires)
+    return _shown(args, before) if has_get else OK
 
 
 def needs_of_set(words: Sequence[bytes]) -> StepKind:
     """Return whether a SET is a blind write, or a conditional one for the primary."""
-    blind = _DEPENDENT.isdisjoint(map(bytes.upper, words[2:]))
-    return StepKind.WRITES if blind else StepKind.DECISION
+    is_blind = _READING_OPTIONS.isdisjoint(map(bytes.upper, words[2:]))
+    return StepKind.WRITES if is_blind else StepKind.DECISION
 
 
 def setex(keyspace: Keyspace, args: Args, *, unit: TimeUnit) -> Reply:
@@ -86,9 +86,9 @@ def getset(keyspace: Keyspace, args: Args) -> Reply:
 def getdel(keyspace: Keyspace, args: Args) -> Reply:
     """GETDEL: delete a key, and return its string value."""
     key = args.key()
-    held = keyspace.get(key)
+    stored = keyspace.get(key)
     keyspace.delete(key, is_blind=False)
-    return _shown(args, held)
+    return _shown(args, stored)
 
 
 def delifeq(keyspace: Keyspace, args: Args) -> Reply:
@@ -99,18 +99,18 @@ def delifeq(keyspace: Keyspace, args: Args) -> Reply:
 
 def getex(keyspace: Keyspace, args: Args) -> Reply:
     """GETEX: return a string value, and set or remove its TTL."""
-    key, options = args.key(), args.options(_OF_GETEX)
-    held = keyspace.get(key)
-    if held is not None and options:
+    key, options = args.key(), args.options(_GETEX_OPTIONS)
+    stored = keyspace.get(key)
+    if stored is not None and options:
         expires = expiry_in(keyspace, args, options)
-        if expires or held.expires:
+        if expires or stored.expires:
             renew(keyspace, key, expires or None)
     elif options:
         # As in Redis, a bad time is no error without a value.
         with suppress(RedisError):
             if 0 < expiry_in(keyspace, args, options) <= keyspace.wall_us:
                 keyspace.delete(key, is_blind=False)
-    return _shown(args, held)
+    return _shown(args, stored)
 
 
 def _pairs(keyspace: Keyspace, args: Args) -> dict[str, bytes]:

@@ -23,12 +23,12 @@ class StringParts:
 
     def __init__(self, keyspace: Keyspace, key: str) -> None:
         """:raises RedisError: if the key has a value of another type."""
-        held = keyspace.get(key)
-        self._keyspace, self._key, self._held = keyspace, key, held or _EMPTY
-        self.exists = held is not None
-        if not is_binary(self._held.value):
-            keyspace.meter.charge(len(self._held.value) // _CONVERTED_PER_US)
-        self.content = content_view(self._held.value)
+        stored = keyspace.get(key)
+        self._keyspace, self._key, self._stored = keyspace, key, stored or _EMPTY
+        self.exists = stored is not None
+        if not is_binary(self._stored.value):
+            keyspace.meter.charge(len(self._stored.value) // _CONVERTED_PER_US)
+        self.content = content_view(self._stored.value)
         """The bytes of the string; empty if the key has no value."""
 
     def write(self, offset: int, part: bytes | bytearray, bytes_max: int) -> int:
@@ -39,7 +39,7 @@ class StringParts:
 
         :raises TooLarge: if the string would grow beyond ``bytes_max``.
         """
-        old, (value, expires), end = self.content, self._held, offset + len(part)
+        old, (value, expires), end = self.content, self._stored, offset + len(part)
         check_size(end, max(bytes_max, len(old)))
         length = max(end, len(old))
         self._keyspace.meter.charge(length // _COPIED_PER_US)
@@ -72,9 +72,9 @@ def getrange(keyspace: Keyspace, args: Args) -> Reply:
     content = StringParts(keyspace, key).content
     if last < first < 0:
         return b""
-    wanted = span(first, last, len(content))
-    args.meter.charge_bytes(len(wanted))
-    return bytes(content[wanted.start : wanted.stop])
+    offsets = span(first, last, len(content))
+    args.meter.charge_bytes(len(offsets))
+    return bytes(content[offsets.start : offsets.stop])
 
 
 def append(keyspace: Keyspace, args: Args) -> Reply:

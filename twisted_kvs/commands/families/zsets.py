@@ -27,7 +27,7 @@ def zadd(keyspace: Keyspace, args: Args) -> Reply:
     in_upper_case = map(bytes.upper, args.meter.each(words))
     options = list(takewhile(_FLAGS.__contains__, in_upper_case))
     flags, words = set(options), words[len(options) :]
-    _check(flags, words)
+    _check_flags(flags, words)
     if b"INCR" in flags:
         amount = score(words[0])
         keyspace.access.check_first_run()
@@ -37,7 +37,7 @@ def zadd(keyspace: Keyspace, args: Args) -> Reply:
     args.meter.charge(ITEM_US * (len(words) // 2) * (2 if flags else 1))
     written, changed = _allowed(items, given, flags) if flags else (dict(given), 0)
     limit = args.value_bytes_max
-    added = keyspace.put_items(key, ZSET, spelled(written), limit) if written else 0
+    added = keyspace.put_items(key, ZSET, score_texts(written), limit) if written else 0
     return changed if b"CH" in flags else added
 
 
@@ -59,12 +59,12 @@ def _allowed(
     return written, changed
 
 
-def spelled(members: dict[bytes, float]) -> Items:
+def score_texts(members: dict[bytes, float]) -> Items:
     """Convert the scores of sorted-set members from floats to their stored text."""
     return dict(zip(members, texts_of(list(members.values())), strict=True))
 
 
-def _check(flags: set[bytes], words: list[bytes]) -> None:
+def _check_flags(flags: set[bytes], words: list[bytes]) -> None:
     if len(words) % 2 or not words:
         raise RedisError(SYNTAX)
     if {b"NX", b"XX"} <= flags:
@@ -100,8 +100,8 @@ def _increment(
     if math.isinf(new):
         draft.put({name: spell_score(new)})
     else:
-        is_whole = new.is_integer() and abs(new) < 2**53
-        draft.count(name, int(new) if is_whole else Decimal(repr(new)))
+        is_integer = new.is_integer() and abs(new) < 2**53
+        draft.count(name, int(new) if is_integer else Decimal(repr(new)))
     return new
 
 
@@ -129,16 +129,16 @@ def zrank(keyspace: Keyspace, args: Args, *, reverse: bool) -> Reply:
     key, name = args.key(), args.take()
     if len(args) > 1:
         raise wrong_count(args.name)
-    scored = bool(args.options({b"WITHSCORE": 0}))
+    with_score = bool(args.options({b"WITHSCORE": 0}))
     items = keyspace.items(key, ZSET)
     if isinstance(items, PagedItems):
-        # The order is in memory, and the member's page most likely is not.
+        # Ask the summary: it is in memory, and the member's page most likely is not.
         sort_key = items.summary(ranked=True).sort_key(name)
     else:
         sort_key = sort_key_of(name, float(items[name])) if name in items else None
     if sort_key is None:
-        return Shaped(Shape.MISSING, []) if scored else None
+        return Shaped(Shape.MISSING, []) if with_score else None
     ranking = keyspace.ranking(key)
     ascending = ranking.rank(sort_key)
     rank = len(ranking) - 1 - ascending if reverse else ascending
-    return [rank, *scores_in([sort_key])] if scored else rank
+    return [rank, *scores_in([sort_key])] if with_score else rank

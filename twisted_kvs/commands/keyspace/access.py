@@ -35,11 +35,11 @@ class Access(Struct, gc=False):
 
     _context: StepContext
     token: AccessToken | None
-    """The client's token; None allows all keys."""
+    """The client's access token; None allows all keys."""
     _is_owner: bool
     """Whether the step may write the keys that belong to a link."""
     needs_room: bool = False
-    """Whether a command has run that may add data, although the node is at its cap."""
+    """Whether a command that may add data has run at the cap (``maxmemory``)."""
     has_written: bool | None = None
     """Whether the running script has called a command that writes; None if no script is
     running."""
@@ -74,7 +74,7 @@ class Access(Struct, gc=False):
 
     def check_key(self, key: str, right: str) -> None:
         """
-        Check that the token and the links allow a key, and that this group has it.
+        Check that the access token and the links allow a key, and this group has it.
 
         :raises MustLeaveSite: for an ordered key that a script has not declared (R48).
         :raises NeedsMajority: for a majority key that a script has not declared.
@@ -92,16 +92,16 @@ class Access(Struct, gc=False):
         ordered = self._context.writes.ordered_keys
         if ordered is not None and key in ordered:
             raise MustLeaveSite
-        holds = self._context.node.holds
-        if holds is not None and not holds(key):
-            # Only scripts and SORT get here.  Clients know the first words from Redis.
+        is_local = self._context.node.holds
+        if is_local is not None and not is_local(key):
+            # Only scripts and SORT get here.  The error begins as that of Redis does.
             raise BadRequest(
                 "Script attempted to access a non local key in a cluster node: "
                 f"{in_words(key)}; nothing was written"
             )
 
     def check_listing(self, prefix: str) -> None:
-        """Check that the token may read all keys with a prefix."""
+        """Check that the access token may read all keys with a prefix."""
         if self.token is not None:
             self.token.check_right("read")
             self.token.check_key(prefix)

@@ -1,5 +1,6 @@
 """
-Reads and changes a hash, set or sorted set whose items are in pages (R47).
+Reads and changes a large hash, set or sorted set.  Its key has only a head; its items
+are in pages, and its size and order in a summary in memory (R47).
 
 Rules: R36, pub/sub and keyspace notifications; R47, pages.
 """
@@ -40,8 +41,8 @@ _PAGE_BYTES, _DECODED_FACTOR = 1500, 4
 CLEARED_PAGES_MAX = 4096
 """A delete keeps the totals of the increments in up to this many pages."""
 _PROBED_MAX, _MOVED_MAX = 32, 4
-"""How many pages are searched for an item or for a page to move, and how many each
-change moves from a younger tree into the oldest."""
+"""A search for any item, or for a page to move, reads up to ``_PROBED_MAX`` pages.
+Each change moves up to ``_MOVED_MAX`` pages from a younger tree into the oldest."""
 _DOUBLINGS_MAX = 4
 """Each time a step finds the summary incomplete, the next step may read twice as many
 pages for it, up to this many doublings.  The reason is that writers or the row sweeper
@@ -157,7 +158,7 @@ class PagedItems(PageTree, Mapping[bytes, bytes]):
             commit = context.state.rows.commit
             reader = commit() if commit else context.identity
             summary.follow(self, reader)
-            # The background sees only the durable state.
+            # Allow extra reads for unstored pages: background work cannot see them.
             doublings = min(summary.misses, _DOUBLINGS_MAX)
             budget = context.node.page_size.summarized << doublings
             budget += 2 * len(self.unstored)
@@ -208,7 +209,7 @@ class PagedDraft(PagedItems):
 
     def leaves(self, first: str = "", under: str = "") -> Iterator[tuple[str, State]]:
         if first == under and first in self._writable:
-            # A script may need the summary after each change.
+            # Skip the search: a script may need the summary after each change.
             return iter([(first, self.at(first)[0])])
         return super().leaves(first, under)
 
@@ -262,7 +263,7 @@ class PagedDraft(PagedItems):
         return has_items
 
     def _record_in_head(self, *, adds: bool) -> None:
-        """Record a change in the head; the stamp tells it from a TTL change (R36)."""
+        """Write a new timestamp into the head, which a TTL change would not (R36)."""
         tree = {self.trees[0]: self.draft.new_tag()[:8]}
         self.draft.put(tree | {ADDED: b""} if adds else tree)
 
@@ -361,7 +362,7 @@ class PagedDraft(PagedItems):
             pages = self.at(path)
             for prefix in self._prefixes:
                 if pages and prefix == self._prefixes[0]:
-                    # Another page may have a share that this one has removed in part.
+                    # Forget removed increments only if no other page can have them.
                     is_alone = path in self._writable and not paging.is_partial
                     page = self.draft.for_page(pages[0])
                     value = INTERNAL_VALUE + page.close(forgets=is_alone)

@@ -1,8 +1,8 @@
 """
 Receipts: a pop stores what it has taken, until its client has got the reply (R43).
 
-The client's node confirms the receipt when it has sent the reply.  If that never
-happens, the primary puts the elements back.  So an unanswered pop loses nothing.
+The client's node confirms the receipt when it has sent the reply.  If no confirmation
+comes, the primary puts the elements back.  So an unanswered pop loses nothing.
 
 Rules: R43, pops; R44, blocked clients.
 """
@@ -23,10 +23,10 @@ from twisted_kvs.core.keys.rows import head_of, receipt_key
 from twisted_kvs.core.messages.requests import Wait
 
 RECEIPT_BYTES = 2**20
-"""A receipt ends with the element that reaches this size.  So it fits into a value, and
-one step can undo it."""
+"""A receipt ends with the element that reaches this size.  So a receipt fits into a
+value, and one step can put its elements back."""
 _ELEMENT_BYTES = 100
-"""What each element adds to that size beside its content."""
+"""The bytes that each element adds to a receipt, beside its content."""
 
 
 class Receipt(msgspec.Struct, array_like=True, gc=False):

@@ -38,7 +38,9 @@ class Scripts(Struct, gc=False):
     def run(
         self, script: Sequence[object], call: Callable[[list[bytes], int], object]
     ) -> object:
-        """Run a script as ``Lua.run`` does; raise ``RunLong`` if it needs more."""
+        """
+        Run a script as ``Lua.run`` does; raise ``RunLong`` if it needs a long step.
+        """
         if self.since_s is None:
             self.since_s, self._granted_us = self.lua.spent_s, self.meter.us
         else:
@@ -51,7 +53,9 @@ class Scripts(Struct, gc=False):
             raise RunLong from None
 
     def end_call(self) -> None:
-        """Forget the reply of a command; in a long step, its work gives more time."""
+        """
+        In a long step, free a command's reply, and add its work to the time limit.
+        """
         meter = self.meter
         if meter.pause is not None:
             meter.copied_bytes = self._kept_bytes

@@ -3,8 +3,8 @@ Keeps the ``ListRead`` records of recent reads, so that a trim can spare the ele
 that those reads have not seen (R49).  ``late_elements.py`` makes and uses the records.
 
 The replica that runs a read keeps its record.  So does the client's node, which sends
-it along with later commands.  So a record outlasts either a change of the primary, or
-the client's change to another node.
+it along with later commands.  So a record survives if the primary changes, or if the
+client connects to another node.
 
 Rule: R49, late elements.
 """
@@ -23,8 +23,8 @@ from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.core.messages.requests import ListRead
 
 Ranges: TypeAlias = dict[bytes, tuple[int, int]]
-"""Some elements: a range of numbers for each lane, and of stamps for each writer of
-elements in the head."""
+"""A set of elements.  Those in rows are a range of numbers for each lane (one writer's
+log).  Those in the head are a range of timestamps for each writer."""
 BYTES_MAX = 32 * 2**20
 """Limit for the records of a node: those of the last 10,000 lists or more."""
 UNDONE_BYTES_MAX = 8 * 2**20
@@ -227,11 +227,11 @@ def carrying(record: ListRead, late: Ranges) -> ListRead:
     return replace(record, earliest=record.latest | starts, late_until=stops)
 
 
-def united(several: Iterable[Ranges]) -> Ranges:
+def united(all_ranges: Iterable[Ranges]) -> Ranges:
     """Return the least ranges that include all the given ones."""
-    united: Ranges = {}
-    for ranges in several:
+    union: Ranges = {}
+    for ranges in all_ranges:
         for name, (start, stop) in ranges.items():
-            low, high = united.get(name, (start, stop))
-            united[name] = min(low, start), max(high, stop)
-    return united
+            low, high = union.get(name, (start, stop))
+            union[name] = min(low, start), max(high, stop)
+    return union

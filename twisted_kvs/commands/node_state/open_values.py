@@ -26,7 +26,7 @@ from twisted_kvs.core.versions import Antichain
 BYTES_MAX = 8 * 2**20
 """Limit for the memory of all entries, with the stored bytes that they keep alive."""
 _STORED_BYTES_MAX = 64 * 1024
-"""A larger value is not kept: to hash it takes longer than to decode it."""
+"""A larger value is not cached: hashing it takes longer than decoding it."""
 _ENTRY_BYTES, _ITEM_BYTES = 400, 96
 """The most that CPython adds to an entry, and to the two byte strings of an item."""
 
@@ -51,16 +51,16 @@ class OpenValues:
     def only_page(
         self, key: str, head: bytes, name: bytes, siblings: Callable[[str], Antichain]
     ) -> bytes | None:
-        """Return the stored page that alone shows a name; None if that takes a join."""
+        """Return the only stored page that can have a name; else None."""
         decoded = self._lookup(head)
         if not decoded.tree:
             return None
         prefix, path = pages_of(key, decoded.tree), path_of(name)
         on_path = [
-            one.value
+            version.value
             for digits in range(decoded.depth + 1)
-            for one in siblings(prefix + path[:digits])
-            if one.value
+            for version in siblings(prefix + path[:digits])
+            if version.value
         ]
         return on_path[0] if len(on_path) == 1 else None
 

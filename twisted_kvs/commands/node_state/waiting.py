@@ -22,8 +22,8 @@ from twisted_kvs.core.messages.requests import Step, Ticket, Wait
 
 STILL_WAITING = pack_reply(Shaped(Shape.WAITING, []))
 SERVED_S = 10.0
-"""For at least this long, a late retry of a served command does not run as a new
-one."""
+"""For at least this long after a blocked command has finished, a late retry of it does
+not run as a new command."""
 _JITTER_S = 0.02
 """A blocked command moves up in its queue only if a retry shows that it is older by
 this much.  That is more than the jitter of the network."""
@@ -70,14 +70,14 @@ class WaitingRoom:
         self._waiters: dict[Ticket, Waiter] = {}
         self._queues: dict[str, list[Waiter]] = {}
         self._outcomes: dict[Ticket, tuple[float, bytes]] = {}
-        """For each served command: until when a retry is answered, and the answer."""
+        """For each finished command: until when a retry is answered, and the answer."""
         self.ready: dict[str, None] = {}
         """The keys that were written since their blocked commands have last run."""
         self.parked: dict[str, None] = {}
         """The ready keys whose next command names a majority key, and needs votes."""
         self.served: list[tuple[Ticket, bytes]] = []
         """The outcomes to send to clients when the current request is durable."""
-        self._serving = ""
+        self._waking_key = ""
 
     def __len__(self) -> int:
         return len(self._waiters)
@@ -86,9 +86,9 @@ class WaitingRoom:
         """Queue a blocked command, or extend its lease."""
         wait, now = step.wait, self._now()
         assert wait is not None
-        known = self._waiters.get(wait.ticket)
-        if known and known.since < now - wait.waited_s + _JITTER_S:
-            known.until = now + wait.lease_s
+        queued = self._waiters.get(wait.ticket)
+        if queued and queued.since < now - wait.waited_s + _JITTER_S:
+            queued.until = now + wait.lease_s
         else:
             # The command is new, or a delayed request has made the command seem
             # younger.
@@ -118,20 +118,20 @@ class WaitingRoom:
         Note that keys were written, so that their blocked commands run; None: all keys.
         """
         queues = self._queues
-        waited = queues if keys is None else filter(queues.__contains__, keys)
-        self.ready.update(dict.fromkeys(waited))
+        awaited_keys = queues if keys is None else filter(queues.__contains__, keys)
+        self.ready.update(dict.fromkeys(awaited_keys))
 
     def defers(self, key: str, wait: Wait) -> bool:
         """
         Return whether a command must queue although its key has elements, because other
-        commands are ahead of it.  The key is then served next.
+        commands are ahead of it.  The key's queued commands then run next.
 
         That happens while another node's push is not yet committed, and when a request
-        had no time to serve all commands.
+        had no time to run all queued commands.
         """
-        known = self._waiters.get(wait.ticket)
+        queued = self._waiters.get(wait.ticket)
         is_woken = self.woken_by(wait) is not None
-        if is_woken or key not in self._queues or self._queues[key][0] is known:
+        if is_woken or key not in self._queues or self._queues[key][0] is queued:
             return False
         self.ready[key] = None
         return True
@@ -147,7 +147,7 @@ class WaitingRoom:
 
     def pop_ready_key(self) -> str:
         """Return the key that was written first; its blocked commands run next."""
-        self._serving = key = next(iter(self.ready))
+        self._waking_key = key = next(iter(self.ready))
         del self.ready[key]
         return key
 
@@ -156,16 +156,16 @@ class WaitingRoom:
         Return the key for which a blocked command runs; None if the client's node has
         sent it.
         """
-        known = self._waiters.get(wait.ticket)
+        queued = self._waiters.get(wait.ticket)
         # The queued copy of a command runs only when a write has woken it.
-        return self._serving if known and known.step.wait is wait else None
+        return self._waking_key if queued and queued.step.wait is wait else None
 
     def is_awaited(self, key: str) -> bool:
         return key in self._queues
 
     def waiting_for(self, key: str) -> list[Waiter]:
         """
-        Return the blocked commands of a key, in the order in which they are served.
+        Return the blocked commands of a key, in the order in which they run.
         """
         return list(self._queues.get(key, ()))
 
@@ -179,7 +179,7 @@ class WaitingRoom:
         self.served.append((waiter.ticket, outcome))
 
     def outcome(self, ticket: Ticket) -> bytes | None:
-        """Return the answer to a retry of a served command; otherwise None."""
+        """Return the answer to a retry of a finished command; otherwise None."""
         return self._outcomes.get(ticket, (0, None))[1]
 
     def delivered(self, ticket: Ticket) -> None:

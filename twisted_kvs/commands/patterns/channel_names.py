@@ -1,4 +1,4 @@
-"""Rules for pub/sub channel names: reserved channels, and what tokens may use."""
+"""Rules for pub/sub channel names: reserved channels, and what access tokens allow."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ SHARD = b"__shardchannel__:"
 No pattern matches them."""
 INVALIDATIONS = b"__redis__:invalidate"
 """Where RESP2 clients get the invalidations that are redirected to them."""
-_OF_EVENTS = (b"__keyspace@", b"__keyevent@")
-_OF_KEY = re.compile(rb"__keyspace@[0-9]+__:")
-_OF_SENTINELS = re.compile(rb"[+-][a-z][a-z-]*|__sentinel__:[a-z]*")
+_EVENT_PREFIXES = (b"__keyspace@", b"__keyevent@")
+_KEYSPACE_PREFIX = re.compile(rb"__keyspace@[0-9]+__:")
+_SENTINEL_CHANNELS = re.compile(rb"[+-][a-z][a-z-]*|__sentinel__:[a-z]*")
 """The pub/sub channels of Redis Sentinel.  Only ``+switch-master`` has messages."""
 
 
@@ -31,16 +31,16 @@ def event_channels(database: int, name: bytes, event: bytes) -> tuple[bytes, byt
 
 def hears_events(name: bytes, *, pattern: bool) -> bool:
     """Return whether a channel or pattern may receive keyspace notifications."""
-    begins = fixed_bytes(name) if pattern else name
-    return begins.startswith(_OF_EVENTS) or (
-        pattern and any(one.startswith(begins) for one in _OF_EVENTS)
+    prefix = fixed_bytes(name) if pattern else name
+    return prefix.startswith(_EVENT_PREFIXES) or (
+        pattern and any(one.startswith(prefix) for one in _EVENT_PREFIXES)
     )
 
 
 def channel_of(command: str, name: bytes) -> bytes:
     """Return the channel that a name stands for in a pub/sub command."""
-    of_shard = command in {"spublish", "ssubscribe", "sunsubscribe"}
-    return SHARD + name if of_shard else name
+    is_shard = command in {"spublish", "ssubscribe", "sunsubscribe"}
+    return SHARD + name if is_shard else name
 
 
 def check_name(name: bytes) -> None:
@@ -57,23 +57,23 @@ def check_listener(token: AccessToken | None, name: bytes, *, pattern: bool) -> 
 
     The token must allow every channel and key that the subscription may match.
     """
-    if token is None or _OF_SENTINELS.fullmatch(name):
+    if token is None or _SENTINEL_CHANNELS.fullmatch(name):
         return
     token.check_right("read")
     if name == INVALIDATIONS:
         return
-    begins = fixed_bytes(name) if pattern else name.removeprefix(SHARD)
-    if of_key := _OF_KEY.match(begins):
-        begins = begins[of_key.end() :]
+    prefix = fixed_bytes(name) if pattern else name.removeprefix(SHARD)
+    if match := _KEYSPACE_PREFIX.match(prefix):
+        prefix = prefix[match.end() :]
     elif hears_events(name, pattern=pattern):
-        begins = b""
-    _check_prefix(token, begins)
+        prefix = b""
+    _check_prefix(token, prefix)
 
 
 def check_speaker(token: AccessToken | None, name: bytes) -> None:
     """Raise an error unless a client may PUBLISH to a pub/sub channel."""
     check_name(name)
-    if name.startswith(_OF_EVENTS) or _OF_SENTINELS.fullmatch(name):
+    if name.startswith(_EVENT_PREFIXES) or _SENTINEL_CHANNELS.fullmatch(name):
         raise BadRequest(
             "clients cannot publish in this channel: it is reserved for "
             "notifications about keys, or for Sentinel"
@@ -83,8 +83,8 @@ def check_speaker(token: AccessToken | None, name: bytes) -> None:
         _check_prefix(token, name)
 
 
-def _check_prefix(token: AccessToken, begins: bytes) -> None:
-    if not begins.startswith(token.prefix.encode()):
+def _check_prefix(token: AccessToken, prefix: bytes) -> None:
+    if not prefix.startswith(token.prefix.encode()):
         raise Forbidden(
             f"the token of {token.name} allows only channels and keys that begin with "
             f"{token.prefix!r}"

@@ -15,9 +15,9 @@ from twisted_kvs.core.errors import TooLarge
 
 PATTERN_BYTES_MAX = 1024
 _PART = re.compile(rb"\[(\^?)((?:\\.|[^]]-.|[^]])*+)\]?|\*+|\\?.", re.DOTALL)
-"""One token of a glob pattern: a character class, a run of stars, or a character."""
-_CHOSEN = re.compile(rb"\\(.)|(.)-(.)|(.)", re.DOTALL)
-_FIXED = re.compile(rb"(?:\\.|[^*?\[])*", re.DOTALL)
+"""One part of a glob pattern: a character class, a run of stars, or a character."""
+_CLASS_MEMBER = re.compile(rb"\\(.)|(.)-(.)|(.)", re.DOTALL)
+_LITERAL_PREFIX = re.compile(rb"(?:\\.|[^*?\[])*", re.DOTALL)
 
 Matcher: TypeAlias = Callable[[bytes], object]
 
@@ -39,7 +39,7 @@ def expression(pattern: bytes) -> bytes:
         if part[0].startswith(b"*"):
             between_stars.append(b"")
         elif part[2] is not None:
-            between_stars[-1] += _choice(part[2], negated=bool(part[1]))
+            between_stars[-1] += _character_class(part[2], negated=bool(part[1]))
         else:
             between_stars[-1] += b"." if part[0] == b"?" else re.escape(part[0][-1:])
     regex, *after_stars = between_stars
@@ -55,10 +55,10 @@ def check_length(length: int) -> None:
         raise TooLarge(f"the limit for patterns is {PATTERN_BYTES_MAX} bytes")
 
 
-def _choice(inside: bytes, *, negated: bool) -> bytes:
+def _character_class(inside: bytes, *, negated: bool) -> bytes:
     ranges = b""
-    for found in _CHOSEN.findall(inside):
-        ends = b"".join(found)
+    for member in _CLASS_MEMBER.findall(inside):
+        ends = b"".join(member)
         ranges += rb"\x%02x-\x%02x" % (min(ends), max(ends))
     if not ranges:
         return b"." if negated else b"(?!)"
@@ -67,9 +67,9 @@ def _choice(inside: bytes, *, negated: bool) -> bytes:
 
 def fixed_bytes(pattern: bytes) -> bytes:
     """Return the literal prefix of a glob pattern: the bytes before any wildcard."""
-    found = _FIXED.match(pattern)
-    assert found is not None
-    return re.sub(rb"(?s)\\(.)", rb"\1", found[0])
+    match = _LITERAL_PREFIX.match(pattern)
+    assert match is not None
+    return re.sub(rb"(?s)\\(.)", rb"\1", match[0])
 
 
 def needle(pattern: bytes) -> str:

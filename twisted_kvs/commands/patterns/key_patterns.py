@@ -75,28 +75,28 @@ def _fault(pattern: str) -> str | None:
             one in bare for one in " ;'\""
         ),
     }
-    return next((expected for expected, holds in faults.items() if holds), None)
+    return next((expected for expected, applies in faults.items() if applies), None)
 
 
 def doubts(patterns: Sequence[str]) -> Iterator[str]:
     """Yield a warning for each valid pattern that seems to be in another notation."""
     for pattern in patterns:
-        # A glob reads a class of a regular expression as a mere letter.
+        # Keep a regex class recognizable: a glob would read it as an escaped letter.
         glob = re.sub(r"\\[dwsS][+*]", ".+", _split(pattern)[1])
         bare = _CLASS.sub("[_]", _ESCAPED.sub("_", glob))
-        for notation, what in _OTHER_NOTATIONS.items():
+        for notation, meaning in _OTHER_NOTATIONS.items():
             if re.search(notation, bare):
                 yield (
                     f"{pattern[:60]!r} is read as a pattern of KEYS, but looks like "
-                    f"{what}, or put a \\ before a sign that is part of the keys"
+                    f"{meaning}, or put a \\ before a sign that is part of the keys"
                 )
                 break
 
 
 def _split(pattern: str) -> tuple[int | None, str]:
-    found = _DATABASE.fullmatch(pattern)
-    assert found is not None
-    return (int(found[1]) if found[1] else None), found[2]
+    match = _DATABASE.fullmatch(pattern)
+    assert match is not None
+    return (int(match[1]) if match[1] else None), match[2]
 
 
 def quote(name: str) -> str:

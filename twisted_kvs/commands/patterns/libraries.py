@@ -2,7 +2,7 @@
 The queue libraries that this store knows, and the key patterns that each needs.
 
 ``kvs init --for``, ``kvs import --check`` and the warning of a node all use this table.
-The Helm chart has a copy, ``files/libraries.json``, which a test holds equal.
+The Helm chart has a copy, ``files/libraries.json``, and a test checks that they agree.
 """
 
 from __future__ import annotations

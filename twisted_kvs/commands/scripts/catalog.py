@@ -34,7 +34,7 @@ class Record(NamedTuple):
     """The last change of a library."""
 
     stamp: int
-    """The wall clock in microseconds, but above the stamp of the change before."""
+    """The wall clock in microseconds, raised above the previous change's timestamp."""
     library: Library
 
 
@@ -47,14 +47,14 @@ class Catalog:
 
     def __init__(self, records: Iterable[Record]) -> None:
         self.records: dict[str, Record] = {}
-        for one in sorted(records, key=_order):
-            self.records.pop(one.library.name, None)
-            self.records[one.library.name] = one
+        for entry in sorted(records, key=_order):
+            self.records.pop(entry.library.name, None)
+            self.records[entry.library.name] = entry
         self.libraries = {x.name: x for _, x in self.records.values() if x.code}
         self.functions = {
-            one.name.lower().encode(): (library, one)
+            entry.name.lower().encode(): (library, entry)
             for library in self.libraries.values()
-            for one in library.functions
+            for entry in library.functions
         }
         """The functions by name in lower case.  If concurrently loaded libraries use
         the same name, the later library wins."""
@@ -129,8 +129,8 @@ def import_(keyspace: Keyspace, args: Args) -> Reply:
     only_new = bool(args)
     if code and library_name(code).decode() != library.name:
         raise RedisError("ERR the first line of the code names another library")
-    stores = not only_new if library.name in catalog.libraries else bool(code)
-    if stores and only_new:
+    is_stored = not only_new if library.name in catalog.libraries else bool(code)
+    if is_stored and only_new:
         catalog.check_names(library)
-    change(keyspace, [library] * stores)
-    return int(stores)
+    change(keyspace, [library] * is_stored)
+    return int(is_stored)

@@ -58,7 +58,7 @@ def function(keyspace: Keyspace, args: Args) -> Reply:
             old = catalog.libraries.get((name := library_name(source)).decode())
             if old and not (options or (may_repeat and old.raw(old.code) == source)):
                 raise RedisError(f"ERR Library '{old.name}' already exists")
-            catalog.check_names(library := _loaded(keyspace, name, source))
+            catalog.check_names(library := _load_library(keyspace, name, source))
             change(keyspace, [library])
             return name
         case b"DELETE", [name]:
@@ -79,7 +79,7 @@ def function(keyspace: Keyspace, args: Args) -> Reply:
     raise bad_subcommand("FUNCTION", word)
 
 
-def _loaded(keyspace: Keyspace, name: bytes, source: bytes) -> Library:
+def _load_library(keyspace: Keyspace, name: bytes, source: bytes) -> Library:
     """Run the code of a library, to learn its functions."""
     script = library_code(source), b"", (), (), b"function"
     result: Any = keyspace.scripts.run(script, lambda *_: None)
@@ -105,20 +105,20 @@ def _list(catalog: Catalog, args: Args) -> Reply:
             raise RedisError("ERR library name argument was not given")
     matches = matcher(b"*" if pattern is None else pattern)
     return [
-        _described(one) | ({b"library_code": one.raw(one.code)} if has_code else {})
+        _describe(one) | ({b"library_code": one.raw(one.code)} if has_code else {})
         for name, one in sorted(catalog.libraries.items())
         if matches(name.lower().encode())
     ]
 
 
-def _described(library: Library) -> dict[bytes, Reply]:
+def _describe(library: Library) -> dict[bytes, Reply]:
     functions: list[Reply] = [
         {
-            b"name": one.name.encode(),
-            b"description": library.raw(one.description),
-            b"flags": Shaped(Shape.SET, [*map(Status, one.flags)]),
+            b"name": function.name.encode(),
+            b"description": library.raw(function.description),
+            b"flags": Shaped(Shape.SET, [*map(Status, function.flags)]),
         }
-        for one in library.functions
+        for function in library.functions
     ]
     name = library.name.encode()
     return {b"library_name": name, b"engine": b"LUA", b"functions": functions}

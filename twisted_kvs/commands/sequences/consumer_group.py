@@ -1,10 +1,10 @@
 """
 A consumer group as a command sees it: its cursor, consumers and pending entries (R50).
 
-The first pending entries of a stream are items of its head, so a delivery and its
-acknowledgement write one key each.  Each further pending entry, and each consumer, is a
-row.  The store keeps rows in the order of their keys, and so pending entries by their
-ids.
+The first pending entries of a stream are items of its head, the value under its key, so
+a delivery and its acknowledgement write one key each.  Each further pending entry, and
+each consumer, is a row with an internal key of its own.  The store keeps rows in the
+order of their keys, and so pending entries by their ids.
 
 Rule: R50, consumer groups.
 """
@@ -167,7 +167,8 @@ class ConsumerGroup:
         cursor.horizons = stream.horizons_at(after(last))
         may_come = stream.lacks_rows and not stream.rows.context.state.has_all()
         if may_come and last < last_id(stream):
-            # An entry whose row is still on its way may have a later id.
+            # Do not pass entries whose rows are still on their way: their ids may be
+            # later.
             seen = stream.horizons()
             cursor.horizons = {n: min(at, seen[n]) for n, at in cursor.horizons.items()}
         cursor.last, cursor.read = last.to_bytes(ID_BYTES), read
@@ -204,7 +205,7 @@ class ConsumerGroup:
     def undo_delivery(self, ids: Iterable[int], consumer: bytes) -> int:
         """Mark the entries that are still pending for redelivery; return how many."""
         ids = [i for i in ids if (p := self.find_pending(i)) and p.consumer == consumer]
-        # Beyond this size the head would be refused; a claim finds the other entries.
+        # Mark only as many as fit into the head; a claim finds the other entries.
         if ids := ids[: max(_RETURNED_MAX - len(self.stream.items), 0)]:
             names = [RETURNED + self._hash + one.to_bytes(ID_BYTES) for one in ids]
             self._editable.draft.put(dict.fromkeys(names, b""))
@@ -238,7 +239,7 @@ class ConsumerGroup:
     def may_come(self, entry_id: int) -> bool:
         """Whether a pending entry that the stream lacks may still be on its way."""
         context = self.stream.rows.context
-        # A claim may write only the row, which can then arrive before the head.
+        # Count an entry in a row, too: a claim's row can arrive before the head.
         has_all = context.state.has_all()
         return not has_all and (context.lacks_rows or self.is_in_row(entry_id))
 

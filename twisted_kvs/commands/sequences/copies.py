@@ -28,7 +28,7 @@ class FlatGroup(msgspec.Struct, array_like=True):
     """A consumer group, or a part of its consumers and pending entries."""
 
     last: bytes
-    """The id after which it reads on; ids are given in 16 bytes."""
+    """The id after which the group continues to read; ids are given in 16 bytes."""
     read: int | None
     consumers: list[Consumer]
     pending: dict[bytes, Pending]
@@ -74,7 +74,7 @@ def copies_in(items: Items) -> tuple[tuple[bytes, FlatGroup], ...]:
 def _add_group(stream: SequenceDraft, name: bytes, copy: FlatGroup) -> None:
     group = ConsumerGroup.find(stream, name)
     group = group or ConsumerGroup.create(stream, name, id_at(copy.last), copy.read)
-    # A consumer may have come after an export had listed them.
+    # Also create each entry's owner, which may be newer than the export's consumers.
     owners = {one.consumer: one.delivered_ms for one in copy.pending.values()}
     for consumer in copy.consumers + [Consumer(n, at, at) for n, at in owners.items()]:
         if group.find_consumer(consumer.name) is None:

@@ -1,9 +1,9 @@
 """
 Reads the consumer groups of a stream chunk by chunk, for an export (R50).
 
-An export reads the entries first, then where a group reads on, then its pending
-entries.  An entry only moves from undelivered to pending to acknowledged, so in this
-order the copy has it in the state that it had, or in an earlier one.
+An export reads the entries first, then the last delivered id of a group, then its
+pending entries.  An entry only moves from undelivered to pending to acknowledged, so in
+this order the copy has each entry in its current state, or in an earlier state.
 
 Rule: R50, consumer groups.
 """
@@ -58,14 +58,14 @@ def _chunk_at(group: ConsumerGroup, end: int, bookmark: bytes) -> tuple[Reply, b
     if len(consumers) > PART_MAX:
         bookmark = _CONSUMERS + hash_of(consumers.pop().name)
     else:
-        # The copy lacks later entries, and their deliveries must not prolong the walk.
+        # Stop at ``end``: the copy lacks later entries, which would prolong the walk.
         copied = takewhile(lambda pair: pair[0] <= end, group.pending(first))
         pending, bookmark = [*islice(copied, PART_MAX + 1)], b""
         if len(pending) > PART_MAX:
             bookmark = _PENDING + pending.pop()[0].to_bytes(ID_BYTES)
     last = group.resumes_after()
     if end < last <= last_id(group.stream):
-        last = end  # The copy may give these ids to other entries.
+        last = end  # Go back: the copy may give the later ids to other entries.
     return {
         b"name": group.cursor.name,
         b"last_delivered_id": id_text(last),

@@ -70,7 +70,7 @@ def last_id(stream: SequenceReader) -> int:
 def between(
     stream: SequenceReader, low: int, high: int, *, reverse: bool = False
 ) -> Iterator[Element]:
-    """Yield the entries whose ids lie between two, both included."""
+    """Yield the entries with ids from ``low`` to ``high``, both included."""
     if low > high:
         return iter(())
     start = after(high) if reverse else low.to_bytes(ID_BYTES)
