@@ -20,7 +20,7 @@ _libc = ctypes.PyDLL(None)
 @contextmanager
 def sharing_core(pid: int) -> Iterator[None]:
     """
-    Bind this thread to its present core for a while; the process stays bound there.
+    Bind this thread and process ``pid`` to this core; unbind only the thread after.
 
     Does nothing where the system cannot do that, or forbids it.
     """
