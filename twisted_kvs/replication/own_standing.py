@@ -5,16 +5,17 @@ The standing (catch-up state) of this node, and so whether its answers may be st
 * *Lagging*: the node has just started or become a replica.  It forwards requests and
   looks for a serving replica.
 * *Serving*: the node has caught up, normally by a complete delta from a serving
-  replica.
+  replica.  Only a serving replica can be the primary.
 * *Provisional*: the node found no serving replica.  It answers, and marks its answers
   as stale.
 
-A replica that restarts with its data and meets no other replica resumes with its own
-data.  It serves, so that its side of a partition has a primary, but it still marks its
-answers as stale.
+A replica that restarts with its data, and reaches no other replica for ``resume_s``,
+resumes: it serves from its own data, so that its side of a partition has a primary.
+But it still marks its answers as stale.
 
-Roles change as soon as a member is believed dead or alive; data follows later, and this
-module decides when.
+Roles change as soon as a member is believed dead or alive; data follows later.  This
+module decides when a promoted node has caught up, and when a demoted node deletes its
+data.
 
 Rules: R15, roles; R28, lost writes; R40, round trips; R55, early answers.
 """
@@ -69,8 +70,8 @@ class OwnStanding:
         """Start as lagging; nothing happens before ``start``."""
         self.level = Standing.LAGGING
         self.pulling = True
-        """Whether this node pulls from peers; False once a demoted replica has
-        stopped."""
+        """Whether this node pulls from peers; False once a demoted replica has stopped
+        pulling."""
         self.exchange_requests: DeferredQueue[ExchangeRequest] = DeferredQueue()
         """Requests for immediate gossip exchanges; ``Exchanges`` takes and starts
         them."""
@@ -79,45 +80,46 @@ class OwnStanding:
         promotion or demotion; None before the first time."""
         self._alive: frozenset[Name] = frozenset()
         self._demoted_at: float | None = None
-        self._covered_since: float | None = None
-        """Since when all replicas have had the writes that this proxy has made and
-        stored itself, as during a partition; None if they lack such a write, or there
-        is none."""
+        self._replicated_since: float | None = None
+        """A proxy stores its own writes during a partition.  This is the time since
+        which every replica has them all; None if a replica lacks one, or if the proxy
+        stores no writes."""
         self._may_drop = False
         """Whether this proxy deletes all its data as soon as every replica is known to
         have it."""
         self._lagging_since = -math.inf
         """When this node last began to catch up.  A delta that it asked for earlier may
         lack writes that all replicas had by then."""
-        self._served_since_promotion = self._has_resumed = False
+        self._served_since_promotion = self._serves_stale = False
         self._was_proxy = False
         """Whether this node has been a proxy since it last served.  The store records
         that, too, but a full disk may roll it back."""
         self._may_serve_first = False
-        """Whether this replica has got a complete delta from a member that would know
-        of a serving one.  Only then may it serve first, as after a restart of the whole
-        cluster."""
+        """Whether this replica has got a complete delta from another of the first K
+        members (any member if K=1), which would know if a replica were serving.  Only
+        then may this node be the first replica to serve, as after a restart of the
+        whole cluster."""
         self._must_cover: dict[Name, VersionVector | None] = {}
-        """What this replica must have before it may serve first.  For each node that
-        was asked: its vector when it was first seen to know this node's view; None
-        until then."""
-        self._alone_since = 0
-        """The last commit when this node began to serve as the only member.  If that is
-        rolled back, the removal of the others may be, too, so it must catch up
-        again."""
+        """The writes that this node must have before it is the first replica to serve.
+        For each peer asked during catch-up: the first version vector that the peer
+        reported after learning this node's view; None until then."""
+        self._alone_commit = 0
+        """The last commit when this node began to serve as the only member.  If this
+        commit is rolled back, the other members may be back in the view, so this node
+        must catch up again."""
         self._search_waiters: Waiters[None] | None = None
         """The requests that wait for the search for a serving replica; None if no
         search is running."""
         self._search_count = 0
         """How many searches were started; only the end of the last one counts."""
         self._search_timeout = Timer(self._runtime.clock)
-        self._announcing = Timer(self._runtime.clock)
+        self._gossip_timer = Timer(self._runtime.clock)
 
     @property
     def serves(self) -> bool:
         """Whether this node is a serving replica."""
-        # A proxy that was suspended believes all others dead, and so itself a replica.
-        # It must find that out in ``update_role`` before it answers.
+        # A proxy whose process was paused believes all other members dead, and counts
+        # as a replica.  It must not serve until ``update_role`` has promoted it.
         return (
             self.level is _SERVING
             and bool(self.was_replica)
@@ -127,17 +129,17 @@ class OwnStanding:
     @property
     def is_fresh(self) -> bool:
         """Whether this node's answers need no stale mark."""
-        return self.serves and not self._has_resumed
+        return self.serves and not self._serves_stale
 
     def is_write_fresh(self, *, was_fresh: bool) -> bool:
         """
-        Whether a write's answer needs no stale mark; a replica that has become a proxy
-        since it took the write has missed nothing by that.
+        Whether a write's answer needs no stale mark.  If this node has become a proxy
+        since the write, its freshness at the time of the write counts.
         """
         return self.is_fresh if self._members.is_replica else was_fresh
 
     @property
-    def reaches_missing_data(self) -> bool:
+    def reaches_newer_data(self) -> bool:
         """
         Whether this node has not caught up, and can reach a node that has data which it
         lacks.
@@ -154,7 +156,8 @@ class OwnStanding:
             return bool(replicas)
         if any(replica_set.of(name).standing is _SERVING for name in replicas):
             return True
-        # With a full disk this node cannot catch up, and it still answers reads.
+        # Return False on a full disk: this node cannot catch up, and should still
+        # answer reads from its own data.
         if self._committer.falls_behind and self._replica.durable.vv:
             return False
         return any(
@@ -163,14 +166,14 @@ class OwnStanding:
         )
 
     @property
-    def _after_move(self) -> bool:
+    def _was_reordered(self) -> bool:
         return self._replica.membership.record.after_move
 
     @property
-    def catches_up(self) -> bool:
+    def is_catching_up(self) -> bool:
         """Whether this node is a replica that has not caught up yet."""
-        # A timeout alone can make this node a replica.  Until ``update_role`` has
-        # noticed that, its catch-up state is from the last time that it was one.
+        # A peer's timeout can promote this node before ``update_role`` runs.  Until
+        # then, ``level`` is left over from the node's last time as a replica.
         return (
             self.level is not _SERVING
             and self.was_replica is not False
@@ -204,10 +207,10 @@ class OwnStanding:
         self._note_alive(members.alive())
         is_replica = members.is_replica and not members.removed
         if not is_replica:
-            # Pushes no longer come here, so no peer may catch up with this node.
-            self.level, self._has_resumed = Standing.LAGGING, False
-            # Skip this just after a start, when even the replica of a site counts as a
-            # proxy until it knows which members are alive.
+            # Become lagging: a proxy gets no pushes, so no peer may catch up from it.
+            self.level, self._serves_stale = Standing.LAGGING, False
+            # Keep ``has_served`` while a replica is only presumed alive: just after a
+            # start, a site's replica can mistake itself for a proxy.
             if not members.liveness.presumes_any(members.replicas()):
                 replica.membership.set_has_served(False)
                 self._was_proxy = True
@@ -245,17 +248,17 @@ class OwnStanding:
     def _settle_standing(self) -> None:
         """Choose the standing of a replica that does not serve yet (R15)."""
         members = self._members
-        self._has_resumed = self._has_resumed and not members.alone
-        if members.joining or not self.catches_up:
+        self._serves_stale = self._serves_stale and not members.alone
+        if members.joining or not self.is_catching_up:
             return
         is_behind = self._is_behind()
         if members.alone and not is_behind and self._search_waiters is None:
             replica = self._replica
             views = replica.membership.record, replica.membership.durable
-            # A rollback can undo a change of the view, but not the writes of the
-            # journal (R55).
+            # Remember the commit only if the view is not durable yet: a rollback can
+            # undo a view change, but not the writes of the journal (R55).
             is_stored = views[0].entries == views[1].entries
-            self._alone_since = 0 if is_stored else replica.last_commit
+            self._alone_commit = 0 if is_stored else replica.last_commit
             self._serve("it is the only member")
         elif self._search_waiters is not None or self._replica_set.serving_peers():
             self.level = Standing.LAGGING
@@ -265,7 +268,7 @@ class OwnStanding:
             self._serve("no other replica serves, and none has newer data")
         elif self._may_resume():
             self._serve("it reaches no other replica, and goes on with its own data")
-            self._has_resumed = True
+            self._serves_stale = True
         else:
             self.level = Standing.PROVISIONAL
 
@@ -277,25 +280,26 @@ class OwnStanding:
 
     def _is_behind(self) -> bool:
         """
-        Whether this replica must go on catching up: a node that may still answer, or
-        any member after a reordering of the view, may have writes that this replica
-        lacks.
+        Whether to wait for a node that may have writes which this replica lacks.  Only
+        nodes that may still answer count; after a reordering of the view, all members
+        do.
         """
         # After the view was reordered, wait for silent members, too: all were alive at
-        # the move, and the former replica may be partitioned now.
-        awaited = self._members.peers if self._after_move else ()
+        # that time, and the former replica may be partitioned now.
+        peers = self._members.peers if self._was_reordered else ()
         return any(
-            name in awaited or self._may_answer(name) for name in self._nodes_ahead()
+            name in peers or self._may_answer(name) for name in self._nodes_ahead()
         )
 
     def _may_answer(self, name: Name) -> bool:
         """
         Whether a node may still answer during this node's catch-up: it was heard from
-        lately and is not undiallable, or it is believed alive and messages to it are
-        not failing.
+        lately and accepts connections from this node, or it is believed alive and
+        messages to it are not failing.
         """
         members, peer = self._members, self._members.peer(name)
-        # A first answer from a far node can take longer than ``start_hold_s`` (R40).
+        # Count a live peer that has not answered yet: a far node's first answer can
+        # take longer than ``start_hold_s`` (R40).
         return (members.heard_lately(name) and not peer.undiallable) or (
             name in members.alive() and peer.failed_since is None
         )
@@ -312,23 +316,23 @@ class OwnStanding:
             if vv is None or not leq(vv, durable)
         ]
 
-    def rolled_back(self, durable: int) -> None:
+    def rolled_back(self, kept_commit: int) -> None:
         """
         Catch up again if this node counted as caught up only because of a view change
         that was rolled back.
 
-        :param durable: the last commit that is kept.
+        :param kept_commit: the last commit that the rollback has kept.
         """
-        served_alone = self.level is Standing.SERVING and self._alone_since > durable
-        if served_alone or self._members.joining:
-            self._alone_since = 0
+        is_undone = self.level is Standing.SERVING and self._alone_commit > kept_commit
+        if is_undone or self._members.joining:
+            self._alone_commit = 0
             self.begin_catch_up()
             self.update_role()
 
     def _knows_serving_replica(self) -> bool:
         """
-        Whether another live replica serves that may answer, even if it is skipped after
-        a failed message.
+        Whether another live replica is serving and accepts connections from this node,
+        even if the last message to it has failed.
         """
         return any(
             self._replica_set.of(name).standing is Standing.SERVING
@@ -340,7 +344,7 @@ class OwnStanding:
         """Adapt role and standing to a change of the view; None: there was none."""
         if change is None:
             return
-        self._replica_set.forget_strangers()
+        self._replica_set.forget_non_members()
         is_lagging = self._members.is_replica and not self.serves
         if is_lagging and change.moved and not self._members.removed:
             self._replica.membership.set_after_move(True)
@@ -353,58 +357,60 @@ class OwnStanding:
         self.update_role()
 
     def delta_applied(
-        self, peer: Name, standing: Standing, asked_s: float | None
+        self, peer: Name, standing: Standing, asked_at: float | None
     ) -> None:
         """
         Record that a complete delta from a peer is durable here.
 
         Only the answer to a request of this catch-up counts: any other message may be
         older than this node's start or promotion.  After such a message this node asks
-        the peer (R15), or resumes if the peer is undiallable.
+        the peer (R15), or resumes if it cannot connect to the peer.
 
         :param standing: the peer's standing when it made the delta.
-        :param asked_s: when this node asked for the delta; None if it did not.
+        :param asked_at: when this node asked for the delta; None if it did not.
         """
         members = self._members
-        if not (self.catches_up or self._has_resumed):
+        if not (self.is_catching_up or self._serves_stale):
             return
         if peer in members.peers:
-            is_enough = standing is _SERVING and not self._may_predate_move(peer)
-            # With K=1 no other member is among the first K, but all know which one is.
+            ends_catch_up = standing is _SERVING and not self._may_predate_reorder(peer)
+            # With K=1 only one node is among the first K, so accept any peer: every
+            # member knows which node that is.
             others = members.first if members.k > 1 else members.peers
-            would_know = members.me in members.first and peer in others
-            if asked_s is None and members.peer(peer).undiallable:
+            knows_who_serves = members.me in members.first and peer in others
+            if asked_at is None and members.peer(peer).undiallable:
                 # No answer will come, and this node may have no data of its own.
-                if is_enough and not self.serves:
+                if ends_catch_up and not self.serves:
                     self._serve(f"it has the writes of {peer}, which it cannot ask")
-                    self._has_resumed = True
-            elif asked_s is None:
+                    self._serves_stale = True
+            elif asked_at is None:
                 # Ask only if it helps: else two lagging nodes would never stop.
-                if is_enough or (would_know and not self._may_serve_first):
-                    self._announce_soon()
-            elif asked_s < self._lagging_since:
-                # The search for a serving replica has only joined that old exchange.
-                self._announce_soon()
+                if ends_catch_up or (knows_who_serves and not self._may_serve_first):
+                    self._gossip_soon()
+            elif asked_at < self._lagging_since:
+                # Ask again: the delta was requested before this catch-up began, and the
+                # search for a serving replica has reused that exchange.
+                self._gossip_soon()
             elif self.serves:
-                self._has_resumed = not (is_enough or would_know)
-            elif is_enough:
+                self._serves_stale = not (ends_catch_up or knows_who_serves)
+            elif ends_catch_up:
                 self._serve(f"caught up with {peer}")
                 return
-            elif would_know:
+            elif knows_who_serves:
                 self._may_serve_first = True
         self._settle_standing()
 
-    def _may_predate_move(self, peer: Name) -> bool:
+    def _may_predate_reorder(self, peer: Name) -> bool:
         """
         Whether a peer's delta may lack writes that the former replicas accepted before
         the view was reordered, and so cannot end this node's catch-up.
         """
-        if not self._after_move:
+        if not self._was_reordered:
             return False
         vv = self._must_cover.get(peer)
         has_all = vv is not None and leq(vv, self._replica.durable.vv)
-        # A former replica says that it serves until it hears of the move, and a pull
-        # does not tell it.
+        # Distrust a former replica: it reports "serving" until it learns of the
+        # reordering, and a pull does not inform it.
         return not (has_all and peer in self._members.replicas())
 
     def begin_catch_up(self) -> None:
@@ -419,10 +425,10 @@ class OwnStanding:
         self._lagging_since = self._runtime.now()
         self.level = Standing.LAGGING
         self._served_since_promotion = self._may_serve_first = False
-        self._has_resumed = False
-        asked = members.peers.union(members.leavers())
-        self._must_cover = dict.fromkeys(asked)
-        if not asked:
+        self._serves_stale = False
+        nodes_to_ask = members.peers.union(members.leavers())
+        self._must_cover = dict.fromkeys(nodes_to_ask)
+        if not nodes_to_ask:
             return
         self._search_count += 1
         search = self._search_count
@@ -436,7 +442,7 @@ class OwnStanding:
             if search == self._search_count:
                 self._end_search()
 
-        self._request_gossip(asked).addCallback(ended)
+        self._request_gossip(nodes_to_ask).addCallback(ended)
 
     def _request_gossip(self, peers: frozenset[Name]) -> Deferred[None]:
         ended: Deferred[None] = Deferred()
@@ -448,7 +454,7 @@ class OwnStanding:
         """Whether this node is searching for a serving replica."""
         return self._search_waiters is not None
 
-    def search_ended(self) -> Deferred[None]:
+    def wait_for_search(self) -> Deferred[None]:
         """
         Wait until the search for a serving replica is over: one is found, all nodes
         have answered, or ``start_hold_s`` has passed.
@@ -457,11 +463,11 @@ class OwnStanding:
             return succeed(None)
         return self._search_waiters.wait()
 
-    def restarted(self, peer: Name) -> None:
+    def peer_restarted(self, peer: Name) -> None:
         """Stop waiting for the data of a restarted peer, which may have lost it."""
         self._must_cover.pop(peer, None)
 
-    def heard_header(self) -> None:
+    def end_search_if_found(self) -> None:
         """
         End the search for a serving replica if a peer has just said that it is one.
         """
@@ -470,7 +476,7 @@ class OwnStanding:
 
     def stop(self) -> None:
         self._search_timeout.cancel()
-        self._announcing.cancel()
+        self._gossip_timer.cancel()
 
     def _end_search(self) -> None:
         if self._search_waiters is None:
@@ -482,25 +488,27 @@ class OwnStanding:
 
     def _serve(self, why: str) -> None:
         self.level = Standing.SERVING
-        self._served_since_promotion, self._has_resumed = True, False
+        self._served_since_promotion, self._serves_stale = True, False
         self._was_proxy = False
         membership = self._replica.membership
         membership.set_after_move(False)
         membership.set_has_served(True)
         self._committer.kick()
         self._log.info("{me} is now serving: {why}", me=self._members.me, why=why)
-        self._announce_soon()
+        self._gossip_soon()
 
-    def _announce_soon(self) -> None:
+    def _gossip_soon(self) -> None:
         """Gossip with all members in the next turn, when this exchange has ended."""
-        self._announcing.start(0, self.gossip_with_all)
+        self._gossip_timer.start(0, self.gossip_with_all)
 
     def gossip_with_all(self) -> None:
         """
-        Gossip with every member at once, because this node serves or has new cuts.
+        Gossip with every member at once, as when this node has begun to serve, or has
+        given up lost writes.
 
-        Neither should wait for the next round: proxies prefer serving replicas, and no
-        node accepts versions from a peer with other cuts (R28).
+        Peers must learn of either change before the next round: proxies prefer serving
+        replicas, and no node accepts versions from a peer that disagrees about which
+        writes are lost (R28).
         """
         self._request_gossip(self._members.peers)
 
@@ -513,14 +521,15 @@ class OwnStanding:
         as soon as every replica has it, see ``heard_vv``.
         """
         self._may_drop = False
-        self.pulling = self._still_pulls()
+        self.pulling = self._check_demotion()
 
-    def _still_pulls(self) -> bool:
+    def _check_demotion(self) -> bool:
+        """Decide whether data may be dropped; return whether to keep pulling."""
         members, replica = self._members, self._replica
         if members.is_replica or members.removed:
             return True
         if not replica.holds_all:
-            self._may_drop = self._was_long_covered()
+            self._may_drop = self._was_long_replicated()
             return True
         own_only = all(actor_name(a) == members.me for a in replica.applied.vv)
         if not self._served_since_promotion and own_only:
@@ -532,20 +541,20 @@ class OwnStanding:
         self._may_drop = now - since >= self._runtime.settings.demotion_s
         return not self._may_drop
 
-    def _was_long_covered(self) -> bool:
+    def _was_long_replicated(self) -> bool:
         """
         Whether all replicas have had this proxy's own writes for ``demotion_s``, so
         that it may delete them.
 
-        The wait saves incarnations: each deletion costs one, and a node that was
-        partitioned once is often partitioned again soon.
+        Waiting avoids needless actors: a node takes a new actor each time it deletes
+        its data, and a node that was partitioned once is often partitioned again soon.
         """
         now = self._runtime.now()
         if not self._replica.applied.vv or not self._replicas_have_all():
-            self._covered_since = None
-        elif self._covered_since is None:
-            self._covered_since = now
-        since = self._covered_since
+            self._replicated_since = None
+        elif self._replicated_since is None:
+            self._replicated_since = now
+        since = self._replicated_since
         return since is not None and now - since >= self._runtime.settings.demotion_s
 
     def _replicas_have_all(self) -> bool:
@@ -561,19 +570,20 @@ class OwnStanding:
 
         If those replicas have lost the writes since, nothing would end the wait.
         """
-        wanted = self._must_cover.get(peer)
-        if wanted and dropped:
-            left = {a: n for a, n in wanted.items() if dropped.get(a, 0) < n}
-            self._must_cover[peer] = left
+        vv = self._must_cover.get(peer)
+        if vv and dropped:
+            remaining_vv = {a: n for a, n in vv.items() if dropped.get(a, 0) < n}
+            self._must_cover[peer] = remaining_vv
 
     def heard_vv(self, peer: Name) -> None:
         """
         Use the version vector that a peer has just reported, for this node's catch-up
         or demotion.
 
-        A demoted node deletes its data here, once every replica has it.  It does so in
-        the turn in which a replica confirms that: an older confirmation may be about a
-        disk that the replica has lost since, and this node may have the last copy.
+        A demoted node deletes its data here, once every replica has it.  It does so
+        only in the reactor turn in which a replica reports having all the data: an
+        older report may be about a disk that the replica has lost since, and this node
+        may have the last copy.
         """
         replica_set, members = self._replica_set, self._members
         if self._must_cover.get(peer) is None and members.knows_view(peer):

@@ -50,12 +50,12 @@ class ReplicaSet:
 
     def of(self, peer: Name) -> PeerState:
         """Return the state of a peer; created on first use."""
-        found = self._states.get(peer)
-        if found is None:
-            found = self._states[peer] = PeerState()
-        return found
+        state = self._states.get(peer)
+        if state is None:
+            state = self._states[peer] = PeerState()
+        return state
 
-    def forget_strangers(self) -> None:
+    def forget_non_members(self) -> None:
         """Forget peers that were never in the view."""
         for name in [n for n in self._states if not self._members.view.knows(n)]:
             del self._states[name]

@@ -1,9 +1,9 @@
 """
-A *speculative push* leaves while its sender still commits the writes, so that a client
+A *speculative push* is sent while its sender still commits the writes, so that a client
 waits for two disks at the same time (R8).
 
-The sender may yet lose these writes.  So they must come after exactly its durable
-state, and a replica takes them only if it has that state, too.
+The sender may yet lose these writes.  So they must depend on exactly its durable state,
+and a replica takes them only if it has that state, too.
 
 Rules: R8, eager push; R38, failover and handover.
 """
@@ -36,13 +36,13 @@ from .replica_set import ReplicaSet
 
 
 def may_send(replica: Replica, commit: Commit) -> bool:
-    """Return whether a commit's writes come after exactly the durable state."""
-    had, actor, last = replica.durable.vv, replica.actor, commit.minted[-1]
+    """Return whether a commit's writes depend on exactly the durable state."""
+    vv, actor, last = replica.durable.vv, replica.actor, commit.minted[-1]
     return (
         replica.holds_all
-        and last.dot == (actor, had.get(actor, 0) + len(commit.minted))
-        and leq(had, commit.minted[0].past)
-        and leq(last.past, including(had, last.dot))
+        and last.dot == (actor, vv.get(actor, 0) + len(commit.minted))
+        and leq(vv, commit.minted[0].past)
+        and leq(last.past, including(vv, last.dot))
     )
 
 
@@ -53,10 +53,10 @@ def may_take(replica: Replica, versions: list[Version]) -> bool:
     """
     if not versions:
         return False
-    upto, has = versions[-1].upto, replica.applied_vv
+    upto, vv = versions[-1].upto, replica.applied_vv
     return (
-        leq(has, upto)
-        and leq(upto, including(has, versions[-1].dot))
+        leq(vv, upto)
+        and leq(upto, including(vv, versions[-1].dot))
         and replica.has_all()
     )
 
@@ -68,7 +68,8 @@ class AppliedPush(NamedTuple):
     commit: int
     """The replica's commit that stores it."""
     before: VersionVector
-    """The sender's durable state, which is closed."""
+    """The sender's durable state; it has the whole causal past of each of its
+    writes."""
     after: VersionVector
     last_dot: Dot
     applied_at: float
@@ -101,7 +102,7 @@ class Speculation:
         """Record the answer to any push to a peer, or its error."""
         if peer in self.unanswered:
             self.unanswered.remove(peer)
-            # An error proves nothing: the transport may have tried twice.
+            # Ignore errors: the transport may have tried twice, and succeeded once.
             if isinstance(outcome, PushAnswer):
                 if covers(outcome.vv, self.commit.minted[-1].dot):
                     self.is_stored = True
@@ -167,6 +168,6 @@ class SpeculativeWrites:
         The primary's own speculative push is left out, or all reads would wait for the
         primary's disk.
         """
-        has, push = self._replica.durable.closed, self.last_push
-        is_last = push and push.sender == primary and has == push.after
-        return push.before if push and is_last else has
+        vv, push = self._replica.durable.closed, self.last_push
+        is_last = push and push.sender == primary and vv == push.after
+        return push.before if push and is_last else vv

@@ -70,24 +70,25 @@ class DeltaReceiver:
         """How many versions were applied from deltas."""
 
     @property
-    def takes_parts(self) -> bool:
+    def wants_parts(self) -> bool:
         """Whether to ask for a multi-part delta; it costs its sender a snapshot."""
         return self.receiving_from is None and not self.committer.pauses_deltas
 
     def may_take(self, peer: Name, delta: Delta) -> bool:
         """
-        Record the cuts of a delta's sender; return whether they allow the delta (R28).
+        Record which writes a delta's sender has given up as lost (its cuts); return
+        whether this node agrees, and so may apply the delta (R28).
         """
         return self.lost_writes.learn(peer, delta.cuts)
 
-    async def take(self, peer: Name, delta: Delta, asked_s: float | None) -> bool:
+    async def take(self, peer: Name, delta: Delta, asked_at: float | None) -> bool:
         """
         Apply a delta, after fetching its other parts if it has any.
 
-        :param asked_s: when this node asked for the delta; None if it did not (R15).
-        :returns: whether it was applied and is durable; False if this node does not
-            cover its base, has other cuts, must evict outdated values first, or is
-            receiving another multi-part delta.
+        :param asked_at: when this node asked for the delta; None if it did not (R15).
+        :returns: whether it was applied and is durable; False if this node lacks writes
+            of its base, disagrees about lost writes, must evict outdated values first,
+            or is receiving another multi-part delta.
         :raises KVSError: if the peer stopped sending or the disk is full; nothing is
             applied then.
         """
@@ -98,49 +99,50 @@ class DeltaReceiver:
         if self.replica_set.bypassed_by():
             return False
         if not (delta.session or delta.versions):
-            return await self._take_whole(peer, delta, asked_s)
+            return await self._take_one_part(peer, delta, asked_at)
         if delta.session and self.receiving_from is not None:
             return False
         with self.committer.storing_delta(delta.claim):
-            take = self._take_parts if delta.session else self._take_whole
-            return await take(peer, delta, asked_s)
+            take = self._take_parts if delta.session else self._take_one_part
+            return await take(peer, delta, asked_at)
 
-    async def _take_whole(
-        self, peer: Name, delta: Delta, asked_s: float | None
+    async def _take_one_part(
+        self, peer: Name, delta: Delta, asked_at: float | None
     ) -> bool:
         commit = self.replica.apply_delta(delta)
         if commit is None:
             return False
         self.applied += len(delta.versions)
         await self.committer.durable(commit)
-        self.standing.delta_applied(peer, delta.standing, asked_s)
+        self.standing.delta_applied(peer, delta.standing, asked_at)
         return True
 
     async def _take_parts(
-        self, peer: Name, delta: Delta, asked_s: float | None
+        self, peer: Name, delta: Delta, asked_at: float | None
     ) -> bool:
         replica, committer = self.replica, self.committer
         # Begin first: it raises for a bad delta, which must not count as under way.
         stage = replica.staging.begin(delta)
         self.receiving_from, self.received = peer, 0
         if not committer.falls_behind:
-            # Not logged with a full disk, where it restarts many times a second.
+            # Do not log on a full disk, where the transfer restarts many times a
+            # second.
             what = "missing writes and deletions" if delta.full else "missing writes"
             self._log.info(
                 "receiving {what} from {peer}, in parts", what=what, peer=peer
             )
-        ended = False
+        is_finished = False
         try:
             while not await self._fetch(peer, delta, stage):
                 delta = await self._resume(peer, stage)
-            commit, ended = replica.finish_stage(stage), True
+            commit, is_finished = replica.finish_stage(stage), True
             if commit is None:
                 return False
             self.applied += stage.versions
             await committer.durable(commit)
         finally:
             self.receiving_from = None
-            if not ended:
+            if not is_finished:
                 replica.staging.drop(stage)
             committer.kick()
         self._log.info(
@@ -148,12 +150,12 @@ class DeltaReceiver:
             versions=stage.versions,
             peer=peer,
         )
-        self.standing.delta_applied(peer, delta.standing, asked_s)
+        self.standing.delta_applied(peer, delta.standing, asked_at)
         return True
 
     async def _fetch(self, peer: Name, delta: Delta, stage: Stage) -> bool:
         """
-        Fetch and store all parts of a delta; each is fetched while the one before is
+        Fetch and store all parts of a delta; each is fetched while the previous part is
         being committed.
 
         :returns: False if the sender has closed its snapshot before the last part.
@@ -165,8 +167,8 @@ class DeltaReceiver:
             index += 1
             fetched = None
             if more:
-                asked = NextPart(session=delta.session, index=index, listed=listed)
-                fetched = await self._ask_for(peer, asked)
+                request = NextPart(session=delta.session, index=index, listed=listed)
+                fetched = await self._ask_for(peer, request)
             await stored
             self.received = stage.versions
             # A node that has become a proxy meanwhile would discard all parts.

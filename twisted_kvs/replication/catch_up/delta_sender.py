@@ -79,7 +79,7 @@ class _Transfer:
 
 @define(eq=False, repr=False, slots=False)
 class DeltaSender:
-    """Makes deltas, and serves large ones part by part."""
+    """Makes deltas, and sends large ones part by part."""
 
     _log = Logger()
 
@@ -134,8 +134,9 @@ class DeltaSender:
         scale: int = 1,
     ) -> Delta | None:
         """
-        Make a delta of the durable versions that a peer lacks; a full join if the peer
-        is behind this node's floor (R10).
+        Make a delta of the durable versions that a peer lacks; if the peer is behind
+        this node's floor (the vector below which history is forgotten), make a full
+        join: a delta that also lists the dots of all live versions (R10).
 
         :param peer_vv: the version vector of the peer.
         :param one_part: return None if the delta does not fit into one part.
@@ -160,8 +161,8 @@ class DeltaSender:
             state = snapshot.state
             frontier = replica.frontier_of(state)
             # The base of a proxy's delta has only its own actors (R13).
-            whole = state.holds_all
-            base = peer_vv if whole else restrict(peer_vv, sorted(frontier.vv))
+            has_all = state.holds_all
+            base = peer_vv if has_all else restrict(peer_vv, sorted(frontier.vv))
             full = not leq(frontier.floor, base)
             known = join(base, staged)
             if one_part and (full or self._lacks_many(snapshot, known)):
@@ -211,48 +212,48 @@ class DeltaSender:
         """
         Whether this node may start sending another multi-part delta.
 
-        At the limit, a delta is dropped that its receiver has probably is_done up: the
-        receiver has or asks for another one, or has not continued for
-        ``gossip_progress_s``.  Of several such deltas the least recently used one goes.
+        At the limit, drop a delta that its receiver has probably given up: the receiver
+        has or asks for another delta, or has not continued for ``gossip_progress_s``.
+        Of several such deltas, drop the least recently used.
         """
         settings = self._runtime.settings
         if self.open_transfers < settings.delta_sessions_max:
             return True
-        limit = self._runtime.now() - settings.gossip_progress_s
+        idle_before = self._runtime.now() - settings.gossip_progress_s
         sending = {n: one for n, one in self._transfers.items() if not one.ended}
         receivers = [peer, *(one.peer for one in sending.values())]
-        given_up = [
+        abandoned = [
             (transfer.used_at, number)
             for number, transfer in sending.items()
-            if receivers.count(transfer.peer) > 1 or transfer.used_at < limit
+            if receivers.count(transfer.peer) > 1 or transfer.used_at < idle_before
         ]
-        if not given_up:
+        if not abandoned:
             return False
-        self._transfers.pop(min(given_up)[1]).snapshot.close()
+        self._transfers.pop(min(abandoned)[1]).snapshot.close()
         return True
 
-    def next_part(self, peer: Name, asked: NextPart) -> PartAnswer | Refused:
+    def next_part(self, peer: Name, request: NextPart) -> PartAnswer | Refused:
         """
         Return the next part of a multi-part delta, or the last one again for a retry.
         """
         self.forget_idle()
-        transfer = self._transfers.get(asked.session)
+        transfer = self._transfers.get(request.session)
         if transfer is None or transfer.peer != peer:
             return Refused(EXPIRED, "this delta has expired; pull again")
         transfer.used_at = self._runtime.now()
-        if transfer.last_part is not None and asked.index == transfer.index:
+        if transfer.last_part is not None and request.index == transfer.index:
             return transfer.last_part
-        if asked.index != transfer.index + 1 or transfer.ended:
-            return Refused(400, f"part {asked.index} is out of turn; pull again")
+        if request.index != transfer.index + 1 or transfer.ended:
+            return Refused(400, f"part {request.index} is out of turn; pull again")
         try:
-            part = self._part(transfer, asked.listed)
+            part = self._part(transfer, request.listed)
         except SnapshotLost as error:
             self._log.warn(
                 "stopped sending data to {peer}, which will ask again: {error}",
                 peer=peer,
                 error=error,
             )
-            del self._transfers[asked.session]
+            del self._transfers[request.session]
             return Refused(EXPIRED, str(error))
         transfer.index += 1
         transfer.last_part = part

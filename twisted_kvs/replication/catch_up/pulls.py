@@ -76,7 +76,7 @@ class Pulls:
         """
         Pull missing writes from a peer, with a request that is sent after this call.
 
-        Calls made while a pull is under way share the next one.
+        Calls made while a pull is under way share the next pull.
 
         :param large: whether a peer at another site has just withheld a large delta.
         :returns: fires with True if asking the peer again is useless for now: it sent
@@ -143,7 +143,8 @@ class Pulls:
                 await self.pull(name, connect_s=connect_s)
             if self.receiving:
                 return False
-            # Over a slow network even the first part may take seconds.
+            # Use the long timeout: over a slow network even the first part may take
+            # seconds.
             total_s = settings.gossip_total_s
             return bool(
                 await self._ask(peer, connect_s, one_part=False, total_s=total_s)
@@ -180,12 +181,12 @@ class Pulls:
                     return False
                 # Record what the peer has even if the delta cannot be applied, for
                 # example with a full disk.
-                known = self.replica_set.of(peer).vv
-                messenger.learn_vv(peer, join(known, answer.delta.claim))
-                whole = None
+                peer_vv = self.replica_set.of(peer).vv
+                messenger.learn_vv(peer, join(peer_vv, answer.delta.claim))
+                acked = None
                 if answer.header.whole or answer.dropped:
-                    whole = join(answer.delta.claim, answer.dropped, answer.early or {})
-                self.replica_set.learn_writes(peer, asked_at, answer.delta.claim, whole)
+                    acked = join(answer.delta.claim, answer.dropped, answer.early or {})
+                self.replica_set.learn_writes(peer, asked_at, answer.delta.claim, acked)
                 return await self.delta_receiver.take(
                     peer, answer.delta, asked_at.steady_s
                 )

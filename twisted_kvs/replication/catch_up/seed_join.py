@@ -89,7 +89,7 @@ class SeedJoin:
         contains none of them.
         """
         view, seeds = self.members.view, self.members.seeds.names
-        # If VIEW is set, the seeds may be nodes that have yet to join.
+        # Do not warn if VIEW is set: the seeds may be nodes that have yet to join.
         if view and seeds and not (self.first_view or any(map(view.knows, seeds))):
             self._log.warn(
                 "KVS_JOIN is ignored, as this node has stored the view of a cluster "
@@ -134,12 +134,12 @@ class SeedJoin:
                 self._log_problem(seed, problem)
             else:
                 if {*self._problems.values()} == {_NO_CLUSTER}:
-                    self._found_cluster()
+                    self._create_cluster()
         except Exception:
             self._log.failure("internal error while joining; trying again")
         self._ask_at = self.runtime.now() + RETRY_S
 
-    def _found_cluster(self) -> None:
+    def _create_cluster(self) -> None:
         self._log.info("no seed has a cluster, so this node founds that of VIEW")
         self.standing.view_changed(self.view_changes.adopt(self.first_view, None))
 

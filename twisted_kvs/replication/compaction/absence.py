@@ -2,9 +2,10 @@
 The compaction that goes on while members are away, without them (R46).
 
 An absent member may have any version, so everything stays that a merge with its
-versions can need.  Seals are dropped, and so are the bytes of expired plain values.
-The tombstones of evicted plain values stay until they exceed their budget; then a Bloom
-filter of their keys replaces them.
+versions can need.  Seals, the tombstones that only replace older versions (R9), are
+dropped, and so are the bytes of expired plain values.  The tombstones of evicted plain
+values stay until they exceed their budget; then a Bloom filter of their keys replaces
+them.
 
 Rules: R6, knowledge, applied and durable; R9, delete; R12, stable; R46, absent members.
 """
@@ -49,7 +50,7 @@ FILTER_BYTES_MIN, FILTER_BYTES_MAX = 4096, 16 * 2**20
 
 
 class Absence(NamedTuple):
-    """The members that are away, and what the others have reported."""
+    """The members that are away, and which writes the present members have reported."""
 
     members: frozenset[Name]
     stable: VersionVector
@@ -98,7 +99,7 @@ class AbsenceCompaction:
 
     def prepare(self) -> None:
         """Drop the progress that a new pass cannot build on."""
-        # Under a new actor, earlier slices may have been rolled back (R6).
+        # Start over under a new actor: earlier slices may have been rolled back (R6).
         if not self._dead or self._actor != self._replica.actor:
             self._reset()
 
@@ -115,9 +116,9 @@ class AbsenceCompaction:
         # Keep the seals while they are few: once one is dropped, the absent members
         # need a full join to return.
         are_many = storage.usage.tombstones > min(budget, settings.tombstone_bytes_min)
-        wanted = absence.stable if are_many else EMPTY
+        scan_to = absence.stable if are_many else EMPTY
         for upto, summaries in versions_between(
-            storage.by_counter, self._scanned, wanted
+            storage.by_counter, self._scanned, scan_to
         ):
             self._drop_seals(summaries, absence.stable)
             if self._cap:
@@ -125,9 +126,9 @@ class AbsenceCompaction:
                 self._evicted_bytes += usage_of(evictions).tombstones
             self._scanned = join(self._scanned, upto)
             yield len(summaries)
-        is_over = min(self._evicted_bytes, storage.usage.tombstones) > budget
+        is_over_budget = min(self._evicted_bytes, storage.usage.tombstones) > budget
         peers = map(self._replica_set.of, self._members.peers - absence.members)
-        if seals and is_over:
+        if seals and is_over_budget:
             self._record(absence, budget)
             for _, summaries in versions_between(
                 storage.by_counter, self._sealed_until, self._scanned
@@ -164,7 +165,7 @@ class AbsenceCompaction:
             self.freed_early += is_freed_early(durable(key), self._runtime.wall_us())
 
     def _rewind(self, commit: Commit) -> None:
-        """Let the scan return to the values that arrive after their expiry."""
+        """Move the expiry scan back to values that arrive after they have expired."""
         if commit.validate is not None:
             self._freed_until = Expiry(EMPTIED, END)
         for one in commit.insert:
@@ -219,9 +220,9 @@ class AbsenceCompaction:
         }
         antichains.prepare(keys)
         return [
-            won
+            winner
             for siblings in map(antichains.applied, keys)
-            if (won := winning_eviction(siblings))
+            if (winner := winning_eviction(siblings))
             if all(leq(one.upto, upto) for one in siblings)
         ]
 
@@ -239,7 +240,7 @@ class AbsenceCompaction:
                 self._evicted_us = max(self._evicted_us, one.ts)
 
     def _record(self, absence: Absence, budget: int) -> None:
-        """Store the filter and the absent members, before the tombstones go."""
+        """Store the filter and the absent members, before the tombstones are sealed."""
         replica = self._replica
         last = replica.bypass or DroppedEvictions(members=[], had={}, until_us=0)
         new = sorted(absence.members.difference(last.members))
@@ -262,10 +263,10 @@ class AbsenceCompaction:
         self._bypassed_at |= dict.fromkeys(absence.members, self._runtime.now())
         self._were_sealed = False
 
-    def without_returned(self, bypass: DroppedEvictions) -> DroppedEvictions | None:
+    def still_absent(self, bypass: DroppedEvictions) -> DroppedEvictions | None:
         """
         Return the record without the members that have reported since they were
-        bypassed: this node has all writes that those members writes meanwhile.  Return
+        bypassed: this node has all writes that those members made meanwhile.  Return
         None if no member is left.
         """
         names = [

@@ -41,22 +41,23 @@ class Backpressure:
         If they went on, the replica would have to pull them as one delta, which takes
         disk space before it frees any.
         """
-        now, waits, before = self._runtime.now(), False, self._progress
+        now, must_wait, before = self._runtime.now(), False, self._progress
         self._progress = progress = {}
         for name in self._members.peers:
             state = self._replica_set.of(name)
-            # A replica has no place for a second after a commit has failed.
+            # Count a replica that was full and has left the failover order: it does so
+            # for a second after a commit has failed.
             is_full = state.place > TIER or (name in before and not state.place)
             if not (is_full and name in self._members.alive()):
                 continue
-            has = sum(state.vv.values())
-            if sum(self._replica.applied_vv.values()) - has <= LAG_MAX:
+            count = sum(state.vv.values())
+            if sum(self._replica.applied_vv.values()) - count <= LAG_MAX:
                 progress[name] = -1, now
             else:
-                had, since = before.get(name, (-1, now))
-                progress[name] = has, since if had == has else now
-                waits |= now - progress[name][1] < STALLED_S
-        return waits
+                old_count, since = before.get(name, (-1, now))
+                progress[name] = count, since if old_count == count else now
+                must_wait |= now - progress[name][1] < STALLED_S
+        return must_wait
 
     def lacked_writes(self) -> dict[Name, int]:
         """Return how many of this node's writes each other replica may lack."""

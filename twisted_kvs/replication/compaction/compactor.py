@@ -2,7 +2,9 @@
 Compaction: garbage collection of tombstones and of the pasts of stable versions
 (R9 to R12).
 
-A write is stable when every member has reported that it has it.
+A write is stable when every member has reported that it has it.  One replica then
+replaces stable tombstones by seals: tombstones that only remove older versions, and
+that all nodes can drop later.
 
 A pass starts every few seconds; see ``store_pass.py``.  A member that is away blocks
 compaction, on purpose: it must still learn what was deleted.  ``absence.py`` has the
@@ -127,10 +129,11 @@ class Compactor:
         if (vv := self._replica.held_back) is None:
             vv = self._replica.durable.vv
         peers = [of(peer) for peer in sorted(members.peers - absent)]
-        # A member may have fetched a removed node's writes after its last report.
+        # Find the oldest report: a member may have fetched a removed node's writes
+        # after its last report.
         reported_at = min((peer.reported_at for peer in peers), default=None)
-        # So nothing is stable until then, even if that node knows of its removal: with
-        # an old disk it would write again.
+        # Nothing is stable until all members have reported again, even if the removed
+        # node knows of its removal: with an old disk it would write again.
         if members.leaving(reported_at):
             return EMPTY
         return stable(vv, [peer.report for peer in peers])
@@ -139,8 +142,7 @@ class Compactor:
         """
         Return the members that block compaction, and for how many seconds.
 
-        Such a member has not reported writes that have been durable here for that
-        overdue.
+        Such a member has not reported writes that have been durable here for that long.
         """
         now = self._runtime.now()
         return {
@@ -265,9 +267,9 @@ class Compactor:
         confirmed, as CRDTs name them.
         """
         applied = self._replica.applied
-        done = meet(applied.retired.entries(applied.retired.head), stable_vv)
-        ended = [actor for actor in done if not self._may_run(actor)]
-        writing = [a for a, n in applied.vv.items() if done.get(a, 0) < n]
+        final_vv = meet(applied.retired.entries(applied.retired.head), stable_vv)
+        ended = [actor for actor in final_vv if not self._may_run(actor)]
+        writing = [a for a, n in applied.vv.items() if final_vv.get(a, 0) < n]
         return _processes(ended) - _processes(writing)
 
     def _may_run(self, actor: Actor) -> bool:
@@ -277,14 +279,14 @@ class Compactor:
             return actor in all_actors(self._replica.actor)
         if name not in members.peers and name not in members.unaware():
             return False
-        present = self._replica_set.of(name).actor
-        return present is None or actor in all_actors(present)
+        current_actor = self._replica_set.of(name).actor
+        return current_actor is None or actor in all_actors(current_actor)
 
     def _retire(self, stable_vv: VersionVector) -> None:
         """
         Retire the actors of processes that have ended (R20).
 
-        One node does this, the one that writes seals; a second one would do no harm.
+        Only the node that writes seals does this; a second node would do no harm.
         Actors are collected for ``retire_interval_s``, because each generation is
         stored forever.
         """
@@ -344,10 +346,11 @@ class Compactor:
 
         await passes.run(goal, passed_us=passed_us, kept_from_us=kept_us, valid=valid)
         if (passes.compacted - compacted) * USEFUL_SHARE < passes.examined - examined:
-            # Most keys are blocked by something else; reading them again is useless.
+            # Back off: most keys cannot be compacted yet, so reading them again is
+            # useless.
             self._backoff_ends = runtime.now() + FUTILE_BACKOFF * passes.took_s
-            worth = (passes.examined - examined) // USEFUL_SHARE
-            self._backoff_seals = received + worth
+            seal_count = (passes.examined - examined) // USEFUL_SHARE
+            self._backoff_seals = received + seal_count
 
     def _ended(self, result: Failure | None) -> None:
         self._running = False
@@ -359,29 +362,29 @@ class Compactor:
 
     def _note_blocking_members(self) -> None:
         peers, now = self._members.peers, self._runtime.now()
-        mine = self._replica.durable.vv
+        own_vv = self._replica.durable.vv
         for name in [n for n in self._unreported if n not in peers]:
             del self._unreported[name]
         for name in sorted(peers):
             report = self._replica_set.of(name).report
-            wanted = self._unreported.get(name)
-            if leq(mine, report or EMPTY):
+            entry = self._unreported.get(name)
+            if leq(own_vv, report or EMPTY):
                 self._unreported.pop(name, None)
-            elif wanted is None or leq(wanted[0], report or EMPTY):
-                self._unreported[name] = mine, now
+            elif entry is None or leq(entry[0], report or EMPTY):
+                self._unreported[name] = own_vv, now
         self._log_blocking_members()
 
     def _note_missing_writes(self) -> None:
         replica, now = self._replica, self._runtime.now()
         vv, clock = replica.durable.vv, replica.durable.clock
         # Only on replicas: a proxy has always heard of more writes than it stores.
-        behind = replica.holds_all and not leq(clock, vv)
-        missing = {a for a, n in clock.items() if vv.get(a, 0) < n} if behind else set()
+        lags = replica.holds_all and not leq(clock, vv)
+        missing = {a for a, n in clock.items() if vv.get(a, 0) < n} if lags else set()
         for actor in self._missing.keys() - missing:
             del self._missing[actor]
         for actor in sorted(missing):
-            wanted = self._missing.get(actor)
-            if wanted is None or vv.get(actor, 0) >= wanted[0]:
+            entry = self._missing.get(actor)
+            if entry is None or vv.get(actor, 0) >= entry[0]:
                 self._missing[actor] = clock[actor], now
         overdue = self._missing_for(self._runtime.settings.blocked_warning_s)
         # Leave out the writes that a live member has: a large batch may take that long

@@ -14,8 +14,8 @@ order without them, as if it had crashed, but only if the successor shows that i
 disk works.
 
 Invariant: the handover of a primary that stops ends only when its successor has all
-that clients may have seen, when there is no successor, or after ``STALLED_S`` without
-progress.
+writes that clients may have seen, when there is no successor, or after ``STALLED_S``
+without progress.
 
 Rules: R23, the primary; R38, failover and handover; R39, sites.
 """
@@ -132,9 +132,9 @@ class Handover:
 
     async def _give_way(self) -> None:
         me, order = self.members.me, self.primary_order
-        durable = self.replica.durable_commit
+        commit = self.replica.durable_commit
         led = [
-            o for o in order.with_sites() if o.first == me or o.last_decision > durable
+            o for o in order.with_sites() if o.first == me or o.last_decision > commit
         ]
         successors = sorted(
             {n for o in led for n in [n for n in o.queue() if n != me][:1]}
@@ -142,7 +142,7 @@ class Handover:
         can_commit = successors and all(
             [await self._can_commit(name) for name in successors]
         )
-        if can_commit and self.replica.durable_commit == durable:
+        if can_commit and self.replica.durable_commit == commit:
             self._log.warn(
                 "node failure: this node's disk stalls, so {successor} takes over "
                 "without its last writes; check the disk",
@@ -185,7 +185,7 @@ class Handover:
             self._during_drain.addErrback(lambda end: end.trap(CancelledError))
 
     async def finish(self) -> None:
-        """Hand over for good; peers must reach this node until that has ended."""
+        """Hand over for good; peers must reach this node until the call returns."""
         self._during_drain.cancel()
         if not self.members.alone:
             try:
@@ -249,7 +249,7 @@ class Handover:
         progress: tuple[object, float] = None, began
         committer.kick()
         while names := self._find_successors(orders):
-            # After a failed commit, the earlier writes must still be passed on.
+            # After a failed commit, pass on the writes that are durable.
             is_stored = replica.durable_commit >= commit
             if written is None and (is_stored or committer.is_failing):
                 written = replica.durable.vv
@@ -277,12 +277,13 @@ class Handover:
 
     def _find_successors(self, orders: list[PrimaryOrder]) -> list[Name]:
         """
-        List the next primaries.  If an order has none, use its last known successor,
-        even if that is out of reach.
+        List the next primaries.  If a failover order has no other replica, use its last
+        known successor, even if that node is out of reach.
         """
         me, known = self.members.me, self._successors
         for order in orders:
-            # An undiallable replica fetches the writes itself.
+            # Fall back to a replica that this node cannot connect to: such a replica
+            # fetches the writes itself.
             others = [name for name in order.queue() if name != me] or [
                 n for n in self.members.undiallable() if n in order.unreachable()
             ]

@@ -5,7 +5,7 @@ other (R19).
 1. Each round starts an exchange with a random peer (``round``).
 2. The two nodes compare their version vectors: first only a hash of them, and the
    vectors if the hashes differ (``_exchange_with``, ``answer_hello``).
-3. Each sends the writes that the other one lacks (``_swap_deltas``,
+3. Each sends a delta: the writes that the other node lacks (``_swap_deltas``,
    ``answer_exchange``).
 
 One exchange is under way per peer.  The caller starts exchanges and does not wait for
@@ -132,9 +132,9 @@ class Exchanges:
             return
         now = self.runtime.now()
         targets = []
-        drawn = self._shuffle.draw(members.peers, self.runtime.rng)
-        if drawn is not None:
-            targets.append(drawn)
+        random_peer = self._shuffle.draw(members.peers, self.runtime.rng)
+        if random_peer is not None:
+            targets.append(random_peer)
         suspects = set(members.liveness.suspects(now))
         for name in members.liveness.quiet(now):
             suspect = name in suspects
@@ -157,9 +157,9 @@ class Exchanges:
         Whether this node, after its removal, may stop gossiping: a member has all of
         its data and knows its view (R16).
         """
-        mine, members = self.replica.applied.vv, self.members
+        own_vv, members = self.replica.applied.vv, self.members
         return any(
-            leq(mine, self.replica_set.of(peer).vv) and members.knows_view(peer)
+            leq(own_vv, self.replica_set.of(peer).vv) and members.knows_view(peer)
             for peer in members.peers
         )
 
@@ -215,7 +215,7 @@ class Exchanges:
         messenger, replica = self.messenger, self.replica
         mine, vv = messenger.header(), replica.durable.vv
         view = self.members.reported_view
-        asked_at = self.runtime.moment()
+        moment = self.runtime.moment()
         hello = await self._ask(peer, Hello(mine))
         if not isinstance(hello, HelloAnswer):
             return Outcome.REFUSED
@@ -223,22 +223,21 @@ class Exchanges:
             ensureDeferred(self.polls.poll(peer))
         if hello.vectors is None:
             self._learn_equal_digest(
-                peer, mine, hello.header, vv, view, asked_s=asked_at.steady_s
+                peer, mine, hello.header, vv, view, asked_at=moment.steady_s
             )
-            acknowledged = (
-                join(vv, hello.early or EMPTY) if hello.header.whole else None
-            )
-            self.replica_set.learn_writes(peer, asked_at, vv, acknowledged)
+            acked_vv = join(vv, hello.early or EMPTY) if hello.header.whole else None
+            self.replica_set.learn_writes(peer, moment, vv, acked_vv)
             self.idle_peers.exchanged(peer, self._started_at[peer], hello.header.digest)
             return Outcome.EQUAL
-        if self._is_stranger(peer, View(hello.vectors.view)):
+        if self._is_wiped_ex_member(peer, View(hello.vectors.view)):
             return Outcome.REFUSED
         if self._learn(peer, hello.vectors):
-            had = hello.vectors.vv
-            acknowledged = join(had, hello.vectors.dropped, hello.early or EMPTY)
-            self.replica_set.learn_writes(peer, asked_at, had, acknowledged)
-        # The digests of a proxy and a replica differ even if both are idle.  A peer
-        # that cannot dial this node learns only from an exchange what it lacks.
+            peer_vv = hello.vectors.vv
+            acked_vv = join(peer_vv, hello.vectors.dropped, hello.early or EMPTY)
+            self.replica_set.learn_writes(peer, moment, peer_vv, acked_vv)
+        # Skip the deltas if nothing has changed: the digests of a proxy and a replica
+        # differ even if both are idle.  But a peer that cannot connect to this node
+        # learns only from an exchange which writes it lacks.
         if self.idle_peers.has_no_news(peer, hello.header.digest) and not hello.poll_me:
             outcome = Outcome.EQUAL
         else:
@@ -252,17 +251,17 @@ class Exchanges:
     ) -> Outcome:
         """Send a peer the writes that it lacks, and take those that this node lacks."""
         messenger, replica = self.messenger, self.replica
-        crosses = crosses_sites(self.members, peer)
-        delta, more = self._delta_for(peer, header, vectors)
-        asked_s = self.runtime.now()
+        is_cross_site = crosses_sites(self.members, peer)
+        delta, is_too_large = self._delta_for(peer, header, vectors)
+        asked_at = self.runtime.now()
         answer = await self._ask(
             peer,
             Exchange(
                 header=messenger.header(),
                 vectors=messenger.vectors(peer),
                 delta=delta,
-                pull_me=more,
-                one_part=crosses or not self.delta_receiver.takes_parts,
+                pull_me=is_too_large,
+                one_part=is_cross_site or not self.delta_receiver.wants_parts,
                 wants=replica.holds_all and self.standing.pulling,
             ),
         )
@@ -270,15 +269,16 @@ class Exchanges:
             return Outcome.REFUSED
         self._learn(peer, answer.vectors)
         if answer.delta is not None:
-            await self._apply_delta(peer, answer.delta, answer.vectors, asked_s)
-        elif crosses:
+            await self._apply_delta(peer, answer.delta, answer.vectors, asked_at)
+        elif is_cross_site:
             self._pull_large(peer, answer.vectors)
         return Outcome.EXCHANGED
 
     def _pull_large(self, peer: Name, vectors: Vectors) -> None:
         """
         Pull a delta that a peer at another site has withheld, and then take the peer's
-        vectors as its report (R12).  Gossip with the peer goes on meanwhile (R41).
+        vectors as its report of the writes that it has (R12).  Gossip with the peer
+        goes on meanwhile (R41).
         """
         members, replica_set = self.members, self.replica_set
         if not (self.replica.holds_all and self.standing.pulling):
@@ -293,7 +293,7 @@ class Exchanges:
         connect_s = self.runtime.settings.gossip_connect_s
         self.pulls.pull(peer, connect_s=connect_s, large=True).addCallback(pulled)
 
-    def _is_stranger(self, peer: Name, theirs: View) -> bool:
+    def _is_wiped_ex_member(self, peer: Name, peer_view: View) -> bool:
         """
         Whether a peer is a removed member that has restarted with an empty store.
 
@@ -301,9 +301,9 @@ class Exchanges:
         again.
         """
         members = self.members
-        if peer in members.peers or theirs.shares_name(members.view):
+        if peer in members.peers or peer_view.shares_name(members.view):
             return False
-        members.peer(peer).view = theirs
+        members.peer(peer).view = peer_view
         return True
 
     async def _ask(self, peer: Name, request: Hello | Exchange) -> PeerAnswer:
@@ -321,7 +321,8 @@ class Exchanges:
         """
         Make the delta that a peer lacks, if it fits into one part.
 
-        :returns: the delta, and whether the peer should pull instead: it is too large.
+        :returns: the delta, and whether the peer should pull it instead, as it is too
+            large.
         """
         if not header.holds_all or self._awaits_push(header, vectors):
             return None, False
@@ -334,14 +335,14 @@ class Exchanges:
 
     def _awaits_push(self, header: Header, vectors: Vectors) -> bool:
         """Whether a delta would repeat a large value that is being pushed to a peer."""
-        serves = header.standing is Standing.SERVING
-        return serves and self.large_values.is_under_way(vectors.vv)
+        is_serving = header.standing is Standing.SERVING
+        return is_serving and self.large_values.is_under_way(vectors.vv)
 
     def answer_hello(self, peer: Name, request: Hello) -> HelloAnswer:
         """Compare the digests, and send the vectors only if they differ."""
         header = self.messenger.header()
-        equal = request.header.digest == header.digest
-        vectors = None if equal else self.messenger.vectors(peer)
+        is_equal = request.header.digest == header.digest
+        vectors = None if is_equal else self.messenger.vectors(peer)
         # A node with a full disk does not compete for the site's lock: it would fetch
         # in vain, and hold up its site.
         competes = request.fetches and not self.committer.falls_behind
@@ -361,7 +362,9 @@ class Exchanges:
         mine = self.messenger.header()
         if request.header.digest == mine.digest:
             vv, view = self.replica.durable.vv, self.members.reported_view
-            self._learn_equal_digest(peer, mine, request.header, vv, view, asked_s=None)
+            self._learn_equal_digest(
+                peer, mine, request.header, vv, view, asked_at=None
+            )
 
     async def answer_exchange(self, peer: Name, request: Exchange) -> ExchangeAnswer:
         """Apply the writes that the peer has sent, and return those that it lacks."""
@@ -370,7 +373,7 @@ class Exchanges:
         if request.delta is not None:
             try:
                 await self._apply_delta(
-                    peer, request.delta, request.vectors, asked_s=None
+                    peer, request.delta, request.vectors, asked_at=None
                 )
             except KVSError as error:
                 self.problems.warn(peer, error)
@@ -388,12 +391,12 @@ class Exchanges:
         )
 
     async def _apply_delta(
-        self, peer: Name, delta: Delta, vectors: Vectors, asked_s: float | None
+        self, peer: Name, delta: Delta, vectors: Vectors, asked_at: float | None
     ) -> None:
         """Apply a peer's delta, then take its vectors as its report (R12)."""
         boot_id = self.members.peer(peer).boot_id
-        await self.delta_receiver.take(peer, delta, asked_s)
-        # After a restart of the peer the report is void: it may have lost its data.
+        await self.delta_receiver.take(peer, delta, asked_at)
+        # Ignore the report if the peer has restarted since: it may have lost its data.
         if self.members.peer(peer).boot_id == boot_id:
             self.replica_set.learn_report(peer, vectors)
 
@@ -401,8 +404,8 @@ class Exchanges:
         """
         Record the view, the retired actors and the vectors that a peer has sent.
 
-        :returns: whether the vectors say what the peer has: both nodes have the same
-            cuts (R28).
+        :returns: whether the vectors say what the peer has: both nodes agree on which
+            writes are lost (R28).
         """
         replica_set, replica, view = self.replica_set, self.replica, View(vectors.view)
         known_view, self.members.peer(peer).view = self.members.peer(peer).view, view
@@ -422,8 +425,8 @@ class Exchanges:
         self.messenger.learn_vv(peer, vectors.vv)
         replica_set.learn_report(peer, vectors)
         if not replica.holds_all:
-            # Both are needed: the peer's version vector may cover a write without the
-            # writes that it depends on (H7).
+            # Record both vectors: the peer's version vector may cover a write without
+            # the writes that it depends on (H7).
             replica.hear_clock(vectors.clock)
             replica.hear_clock(vectors.vv)
         return True
@@ -436,7 +439,7 @@ class Exchanges:
         vv: VersionVector,
         view: View,
         *,
-        asked_s: float | None,
+        asked_at: float | None,
     ) -> None:
         """
         Record that a peer's digest equals this node's: the peer has exactly the writes
@@ -444,7 +447,7 @@ class Exchanges:
 
         :param view: the view that went into the digest; the peer may not know a later
             one (R15).
-        :param asked_s: when this node asked for the peer's digest, if it did.
+        :param asked_at: when this node asked for the peer's digest, if it did.
         """
         replica_set = self.replica_set
         self.members.peer(peer).view = view
@@ -452,8 +455,8 @@ class Exchanges:
         # Check ``keeps``, because this node may have just begun to drop its data.
         if theirs.whole and replica_set.keeps(vv):
             replica_set.of(peer).reported(vv, self.runtime.now())
-        checkable = mine.live_hash is not None and theirs.live_hash is not None
-        if checkable and mine.live_hash != theirs.live_hash:
+        is_checkable = mine.live_hash is not None and theirs.live_hash is not None
+        if is_checkable and mine.live_hash != theirs.live_hash:
             self.hash_mismatches += 1
             if self.problems.may_log("data differs", peer, every_s=60):
                 self._log.error(
@@ -462,9 +465,10 @@ class Exchanges:
                     "directory and start it again",
                     peer=peer,
                 )
-        # With K=1 no other member stores the data, but all know which one is first.
+        # With K=1 accept a proxy, too: no other member stores the data, but every
+        # member knows which node is first in the view.
         if self.replica.holds_all and (theirs.holds_all or self.members.k == 1):
-            self.standing.delta_applied(peer, theirs.standing, asked_s)
+            self.standing.delta_applied(peer, theirs.standing, asked_at)
 
     def metrics(self) -> Iterator[Metric]:
         yield counter(

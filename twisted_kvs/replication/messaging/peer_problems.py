@@ -28,10 +28,10 @@ class PeerProblems:
                 "message to or from {peer} failed: {error}", peer=peer, error=error
             )
 
-    def may_log(self, what: str, peer: Name, *, every_s: float) -> bool:
+    def may_log(self, problem: str, peer: Name, *, every_s: float) -> bool:
         """Return whether a line is due; if so, the caller must log it."""
         now = self._runtime.now()
-        if now - self._logged.get((what, peer), -math.inf) < every_s:
+        if now - self._logged.get((problem, peer), -math.inf) < every_s:
             return False
-        self._logged[what, peer] = now
+        self._logged[problem, peer] = now
         return True

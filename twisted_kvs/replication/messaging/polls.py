@@ -1,9 +1,10 @@
 """
-Lets a node pull from an undiallable member, by long polling.
+Lets a node pull, by long polling, from an undiallable member: one that is alive but
+accepts no connection, as behind NAT.
 
 The undiallable member keeps one ``Poll`` open at the node.  The node answers it with a
 ``Call``, which carries its ``Pull`` or ``NextPart``.  The next poll carries the answer
-to that request.  So the delta is made, staged and resumed as any other.
+to that request.  So the delta is made, stored and resumed like any other delta.
 
 Rules: R7, a pull is one atomic delta; R23, the primary.
 """
@@ -62,22 +63,23 @@ class Polls:
         return may_poll and peer in self._members.undiallable()
 
     async def ask(
-        self, peer: Name, asked: Pull | NextPart, *, connect_s: float, total_s: float
+        self, peer: Name, request: Pull | NextPart, *, connect_s: float, total_s: float
     ) -> PeerAnswer:
         """Do as ``Messenger.ask``, but by a call if the peer is expected to poll."""
         messenger, calls, now = self._messenger, self._calls, self._runtime.now
         if peer in calls or not self.expects(peer):
             return await messenger.ask(
-                peer, asked, connect_s=connect_s, total_s=total_s
+                peer, request, connect_s=connect_s, total_s=total_s
             )
         # The number is random, so that a late answer fits no call of this node after a
         # restart.
-        calls[peer] = call = Call(self._runtime.rng.getrandbits(48), asked)
+        calls[peer] = call = Call(self._runtime.rng.getrandbits(48), request)
         began, settings = now(), self._runtime.settings
         short_s, long_s = settings.gossip_progress_s, settings.gossip_total_s
         self._wake(peer)
         while calls[peer] is call and self.expects(peer):
-            # Unlike a connection, a poll does not show that a large answer is coming.
+            # Allow the long timeout once the call is fetched: unlike a connection, a
+            # poll does not show that a large answer is coming.
             is_fetched = self._fetched.get(peer) is call
             if now() - began >= (max(total_s, long_s) if is_fetched else short_s):
                 break
@@ -115,8 +117,8 @@ class Polls:
                 reply = await self._messenger.try_once(peer, poll, *limits_s)
                 if not isinstance(call := reply.answer, Call):
                     return
-                asked = call.carried
-                answer = asked and await self._answer(peer, reply.boot_id, asked)
+                request = call.carried
+                answer = request and await self._answer(peer, reply.boot_id, request)
                 assert isinstance(answer, PullAnswer | PartAnswer | Refused | None)
                 poll = Poll(call.number, answer)
         except PeerError:
@@ -125,7 +127,7 @@ class Polls:
             self._polled.remove(peer)
 
     async def _wait(self, peer: Name) -> None:
-        # The poller gives up after ``gossip_progress_s`` without an answer.
+        # Wait only half of ``gossip_progress_s``, after which the poller gives up.
         wait_s = self._runtime.settings.gossip_progress_s / 2
         self._waits[peer] = deferLater(self._runtime.clock, wait_s)
         with suppress(CancelledError):

@@ -3,8 +3,8 @@ Saves bandwidth on the network between sites (R41).
 
 Only the node that holds its site's ``SiteFetchLock`` fetches large deltas from other
 sites.  Sites that know each other's present state are idle, and gossip only as often as
-the failure detector needs, through one node each, their *gateways*.  Neither rule is
-needed for safety: if one fails, the same bytes are sent between sites twice.
+the failure detector needs, through one node each, their *gateways*.  Neither measure is
+needed for safety: if either fails, the same bytes are sent between sites twice.
 
 Rules: R12, stable; R41, links between sites.
 """
@@ -42,9 +42,10 @@ HEARTBEAT = 0.25
 """The gateways of idle sites gossip in the first round after this fraction of
 ``dead_after_s``."""
 SITE_SILENT, MEMBER_SILENT = 0.55, 0.7
-"""A node gossips with all members of an idle site at once if all of them, or any one,
-have been silent for this fraction of ``dead_after_s``.  The fractions allow for the
-delay of signs of life, which two gateways relay."""
+"""A node gossips with all members of an idle site at once if all of them have been
+silent for ``SITE_SILENT`` times ``dead_after_s``, or any member for ``MEMBER_SILENT``
+times that.  The fractions allow for the delay of signs of life, which two gateways
+relay."""
 REFRESH_S = 25.0
 """An idle replica gossips with each member at another site this often: before
 their connection is closed as unused, since a TLS handshake costs more than gossip."""
@@ -203,8 +204,8 @@ class IdleRemotePeers:
         near, rank = neighbours(members), members.view.order.index
         if all(rank(members.me) < rank(name) for name in near):
             # This node is its site's gateway, and passes on the signs of life.
-            calls = rank(members.me) < rank(peers[0]) and not due
-            if calls and min(ages_s.values()) >= dead_after_s * HEARTBEAT:
+            is_caller = rank(members.me) < rank(peers[0]) and not due
+            if is_caller and min(ages_s.values()) >= dead_after_s * HEARTBEAT:
                 due.append(peers[0])
             due += near
         return due
@@ -232,8 +233,8 @@ class IdleRemotePeers:
         is_behind = members.is_replica and not (
             header.standing is Standing.SERVING and leq(known, replica.durable.vv)
         )
-        # A member behind a broken connection is heard of only through the gossip of
-        # others.
+        # Do not go idle while a connection is broken: the member behind it is heard of
+        # only through the gossip of other members.
         has_failures = any(members.peer(name).failed_since is not None for name in live)
         has_failures |= any(
             members.me in self._replica_set.of(n).undiallable for n in live

@@ -2,7 +2,7 @@
 Causal delivery of the writes that another site pushes (R39).
 
 Pushes of different nodes overtake each other.  A client that saw a write before the
-writes that it comes after would wait for another site with its next read, and so would
+writes that it depends on would wait for another site with its next read, and so would
 all Redis clients of its node.  So the push waits, and not the clients.
 
 Rules: R21, batches; R39, sites; R52, long steps.
@@ -28,12 +28,12 @@ async def in_causal_order(
     runtime: Runtime, replica: Replica, versions: list[Version], *, limit_s: float
 ) -> AsyncIterator[list[Version]]:
     """
-    Yield pushed versions in batches, each once the replica has the past of its
-    versions.
+    Yield pushed versions in batches, each once the replica has all writes that its
+    versions depend on (their past).
 
     The first versions do not wait for the last, because a write that is still missing
-    may itself come after the first versions.  Versions that still wait after
-    ``limit_s`` are left out.
+    may itself depend on the first versions.  Versions that still wait after ``limit_s``
+    are left out.
     """
     until = runtime.now() + limit_s
     while versions and runtime.now() < until:
@@ -48,7 +48,8 @@ def _count_ready(versions: Sequence[Version], vv: VersionVector) -> int:
     """Count the leading versions of a push whose past is in ``vv`` or in the push."""
     known = vv
     for version in versions:
-        # A version after a gap does not count; a staged long step leaves one (R52).
+        # A version after a gap does not count; a long Redis command that is stored in
+        # parts leaves a gap (R52).
         if known.get(version.actor, 0) == first_counter(version) - 1:
             known = including(known, version.dot)
     # The writes of a batch have one past, so they are never divided (R21).
