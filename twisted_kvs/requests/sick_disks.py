@@ -78,13 +78,13 @@ class SickDisks:
         :raises Overloaded: if the request's time is up.
         """
         replica_set, replica = self.replica_set, self.replica
-        minted = restrict(request.payload.vector, [replica.actor])
+        own_vv = restrict(request.payload.vector, [replica.actor])
         is_slow = bool(shown := self.speculative.shown_by_peers())
-        needed = join(minted, meet(shown, replica.applied_vv))
-        while replica.is_committing(minted) and not leq(needed, replica.durable.vv):
+        needed = join(own_vv, meet(shown, replica.applied_vv))
+        while replica.is_committing(own_vv) and not leq(needed, replica.durable.vv):
             if is_slow and not request.options.majority:
                 peers = self.forwarder.targets()
-                holders = [n for n in peers if leq(minted, replica_set.of(n).vv)]
+                holders = [n for n in peers if leq(own_vv, replica_set.of(n).vv)]
                 if (found := await self._ask(request, holders)) and found.fresh:
                     self.speculative.note_shown(found.payload.vector)
                     return found

@@ -20,8 +20,8 @@ class ClientTokens:
         self._replica = replica
         self._payloads = payloads
         self._last_encoded = EMPTY_PAYLOAD, ""
-        """The last causal payload that was encoded, and its token: the writes of one
-        reactor turn are answered with the same payload."""
+        """The last causal payload that was encoded, and its encoded form: the writes of
+        one reactor turn are answered with the same payload."""
 
     def encode(self, payload: Payload) -> str:
         if payload is self._last_encoded[0]:
@@ -31,9 +31,9 @@ class ClientTokens:
             vector, lamport = payload
             vector = replica.durable.retired.pack(vector, replica.shared_generation)
             packed = Payload(vector, lamport)
-        token = self._payloads.encode(packed)
-        self._last_encoded = payload, token
-        return token
+        encoded = self._payloads.encode(packed)
+        self._last_encoded = payload, encoded
+        return encoded
 
     def checkpoint(self, checkpoint: Checkpoint) -> str:
         replica = self._replica
@@ -50,7 +50,7 @@ class ClientTokens:
         """
         Verify and decode the checkpoint that a reader of the change feed has sent.
 
-        :raises BadCheckpoint: if the token is no checkpoint, or not one for all keys
+        :raises BadCheckpoint: if ``token`` is no checkpoint, or does not cover all keys
             with this prefix.
         """
         checkpoint = self._payloads.decode_checkpoint(token, prefix=prefix)

@@ -75,19 +75,19 @@ class ViewRequests:
         :raises BadRequest: if the change is impossible for this member; nothing is
             changed.
         :raises NotServing: if this node has not joined yet: the change would found a
-            new cluster.  A move is also refused while a member is silent or has another
-            view.
+            new cluster.  Moving a member is also refused while a member is silent or
+            has another view.
         """
         members = self.members
         members.check_joined()
         deadline = self.runtime.now() + self.runtime.settings.request_s
-        adding = kind == "add" and name not in members.view.members
-        if adding and name == members.me and not members.view.entries:
+        is_adding = kind == "add" and name not in members.view.members
+        if is_adding and name == members.me and not members.view.entries:
             return ViewResult(0, 1)
         if kind == "remove":
             self.view_changes.check_removable(name)
         probed, sent = set(members.peers), members.view
-        if adding and name != members.me:
+        if is_adding and name != members.me:
             probed.add(name)
         answers = await self._probe(sorted(probed), deadline)
         answered = {n for n, a in answers.items() if isinstance(a, HelloAnswer)}
@@ -140,7 +140,8 @@ class ViewRequests:
             )
         unheard = [members.peer(peer).view is None for peer in members.peers]
         if unheard and all(unheard) and name not in members.peers:
-            # After the loss of its disk this node has only VIEW, without any removal.
+            # Refuse: after the loss of its disk this node has only VIEW, which shows no
+            # removal.
             raise NotServing(
                 f"{members.me} has reached no other member since its start, so its "
                 "view may be out of date"

@@ -4,7 +4,7 @@ The clients' side of early answers (R55).
 The writes that an early answer shows may be lost, so they enter no causal payload.  The
 clients' node keeps them as *unsettled writes*, and names them in each request.  A
 replica that lacks them refuses the request, and the node closes its Redis connections.
-The writes are settled when they are as safe as any acknowledged write.
+To settle the writes is to wait until they are as safe as any acknowledged write.
 
 Rule: R55, early answers.
 """

@@ -71,7 +71,8 @@ def describe(dot: Dot, before: Antichain, after: Antichain, wall_us: int) -> Key
     if new.is_over(0):
         if old_value and is_eviction(old_value, new, wall_us):
             return KeyChange(dot, new.key, ("evicted",))
-        # Without a value before, one may have come and gone within the commit.
+        # Send "del" even without an old value: a value may have been written and
+        # deleted within the commit.
         is_second = old is not None and any(one.dot == old.dot for one in after)
         is_deleted = old_value or not (new.is_seal or lapsed or is_second)
         return KeyChange(dot, new.key, ("del",) if is_deleted else (), lapsed)
@@ -217,7 +218,8 @@ class KeyEvents:
             shown = visible(antichains.durable(key))
             if shown and shown.expires == position.expires:
                 expired[key] = None
-        # The index may already lack what a commit that is under way removes.
+        # Check the keys of a running commit, too: the index may already lack the values
+        # that it removes.
         for key in antichains.pending_keys():
             shown = visible(antichains.durable(key))
             ends = shown.expires if shown else 0
@@ -243,8 +245,8 @@ class KeyEvents:
         below, found = Expiry(cursor.below_us, Cursor(cursor.below_dot)), []
         # Read one entry first: mostly nothing has expired, and the index may be full of
         # earlier times.
-        for most in (1, EXAMINED_MAX):
-            found = self._storage.expiring(below, versions_max=most)
+        for limit in (1, EXAMINED_MAX):
+            found = self._storage.expiring(below, versions_max=limit)
             found = [one for one in found if one[0].expires > cursor.done_us]
             if not found:
                 break
@@ -258,12 +260,12 @@ def _infer(page: FeedPage, is_unknown: Callable[[Dot], bool]) -> list[KeyChange]
     """
     changes = []
     for _, siblings in page.keys:
-        won = winner(siblings)
-        if won is None:
+        shown = winner(siblings)
+        if shown is None:
             continue
-        parts = siblings if has_crdt(siblings) else (won,)
+        parts = siblings if has_crdt(siblings) else (shown,)
         if any(is_unknown(one.dot) and not one.is_seal for one in parts):
-            change = describe(won.dot, (), siblings, 0)
+            change = describe(shown.dot, (), siblings, 0)
             names = tuple([name for name in change.names if name != "new"])
             changes.append(change._replace(names=names))
     return changes

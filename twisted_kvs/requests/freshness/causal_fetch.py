@@ -76,14 +76,14 @@ class CausalFetch:
         left_s = deadline - settings.answer_reserve_s - self.runtime.now()
         delay_s = self.members.longest_delay_s()
         max_s = min(settings.causal_read_s + delay_s, left_s)
-        # A pull may have to follow one that is under way.
-        suffices = max_s >= settings.causal_read_spread_s + 2 * delay_s
+        # Allow two round trips: a pull may have to wait for an earlier pull.
+        is_ample = max_s >= settings.causal_read_spread_s + 2 * delay_s
 
         def missing() -> VersionVector:
             return self.replica.lacks(key, self._expanded(vector))
 
         if max_s > 0:
-            await self._wait(_Fetch(self, missing, max_s, timeout_means_lost=suffices))
+            await self._wait(_Fetch(self, missing, max_s, timeout_means_lost=is_ample))
 
     async def for_write(self, key: str, vector: VersionVector, deadline: float) -> None:
         """
@@ -94,8 +94,8 @@ class CausalFetch:
         left_s = deadline - settings.answer_reserve_s - self.runtime.now()
 
         def missing() -> VersionVector:
-            full = self._expanded(vector)
-            return replica.lacks(key, full) if replica.applied_lacks(key, full) else {}
+            vv = self._expanded(vector)
+            return replica.lacks(key, vv) if replica.applied_lacks(key, vv) else {}
 
         if left_s > 0:
             max_s = min(settings.put_wait_s + self.members.longest_delay_s(), left_s)
@@ -134,15 +134,15 @@ class CausalFetch:
         no node could send a moment ago.
 
         Later dots of the same actor are left out, too: the version vector can cover
-        them only after the lost one.  A dot that has arrived since is no longer lost.
+        them only after the lost dot.  A dot that has arrived since is no longer lost.
         """
         now, vv = self.runtime.now(), self.replica.durable.vv
-        wanted = {}
+        obtainable_vv = {}
         for actor, last in missing.items():
-            lost, until = self._lost.get(actor, (0, 0.0))
-            if until < now or last < lost or vv.get(actor, 0) >= lost:
-                wanted[actor] = last
-        return wanted
+            lost_from, until = self._lost.get(actor, (0, 0.0))
+            if until < now or last < lost_from or vv.get(actor, 0) >= lost_from:
+                obtainable_vv[actor] = last
+        return obtainable_vv
 
     def remember_lost(self, missing: VersionVector) -> None:
         """
@@ -218,7 +218,7 @@ class _Fetch:
         is_distant = self._members.sites.is_distant
         self._distant = sorted(filter(is_distant, origins & alive))
         if self._distant:
-            # A demoted replica goes on pulling for a while, and shows its writes.
+            # Also ask demoted replicas, which go on pulling for a while.
             peers = self._members.peers
             origins |= {name for name in peers if self._replica_set.of(name).holds_all}
             origins = set(filterfalse(is_distant, origins))

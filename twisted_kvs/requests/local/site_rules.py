@@ -1,7 +1,8 @@
 """
-The rules for steps in a cluster with several primaries: which keys are served by the
-cluster's primary instead of the site's, and which counters return ids (R48).  Also
-keeps the records of list reads (R49).
+Decides how Redis commands run in a cluster with several primaries: which keys go to the
+cluster's primary instead of the site's, and which counters generate ids that are unique
+across nodes (R48).  Also records, for each list, which elements this node's clients
+have last read (R49).
 
 Rules: R28, lost writes; R48, ordered keys and ids; R49, late elements;
 R53, majority keys.
@@ -26,7 +27,7 @@ from twisted_kvs.replication.own_standing import OwnStanding
 
 @define(eq=False, repr=False, slots=False)
 class SiteRules:
-    """The key patterns of one node, and its records of reads."""
+    """The key patterns of one node, and its record of clients' reads of lists."""
 
     _settings: Settings
     _members: Members
@@ -37,35 +38,38 @@ class SiteRules:
         settings = self._settings
         self.id_keys = compiled(settings.id_keys)
         self.list_reads = ListReads(self._members.me)
-        self._ordered = compiled(settings.ordered_keys)
+        self._configured_keys = compiled(settings.ordered_keys)
         has_site = self._members.sites.own or self._members.sites.is_solitary
         self.majority_keys = compiled(settings.majority_keys)
-        leaving = settings.ordered_keys if has_site else ()
-        self.ordered_keys = compiled(leaving + settings.majority_keys)
+        site_ordered = settings.ordered_keys if has_site else ()
+        self.ordered_keys = compiled(site_ordered + settings.majority_keys)
         """The keys whose commands go to the cluster's primary, majority keys
         included."""
 
     def is_ordered(self, plan: StepPlan) -> bool:
-        """Return whether a step names a key that only the cluster's primary serves."""
+        """Return whether a step names a key that must go to the cluster's primary."""
         return _names_any(plan, self.ordered_keys)
 
     def needs_majority(self, plan: StepPlan) -> bool:
         """Return whether a step names a majority key (R53)."""
         return _names_any(plan, self.majority_keys)
 
-    def keys_to_confirm(self, options: RequestOptions) -> KeyPatterns | None:
+    def forbidden_keys(self, options: RequestOptions) -> KeyPatterns | None:
         """
         Return the patterns of the majority keys if a request's steps must not use them,
         because no majority will confirm the request; else None.
         """
         return self.majority_keys if options.steps and not options.majority else None
 
-    def keys_to_leave(self, options: RequestOptions) -> KeyPatterns | None:
-        """Return the keys that a write request must leave to the cluster's primary."""
-        return self._ordered if options.site and options.steps else None
+    def cluster_keys(self, options: RequestOptions) -> KeyPatterns | None:
+        """Return the keys that a site's primary must pass on to the cluster's."""
+        return self._configured_keys if options.site and options.steps else None
 
     def id_offset(self) -> int | None:
-        """Return this node's ``View.id_offset``; None if it may lack its own writes."""
+        """
+        Return the offset that keeps this node's ids apart from those of other nodes
+        (``View.id_offset``); None if the node may lack its own earlier writes.
+        """
         durable, members = self._replica.durable, self._members
         has_data = self._standing.serves or self._replica.membership.record.has_served
         if has_data and leq(durable.dropped, durable.vv):
@@ -75,12 +79,13 @@ class SiteRules:
     def entry_offset(self) -> int | None:
         """Return the offset for the ids of a stream; a lone node needs none."""
         view, me = self._members.view, self._members.me
-        # Removed nodes count: both sides of a partition may have removed each other.
+        # Use an offset even if all other nodes were removed: they may still write on
+        # the other side of a partition.
         return view.id_offset(me) if len(view.entries) > 1 else None
 
     def begin_reads(self, past: VersionVector) -> RequestReads | None:
         """
-        Return the records of reads for one request; a lone node needs none.
+        Return a recorder for one request's reads of lists; None on a lone node.
 
         :param past: the vector of the request's causal payload.
         """
@@ -92,7 +97,8 @@ class SiteRules:
         vv, cuts = self._replica.applied.vv, self._replica.cuts
         if dots is None:
             return leq(past, vv)
-        # VV also covers the writes that were given up (R28).
+        # Check the cuts, too: the version vector also covers writes that were given up
+        # as lost (R28).
         return all(covers(vv, dot) and not cuts.above(dot) for dot in dots)
 
 

@@ -179,18 +179,18 @@ class Rounds:
         term = order.term if order.is_primary else None
         if not self.is_majority(reached):
             return NO_VOTES
-        asked = AskVote(
+        request = AskVote(
             header=self.messenger.header(),
             base=next(iter(self.open)).base if self.open else durable.vv,
             upto=self._needed(),
             vector=durable.clock,
         )
         replicas = [name for name in reached if name in self.members.replicas()]
-        polls = [_Poll(asked, granted := set[Name](), set(replicas) - self._skipped)]
+        polls = [_Poll(request, granted := set[Name](), set(replicas) - self._skipped)]
         await self._poll(polls[0], replicas)
         if not self.is_majority(granted):
             others = await self._witnesses([n for n in reached if n not in granted])
-            polls.append(_Poll(replace(asked, witness=True), granted, set(others)))
+            polls.append(_Poll(replace(request, witness=True), granted, set(others)))
             await self._poll(polls[1], others)
         if self.is_majority(granted):
             if term is not None:
@@ -240,10 +240,10 @@ class Rounds:
 
     async def _keep_asking(self, name: Name) -> None:
         """Send a member one poll at a time, or fast rounds would swamp a far member."""
-        asked = None
+        sent = None
         try:
-            while (poll := self._polls[name]) is not asked and not poll.ended.called:
-                await self._ask(name, asked := poll)
+            while (poll := self._polls[name]) is not sent and not poll.ended.called:
+                await self._ask(name, sent := poll)
         finally:
             del self._polls[name]
 

@@ -141,12 +141,13 @@ class BlockedPopServer:
 
     def committed(self, commit: Commit) -> None:
         """
-        Serve blocked commands after a commit, which may have pushes of other nodes.
+        Retry blocked commands after a commit, which may bring list elements from other
+        nodes.
         """
         if not self.room:
             return
-        minted = {version.dot for version in commit.minted}
-        keys = [one.key for one in commit.insert if one.dot not in minted]
+        own_dots = {version.dot for version in commit.minted}
+        keys = [one.key for one in commit.insert if one.dot not in own_dots]
         self.room.written(keys if commit.validate is None else None)
         self._serve_soon()
 
@@ -197,7 +198,7 @@ class BlockedPopServer:
         alive = self._members.alive() if is_serving else ()
         self.room.expire(lambda one: one.node not in alive or self._has_restarted(one))
         if self.room:
-            self.room.unpark()  # The majority may be lost by now.
+            self.room.unpark()  # The majority may be gone by now.
             self._serve_soon()
         if self.clients:
             order, site = self._primary_order, self._members.sites.own

@@ -1,6 +1,6 @@
 """
 The client's node confirms the pops whose replies it has sent, by removing their
-receipts.  The primary undoes all other pops (R43).
+receipts, the stored records of the pops.  The primary undoes all other pops (R43).
 
 Rules: R43, pops; R55, early answers.
 """
@@ -82,7 +82,7 @@ class Confirmations:
         """Keep the primary from undoing pops while their reply is being sent."""
         self._sending[number := next(self._numbers)] = receipts
 
-        def settle(sent: bool) -> None:
+        def on_sent(sent: bool) -> None:
             del self._sending[number]
             if sent:
                 self.confirm(receipts, past)
@@ -90,7 +90,7 @@ class Confirmations:
                 for key in receipts:
                     self._orphans.pop(key)
 
-        return settle
+        return on_sent
 
     def confirm(self, receipts: Iterable[str], past: Payload) -> None:
         """Record that a client gets popped elements; ``past`` covers the pop."""
@@ -131,17 +131,18 @@ class Confirmations:
             self.past = EMPTY_PAYLOAD
         self._flush_soon()
 
-    def answer(self, asked: AskReceipts, replica: Replica) -> HeldReceipts:
+    def answer(self, request: AskReceipts, replica: Replica) -> HeldReceipts:
         """Return the receipts that this node has confirmed or may still confirm."""
         now = self._runtime.now()
         open_s = now - min(self._open_requests.values(), default=now) + _IN_TRANSIT_S
-        ages = asked.ages_s.items()
+        ages = request.ages_s.items()
         known = set(self._answered).union(*self._sending.values())
-        for key in asked.ages_s:
+        for key in request.ages_s:
             if key not in known and self._orphans.get(key):
                 self.confirm([key], self.past)
                 known.add(key)
-            # A confirmation that this node has stored may reach the primary late.
+            # Also keep a receipt whose confirmation is stored here: that confirmation
+            # may reach the primary late.
             if any(one.is_seal for one in replica.antichains.durable(key)):
                 known.add(key)
         return HeldReceipts([k for k, age in ages if k in known or age < open_s])

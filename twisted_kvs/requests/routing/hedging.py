@@ -48,7 +48,7 @@ class HedgedRead(Generic[_T]):
         self._runtime = runtime
         self._ask = ask
         self._delay_s = delay_s
-        # A near replica may have to fetch the client's writes from a far one.
+        # Add time for a near replica to fetch the client's writes from a far replica.
         self._fetch_s = max(map(delay_s, targets), default=0.0)
         self._targets = iter(targets)
         self._until = runtime.now() + within_s
@@ -69,8 +69,8 @@ class HedgedRead(Generic[_T]):
             answer = await self._result
         finally:
             # Other requests under way are left to end by themselves: HTTP/1.1 can
-            # cancel one only by closing its connection, which is expensive with high
-            # latency.
+            # cancel a request only by closing its connection, which is expensive with
+            # high latency.
             self._timer.cancel()
         if answer is None and 0 < self._overloaded == self._asked:
             raise Overloaded(ALL_OVERLOADED)

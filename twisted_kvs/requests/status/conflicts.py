@@ -1,5 +1,6 @@
 """
-Keeps a node's list of conflicts in memory: writes that have lost to concurrent ones.
+Keeps a node's list of conflicts in memory: writes that a concurrent write has won
+against.
 
 A key may have a conflict if it gets a version from a peer and then has several
 siblings.  Such keys are examined in the background, in slices.  The list of the cluster
@@ -140,19 +141,19 @@ class Conflicts:
             found = [v for v in found if v.key[0] in prefixes or not is_encoded(v.key)]
         return newest([Losses(found[: asked.limit + 1], known.dropped_ts)], asked.limit)
 
-    async def gather(self, asked: AskLosses) -> tuple[Losses, list[Name]]:
+    async def gather(self, request: AskLosses) -> tuple[Losses, list[Name]]:
         """Return the conflicts of all members, and the members that did not answer."""
-        members, answers = self._members, {self._members.me: self.answer(asked)}
+        members, answers = self._members, {self._members.me: self.answer(request)}
         may_ask = self._protocol.version >= LOSSES_PROTOCOL
         peers = sorted(members.peers & members.alive()) if may_ask else []
         limit_s = ASK_S + ANSWER_TRIPS * members.sites.longest_delay_s(peers)
-        asking = [self._messenger.try_once(peer, asked, limit_s) for peer in peers]
+        asking = [self._messenger.try_once(peer, request, limit_s) for peer in peers]
         replies = await DeferredList(asking, consumeErrors=True)
         for peer, (succeeded, reply) in zip(peers, replies, strict=True):
             if succeeded and isinstance(reply.answer, Losses):
                 answers[peer] = reply.answer
         silent = sorted(members.peers - answers.keys())
-        return newest([*answers.values()], asked.limit), silent
+        return newest([*answers.values()], request.limit), silent
 
     def _merge_added(self) -> Losses:
         if self._added:
@@ -223,8 +224,8 @@ class Conflicts:
     def _walk(self, key: str, under: str) -> _Work:
         """Examine the leaves below a path: one side may have split the page there."""
         antichains, path = self._replica.antichains, under
-        while (won := winner(antichains.durable(key))) and is_paged(won.value):
-            if (head := State.of(won.value)).kind not in ITEMS:
+        while (shown := winner(antichains.durable(key))) and is_paged(shown.value):
+            if (head := State.of(shown.value)).kind not in ITEMS:
                 return
             tree = PageTree(key, head, antichains.durable, antichains.durable_rows)
             path, page = next(tree.leaves(path, under))

@@ -168,7 +168,7 @@ class OutageTrends:
             name: known.get(name) or self._runtime.moment(blocked[name])
             for name in sorted(self._blocked_at_start.union(blocked))
         }
-        # On a full disk, each try would fail and be rolled back.
+        # Store nothing on a full disk, where each try would fail and be rolled back.
         if since.keys() != replica.blocked_since_us.keys() and not committer.is_failing:
             replica.set_blocked_since({n: int(at.wall_us) for n, at in since.items()})
             committer.kick()

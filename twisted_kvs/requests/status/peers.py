@@ -86,7 +86,7 @@ class Peers:
             if copies >= wanted or now() >= until or client_left():
                 return copies
             self._pushes.flush()
-            # Replicas confirm writes only to the node that has made them.
+            # Ask by gossip: replicas confirm writes only to the node that made them.
             for name in behind if vector != own else ():
                 if name != me and name not in self._exchanges.under_way:
                     self._exchanges.start(name)

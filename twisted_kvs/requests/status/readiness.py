@@ -27,12 +27,12 @@ def find_obstacle(
         name: own if name == members.me else replica_set.of(name).standing
         for name in members.replicas()
     }
-    wanted = Standing.PROVISIONAL
+    required = Standing.PROVISIONAL
     if Standing.SERVING in standings.values():
-        wanted = Standing.SERVING
+        required = Standing.SERVING
     for name, standing in standings.items():
-        if standing is wanted and (name == members.me or not members.skipped(name)):
+        if standing is required and (name == members.me or not members.skipped(name)):
             return None
-    if wanted is Standing.SERVING:
+    if required is Standing.SERVING:
         return "no serving replica can be reached"
     return "still looking for a serving replica"

@@ -114,7 +114,8 @@ class SharedRequests(Generic[_Route, _Item]):
             return False
         self.open[route] = _Request(self._now(), [part], part.keys, part.size)
         if request is not None:
-            # The budget of this turn must see how long many commands take.
+            # Send the full request now, so that the turn's budget sees how long it
+            # takes.
             self._send_parts(route, request.parts)
         return True
 
@@ -144,15 +145,16 @@ class SharedRequests(Generic[_Route, _Item]):
             return any(part.has_left is not None and part.has_left() for part in parts)
 
         def answered(outcomes: list[Reply]) -> None:
-            end, served = 0, []
+            end, finished = 0, []
             for part in parts:
                 start, end = end, end + len(part.items)
                 if replies := outcomes[start:end]:
-                    served.append((part.done, replies))
+                    finished.append((part.done, replies))
             # Resend the remaining parts in requests that fit into a turn, so that all
-            # are queued at the primary before the next commands of the served clients.
-            self._resend(route, parts[len(served) :], len(served))
-            for done, replies in served:
+            # are queued at the primary before the next commands of the answered
+            # clients.
+            self._resend(route, parts[len(finished) :], len(finished))
+            for done, replies in finished:
                 done(replies)
 
         def failed(failure: Failure) -> None:
