@@ -3,7 +3,7 @@ Keeps the data that clients can read below a node's cap: evicts, or refuses writ
 (R45).
 
 The node that executes a write evicts for it in the same turn.  It needs no other node
-for that, so a partition changes nothing.  Any other data above the cap, such as the
+to evict, so a partition changes nothing.  Any other data above the cap, such as the
 writes of the other side after a partition, is evicted in the background.
 
 Rules: R42, sequences and rows; R45, eviction; R46, absent members; R47, pages.
@@ -133,8 +133,9 @@ class Evictor:
         self._was_over = self._is_stopped = self._has_uncounted_expiries = False
         self._timer = Timer(self.runtime.clock)
         self._has_forgotten = self._settings.evicts and bool(self.replica.applied.floor)
-        """Whether evictions may be gone that an absent member has not seen.  A new
-        process assumes so until each member has reported the floor."""
+        """Whether compaction may have dropped evictions that an absent member has not
+        seen.  A new process assumes so until each member has reported all writes below
+        the floor, whose history this node has dropped."""
         self._logged_caps: dict[Name, Cap] = {}
         self._logged_at = self._lowered_at = -math.inf
         self._freeable_bytes: Iterator[int] | None = None
@@ -166,7 +167,8 @@ class Evictor:
             return None
         if self.committer.is_low_on_space:
             return StorageFull(_DISK_FULL)
-        # The rows of a list that has just gone may be all that exceeds the cap.
+        # Sweep before refusing: the rows of a list that was just deleted or evicted may
+        # be all that exceeds the cap.
         if self._can_evict:
             self._schedule()
             if self.compactor.rows.sweep_at_cap() or not self.refuses:
@@ -182,7 +184,7 @@ class Evictor:
 
     def may_have_evicted(self, siblings: Antichain) -> bool:
         """Whether a key without a value may have one at a node that has renewed it."""
-        # A freed value names a version, too (R46).
+        # An expired value whose bytes were freed counts as evicted, too (R46).
         evictions = [version.evicted or is_evicting(version) for version in siblings]
         evictions += [has_deferred_delete(version.value) for version in siblings]
         return any(evictions) if siblings else self._has_forgotten
@@ -216,8 +218,8 @@ class Evictor:
             self._useful_scan = self.victims.scan_count
         if self._is_exhausted or not size:
             return
-        allowed = self._cap // OVERSHOOT_DIVISOR + self._settings.commit_bytes_max
-        if self._owed_bytes > allowed and self._excess_bytes(self._cap) > allowed:
+        overshoot = self._cap // OVERSHOOT_DIVISOR + self._settings.commit_bytes_max
+        if self._owed_bytes > overshoot and self._excess_bytes(self._cap) > overshoot:
             raise Overloaded("writes come faster than this node can evict; try again")
         self._owed_bytes += size
 
@@ -279,7 +281,7 @@ class Evictor:
             self.committer.is_low_on_space
             and self._settings.evicts
             and self.standing.serves
-            # Most replicas may have room, on the other side of a partition.
+            # Not in a minority: the other side of a partition may have room.
             and 2 * len(members.replicas()) >= len(members.first)
             and all(
                 replica_set.of(name).place > TIER
@@ -356,10 +358,10 @@ class Evictor:
     @property
     def _may_choose(self) -> bool:
         """Whether this node may choose victims: its copies and reads are up to date."""
-        waits = self.standing.reaches_missing_data or self.read_sharing.awaits_reads()
+        must_wait = self.standing.reaches_newer_data or self.read_sharing.awaits_reads()
         if self.committer.is_low_on_space:
-            waits = waits or self.backpressure.outruns_full_disk()
-        return self._can_evict and not waits
+            must_wait = must_wait or self.backpressure.outruns_full_disk()
+        return self._can_evict and not must_wait
 
     def _excess_bytes(self, limit: int) -> int:
         """Return by how many bytes the applied state exceeds a limit, or 0."""
@@ -397,7 +399,8 @@ class Evictor:
         if not excess:
             self._owed_bytes, self._useful_scan = (0, self.victims.scan_count)
             return 0
-        # No key has to go for the rows of a list that was evicted or deleted.
+        # Sweep first, so that no key is evicted to make room for the rows of a list
+        # that was evicted or deleted.
         rows = self.compactor.rows
         before = rows.orphaned_bytes, rows.sealed
         has_more = rows.sweep_at_cap()
@@ -451,7 +454,7 @@ class Evictor:
 
     def _commit(self) -> None:
         committer, last = self.committer, self.replica.last_commit
-        # The committer reports a full disk.
+        # Ignore a failure: the committer itself reports a full disk.
         committer.durable(last, with_others=True).addErrback(lambda _: None)
 
     def _schedule(self) -> None:
@@ -460,13 +463,13 @@ class Evictor:
 
     def _evict_later(self) -> None:
         self._commit()
-        # Count again only if some were left: under a load of expiring values, there are
-        # always new ones.
+        # Count again only if expired values were left uncounted: under a load of
+        # expiring values, there are always new ones.
         if self._has_uncounted_expiries:
             self._count_expired()
         if self._cap and self._may_choose:
-            waits = len(self.replica.antichains) > PENDING_MAX
-            if waits or self._evict_slice(self._excess_bytes(self._cap)):
+            must_wait = len(self.replica.antichains) > PENDING_MAX
+            if must_wait or self._evict_slice(self._excess_bytes(self._cap)):
                 self._schedule()
 
     def other_caps(self) -> dict[Name, Cap]:

@@ -76,7 +76,8 @@ class Victims:
         Restart the scan if it may have passed better candidates.  That is so with
         ``volatile-ttl``, and when the node has begun or ceased to hold all keys.
         """
-        # A scan that began anew each time might never get past many majority keys.
+        # Do not restart after many skipped keys: a scan that began anew each time might
+        # never get past many majority keys.
         follows_expiry = self._policy == "volatile-ttl" and self._skipped < OUTLINES_MAX
         if follows_expiry or self._holds_all != self._replica.holds_all:
             self._restart()
@@ -90,8 +91,8 @@ class Victims:
         """Whether the policy may evict a key whose value has this expiry."""
         if is_internal(key) or (self._is_volatile and not expires):
             return False
-        # An eviction asks for no votes, and this node may be partitioned without
-        # knowing it (R53).
+        # Spare majority keys: an eviction asks for no votes, and this node may be
+        # partitioned without knowing it (R53).
         return key not in self._majority_keys and key not in self._linked_keys
 
     def disk_bytes(self) -> Iterator[int]:
@@ -121,7 +122,8 @@ class Victims:
         ]
 
     def _all_keys(self) -> Iterator[list[VersionSummary]]:
-        # Ascending new keys must not keep a scan from ending.
+        # Limit the scan to the present count, or ascending new keys could keep it from
+        # ending.
         first, left = "", self._storage.count()
         while left > 0:
             yield self._candidates(
