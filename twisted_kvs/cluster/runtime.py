@@ -43,7 +43,7 @@ class Moment(NamedTuple):
 
 NEVER = Moment(-math.inf, -math.inf)
 NO_AUTH_FILE = (b"",)
-"""The ``Runtime.auth_marks`` of a node whose clients need no token."""
+"""The ``Runtime.auth_marks`` of a node whose clients need no access token."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -23,7 +23,7 @@ SLICE_S, REST_S = 0.005, 0.0
 WAIT_S = 0.002
 """The pause of work that waits for something."""
 LOOK_US = 200
-"""The estimated work after which the clock is read."""
+"""``pause`` reads the clock only after this many microseconds of estimated work."""
 
 
 class Slices:

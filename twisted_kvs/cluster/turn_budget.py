@@ -102,7 +102,7 @@ class TurnBudget:
         Begin a piece of work, such as a batch of commands; return a function that says
         whether it is still within its time budget.
 
-        It gets a whole budget, however late in the turn it begins.  Otherwise a
+        The piece gets a full budget, however late in the turn it begins.  Otherwise a
         pipeline would need several commits just because other work came before it.
         """
         now, until = self._now, self._now() + TURN_BUDGET_S
