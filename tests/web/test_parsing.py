@@ -429,13 +429,15 @@ class TokenTests(SynchronousTestCase):
     def test_one_of_several(self) -> None:
         """Empty payloads are ignored; those that remain must be equal."""
         for body, others in [("t", []), ("", ["", "t"]), ("t", ["t", "", "t"])]:
-            self.assertEqual(parsing.only_token(body, others, bytes_max=9), "t")
-        self.assertEqual(parsing.only_token("", ["", ""], bytes_max=9), "")
+            self.assertEqual(parsing.one_payload(body, others, bytes_max=9), "t")
+        self.assertEqual(parsing.one_payload("", ["", ""], bytes_max=9), "")
         for body, others in [("t", ["u"]), ("", ["t", "u"]), ("t", ["t", "u"])]:
-            self.assertRaises(BadRequest, parsing.only_token, body, others, bytes_max=9)
+            self.assertRaises(
+                BadRequest, parsing.one_payload, body, others, bytes_max=9
+            )
 
     def test_limit_outside_bodies(self) -> None:
         """A payload in a header or a query has a lower limit than one in a body."""
-        self.assertEqual(parsing.only_token("t" * 9, ["", ""], bytes_max=3), "t" * 9)
-        self.assertEqual(parsing.only_token("", ["ttt"], bytes_max=3), "ttt")
-        self.assertRaises(TooLarge, parsing.only_token, "", ["tttt"], bytes_max=3)
+        self.assertEqual(parsing.one_payload("t" * 9, ["", ""], bytes_max=3), "t" * 9)
+        self.assertEqual(parsing.one_payload("", ["ttt"], bytes_max=3), "ttt")
+        self.assertRaises(TooLarge, parsing.one_payload, "", ["tttt"], bytes_max=3)

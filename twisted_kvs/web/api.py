@@ -41,7 +41,8 @@ def error_answer(
         if error.at is not None:
             fields["at"] = error.at
     fields.update(more)
-    # Bodies under /kv-store/ have no code, and several errors share a status.
+    # Send the code as a header, too: bodies under /kv-store/ have no code, and several
+    # errors share a status.
     headers = [("KVS-Error", error.code)]
     if isinstance(error, Unauthorized):
         headers.append(("WWW-Authenticate", "Bearer"))
@@ -49,7 +50,7 @@ def error_answer(
         headers.append(("Retry-After", str(RETRY_AFTER_S)))
     if isinstance(error, MethodNotAllowed):
         headers.append(("Allow", error.allow))
-    # ASCII escapes lone surrogates, which UTF-8 cannot encode.
+    # Send ASCII with escapes: UTF-8 cannot encode lone surrogates.
     body = f"{json.dumps(fields)}\n".encode("ascii")
     return Answer(error.status, body, tuple(headers))
 

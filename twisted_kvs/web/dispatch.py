@@ -1,10 +1,10 @@
 """
 Connects a node's port to the Klein app.
 
-Klein matches a request at the end of its headers, so that the port can check the token
-and the limits of the route before it reads the body.  Then the app's resource renders
-the request.  Rendering would double the CPU time of a GET, so for the ``HOT`` kinds of
-requests Klein executes the matched endpoint directly.
+Klein matches a request at the end of its headers, so that the port can check the access
+token and the limits of the route before it reads the body.  Then the app's resource
+renders the request.  Rendering would double the CPU time of a GET, so for the ``HOT``
+kinds of requests Klein executes the matched endpoint directly.
 
 Klein matches only the prefix of a path, without the key, and that match is cached for
 all keys.
@@ -28,7 +28,7 @@ from twisted_kvs.peers.envelope import PEER_PREFIX
 from .api import Answer
 from .app import answers, app
 from .messages.names import key_in_path, refuse_database
-from .messages.parsing import KEYS, parse_path, parse_query
+from .messages.parsing import KEY_PATH, parse_path, parse_query
 from .port.answering import refusal
 from .port.request import HttpRequest, Right, Route
 from .rendering import render
@@ -64,9 +64,9 @@ class Dispatcher:
 
         :returns: for an invalid request, a route that answers with the error.
         """
-        path, prefix = request.path, KEYS
+        path, prefix = request.path, KEY_PATH
         try:
-            if path.startswith(KEYS):
+            if path.startswith(KEY_PATH):
                 request.key = key = parse_path(path)
                 if key in RESERVED:
                     prefix += key.encode()
@@ -84,7 +84,7 @@ class Dispatcher:
         except exceptions.NotFound:
             return _refusal(request, NotFound(_NO_PATH))
         except exceptions.HTTPException:
-            return self._unmatched(request, prefix)
+            return self._refuse_unmatched(request, prefix)
 
     def _ask_klein(self, method: bytes, prefix: bytes) -> Route:
         """Match a request, or raise Werkzeug's ``HTTPException``."""
@@ -104,7 +104,7 @@ class Dispatcher:
                 allowed[method] = self._find(method, prefix)
         return allowed
 
-    def _unmatched(self, request: HttpRequest, prefix: bytes) -> Route:
+    def _refuse_unmatched(self, request: HttpRequest, prefix: bytes) -> Route:
         allowed = self._allowed(prefix)
         if not allowed:
             return _refusal(request, NotFound(_NO_PATH))
@@ -123,7 +123,8 @@ class Dispatcher:
         """Yield method, path and route of the API; ``{key}`` stands for a key."""
         for name, route in self.endpoints.items():
             for rule in app.url_map.iter_rules(name):
-                # To GET, Klein adds HEAD.  The route of peers names no methods.
+                # Skip HEAD, which Klein adds to each GET.  The route of peers names no
+                # methods.
                 for method in (rule.methods or set()) - {"HEAD"}:
                     if rule.rule != "/":
                         yield method, rule.rule.replace("<path:key>", "{key}"), route
@@ -134,7 +135,7 @@ class Dispatcher:
         """Return this description of the API, in OpenAPI 3.1."""
         parse_query(request.query)
         if self._description is None:
-            # Imported by the first request for it, so that nodes start faster.
+            # Import only on the first request, so that nodes start faster.
             from .openapi import describe
 
             self._description = Answer(200, describe(self.list_all()))

@@ -36,7 +36,7 @@ class LinksApi(Protocol):
     """What the port needs of the links of its cluster."""
 
     async def answer_shop(self, authorization: bytes, body: bytes) -> Answer | Stream:
-        """Answer a request of a shop, whose token the port has checked."""
+        """Answer a request of a shop, whose access token the port has checked."""
 
     async def status(self, *, shows_keys: bool) -> list[object]:
         """Return the status of each link, with or without names of keys."""
@@ -78,8 +78,8 @@ class LinkApi:
         shows_keys = request.token is None or request.token.reads_all
 
         async def answer() -> Answer:
-            found = await self.links.status(shows_keys=shows_keys) if self.links else []
-            return Answer(200, to_json({"result": "success", "links": found}))
+            links = await self.links.status(shows_keys=shows_keys) if self.links else []
+            return Answer(200, to_json({"result": "success", "links": links}))
 
         return ensureDeferred(answer())
 
@@ -89,12 +89,12 @@ class LinkApi:
         """Let held links go on."""
         parse_query(request.query)
         if request.token is not None:
-            # The link may then delete any key of its rules.
+            # Require the right to write all keys: the resumed link may delete keys.
             request.token.check_right(Right.WRITE)
             request.token.check_key("")
         try:
-            asked = msgspec.json.decode(request.body, type=Resume)
+            body = msgspec.json.decode(request.body, type=Resume)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise BadRequest(f"expected JSON with holds and choice: {error}") from None
-        resuming = ensureDeferred(self._links().resume(asked))
+        resuming = ensureDeferred(self._links().resume(body))
         return resuming.addCallback(lambda _: Answer(200, to_json(Success())))

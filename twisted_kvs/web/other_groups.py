@@ -35,7 +35,7 @@ class TokenParts(Protocol):
 
 
 class OtherGroups(Protocol):
-    """Serves requests that may concern other groups; see ``groups/ports.py``."""
+    """Answers requests that may concern other groups; see ``groups/ports.py``."""
 
     def pass_on(
         self, request: HttpRequest, keys: Iterable[str]
@@ -49,7 +49,7 @@ class OtherGroups(Protocol):
     def all_keys(
         self, tokens: Sequence[str], client_left: Callable[[], bool] = bool
     ) -> LoadTarget:
-        """Return a ``LoadTarget`` that reads and writes the keys of all groups."""
+        """Return a ``LoadTarget`` for all groups; ``tokens`` are causal payloads."""
 
     async def watch(
         self, watch_options: WatchOptions, tokens: Sequence[str], *, ends: bool

@@ -72,8 +72,8 @@ def build_web_ui(nodes: tuple[str, ...] = ()) -> WebUi:
         .replace("<script>", f'<script>\n"use strict";\n\n{script}')
     )
     if nodes:
-        given = escape(" ".join(nodes))
-        text = text.replace('<html lang="en"', f'<html lang="en" data-nodes="{given}"')
+        names = escape(" ".join(nodes))
+        text = text.replace('<html lang="en"', f'<html lang="en" data-nodes="{names}"')
     policy = (
         "default-src 'none'; connect-src 'self'; img-src data:; base-uri 'none'; "
         "form-action 'none'; frame-ancestors 'none'; "

@@ -110,7 +110,7 @@ def ask(pieces: list[bytes]) -> Seen:
     site = HttpPort(match, state=state, gate=gate, reactor=clock)
     channel = site.buildProtocol(None)
     channel.makeConnection(transport)
-    site.date = "Date: today\r\n"
+    site.common_lines = "Date: today\r\n"
     for piece in pieces:
         channel.dataReceived(piece)
         clock.advance(0)

@@ -73,7 +73,7 @@ class GroupPart(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         )
 
     def parse(self) -> tuple[bytes, FlatGroup]:
-        """Return name and copy; raise ``KVSError`` for a bad id or a long name."""
+        """Return the name and the group; raise ``KVSError`` for a bad id or name."""
         return _parse_name(self.name), FlatGroup(
             _parse_id(self.last_delivered_id),
             self.entries_read,
@@ -96,8 +96,8 @@ def _json_id(entry_id: bytes) -> str:
     return id_text(id_at(entry_id)).decode()
 
 
-def _parse_name(given: _Name) -> bytes:
-    name = given.base64 if isinstance(given, Bytes) else given.encode()
+def _parse_name(field: _Name) -> bytes:
+    name = field.base64 if isinstance(field, Bytes) else field.encode()
     if len(name) > NAME_BYTES_MAX:
         raise TooLarge(
             f"a name in group has {len(name)} bytes; the limit is {NAME_BYTES_MAX}"

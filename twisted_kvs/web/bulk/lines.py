@@ -4,8 +4,8 @@ Parse the body of a bulk load: lines, each with a JSON object.
 The lines of ``GET /v1/watch`` are valid here, and so are the lines of a backup.  Their
 metadata, such as ``timestamp``, is ignored.  But a line with an ``etag`` has a value
 that a cluster has stored.  This cluster accepts such a value even above its own limit
-for values.  The same holds for the versions in ``hidden``.  A line with a ``type`` or a
-``db`` may have any name as its ``key``.
+for values.  The same holds for the losing siblings in ``hidden``.  A line with a
+``type`` or a ``db`` may have any name as its ``key``.
 """
 
 from __future__ import annotations
@@ -93,7 +93,7 @@ def check_line_nesting(text: bytes) -> Iterator[None]:
     try:
         yield from parsing.check_nesting(text)
     except BadRequest as too_deep:
-        # A hidden value is two levels deeper: in an object inside a list.
+        # Allow two more levels for ``hidden``, whose values are in objects in a list.
         try:
             yield from parsing.check_nesting(text, parsing.JSON_DEPTH_MAX + 2)
             members = parsing.parse_json(text.removeprefix(BOM_UTF8), depth_max=None)
@@ -116,7 +116,7 @@ def parse_line(
     text = text.removeprefix(BOM_UTF8).strip()
     if not text:
         return None
-    members = parsing.parse_json(text, depth_max=None, what="the line")
+    members = parsing.parse_json(text, depth_max=None, subject="the line")
     kind = bytes(members.get("type", b'"key"'))
     if kind == b'"checkpoint"':
         return None
@@ -163,7 +163,7 @@ def _hidden_of(item: BulkLine, winner: Write) -> tuple[Hidden, ...]:
     hidden = []
     for at, text in enumerate(item.hidden):
         try:
-            parsing.parse_json(bytes(text), depth_max=None, what="it")
+            parsing.parse_json(bytes(text), depth_max=None, subject="it")
             fields = msgspec.structs.asdict(_HIDDEN.decode(text))
             write = _write_of(winner.key, KeyWrite(**fields), None)
         except (KVSError, msgspec.ValidationError) as error:

@@ -3,14 +3,15 @@ A bulk load: any number of writes in one request, as fast as the node stores the
 
 The lines become ordinary batches, so proxies, replication and access tokens work as for
 all other writes.  Up to ``IN_FLIGHT`` batches are written at the same time.  A long
-load sorts its lines in windows: see ``window.py``.
+load buffers consecutive lines (a window) and sorts them into batches: see
+``window.py``.
 
-Invariants: if a load ends with an error, every line before ``at`` is stored.  An
-invalid line and the lines after it are not stored.  After an error of the node, some
-later lines may be stored.  Writes of one key are made in the order of their lines.  Of
-all loads, only one at a time has a line of more than ``LONG_BYTES``.  The lines of a
-large value follow each other in one load, and the first replaces the key: no load
-doubles a list.
+Invariants: if a load ends with an error, every line before the one that the error's
+field ``at`` names is stored.  An invalid line and the lines after it are not stored.
+After an error of the node, some later lines may be stored.  Writes of one key are made
+in the order of their lines.  Of all loads, only one at a time has a line of more than
+``LONG_BYTES``.  The lines of a large value follow each other in one load, and the first
+line replaces the key's value, so loading a list again does not duplicate its elements.
 """
 
 from __future__ import annotations
@@ -81,10 +82,11 @@ class Load:
     _clock: IReactorTime
     _body: IncomingBody
     _wall_us: Callable[[], int]
-    """Wall clock; a value that has expired counts as a deletion."""
+    """Wall clock, used to turn the write of an already expired value into a delete."""
     _settings: Settings
     _token: AccessToken | None
-    """Must allow every key of the load; None: the client needs no token."""
+    """The access token, which must allow every key of the load; None: none is
+    needed."""
     _only_new: bool
     """Whether to skip keys that have a value of another writer."""
     _client_left: Callable[[], bool]
@@ -115,7 +117,7 @@ class Load:
         except KVSError as ended:
             error = ended
         except Exception:
-            # The lines before the failed one must still be stored.
+            # Go on: the lines before the failed line must still be stored.
             number = self._line_count + 1
             _log.failure("internal error at line {number}", number=number)
             error = _error_at_line(number, InternalError("see this node's log"))
@@ -123,24 +125,24 @@ class Load:
             await self._write_window()
         await self._end_long_line()
         error = self._batch_error or error
-        token = self._target.token()
+        payload = self._target.token()
         if error is None:
             loaded = Loaded(
                 lines=self._line_count,
                 written=self._written,
                 skipped=self._skipped,
-                causal_payload=token,
+                causal_payload=payload,
             )
             answer = Answer(200, to_json(loaded))
         else:
-            counts = {"written": self._written, "causal_payload": token}
+            counts = {"written": self._written, "causal_payload": payload}
             answer = error_answer(error, detailed=True, more=counts)
-        return answer._replace(headers=(*self._headers(token), *answer.headers))
+        return answer._replace(headers=(*self._headers(payload), *answer.headers))
 
-    def _headers(self, token: str) -> Iterator[tuple[str, str]]:
+    def _headers(self, payload: str) -> Iterator[tuple[str, str]]:
         bytes_max = self._settings.payload_header_sent_bytes_max
-        if 0 < len(token) <= bytes_max:
-            yield "KVS-Causal-Payload", token
+        if 0 < len(payload) <= bytes_max:
+            yield "KVS-Causal-Payload", payload
         if self._target.stale:
             yield "KVS-Stale", "true"
 
@@ -183,7 +185,7 @@ class Load:
 
     async def _end_long_line(self) -> None:
         """Wait for all batches in flight, then release the lock for long lines."""
-        await self._wait(0)
+        await self._wait_for_batches(0)
         if self._has_long_line:
             self._has_long_line = False
             self._long_line_lock.release()
@@ -209,19 +211,20 @@ class Load:
         if parsed is None:
             self._line_count, self._skipped = number, self._skipped + 1
             return
-        write, hidden = parsed
+        write, losers = parsed
         if 0 < write.expires <= self._wall_us():
             write = Write(write.key)
         if not self._window.accepts(write.key, len(line)):
             await self._write_window()
         large_value = self._large_value if write.value else None
-        load_line = LoadLine(number, len(line), write, hidden, large_value, appends)
+        load_line = LoadLine(number, len(line), write, losers, large_value, appends)
         self._window.add(load_line, self._clock.seconds())
         self._line_count = number
 
     async def _put_library(self, library: Library) -> None:
         if self._token is not None:
-            # As for FUNCTION LOAD: other clients will run this code.
+            # Require all keys (the empty prefix), as FUNCTION LOAD does: other clients
+            # will run this code.
             self._token.check_right("read")
             self._token.check_key("")
         is_stored = await self._target.put_library(library, self._only_new)
@@ -232,17 +235,17 @@ class Load:
     def _continues_value(self, write: Write) -> bool:
         """Whether a line continues a value; raise if its offset is wrong."""
         value, self._large_value = self._large_value, None
-        if (part := chunk_of(write.value)) is None:
+        if (chunk := chunk_of(write.value)) is None:
             return False
-        if value is None or not part.before:
+        if value is None or not chunk.before:
             value = LoadedValue(write.key)
-        if (value.key, value.length) != (write.key, part.before):
+        if (value.key, value.length) != (write.key, chunk.before):
             raise BadRequest(
-                f"offset is {part.before}, but the line before does not end there; "
+                f"offset is {chunk.before}, but the line before does not end there; "
                 "send all lines of a value in one load"
             )
-        value.length, self._large_value = part.end, value
-        return part.before > 0
+        value.length, self._large_value = chunk.end, value
+        return chunk.before > 0
 
     # Batches.
 
@@ -254,17 +257,18 @@ class Load:
         """
         window, self._window = self._window, LoadWindow(self._line_count)
         for batch in window.batches():
-            await self._wait(IN_FLIGHT - 1)
+            await self._wait_for_batches(IN_FLIGHT - 1)
             keys = batch.writes.keys()
             if any(not keys.isdisjoint(b.writes) for b, _ in self._in_flight):
-                await self._wait(0)
+                await self._wait_for_batches(0)
             if isinstance(stopping := self._body.error, NotServing):
-                # The node would close the connection before a whole window is written.
+                # Fail now: a stopping node would close the connection before the whole
+                # window is written.
                 self._fail(batch, stopping)
             if self._batch_error is not None:
                 break
-            pieces = self._target.divide(tuple(batch.writes.values()))
-            writing = [ensureDeferred(self._write(batch, some)) for some in pieces]
+            by_group = self._target.divide(tuple(batch.writes.values()))
+            writing = [ensureDeferred(self._write(batch, part)) for part in by_group]
             self._in_flight.append((batch, gatherResults(writing, consumeErrors=True)))
             if len(window) > WRITES_MAX:
                 # Let the event loop run: an in-memory store commits without waiting.
@@ -272,8 +276,8 @@ class Load:
         if self._batch_error is not None:
             raise self._batch_error
 
-    async def _wait(self, in_flight: int) -> None:
-        while len(self._in_flight) > in_flight:
+    async def _wait_for_batches(self, in_flight_max: int) -> None:
+        while len(self._in_flight) > in_flight_max:
             _, written = self._in_flight.popleft()
             await written
 
@@ -295,39 +299,41 @@ class Load:
         chosen: tuple[Write, ...] | None = None
         while True:
             if self._client_left():
-                # The client may have written elsewhere since (see ``respond``).
+                # Stop: this batch could overwrite what the client has since written at
+                # another node (see ``web/port/answering.py``).
                 raise Overloaded("the client no longer waits")
             try:
                 if chosen is None:
                     chosen = await self._filter_new(batch, writes)
                     self._batch_count += 1
-                    name = f"bulk-{self._load_id}-{self._batch_count}"
+                    batch_id = f"bulk-{self._load_id}-{self._batch_count}"
                 if chosen:
-                    await self._change(chosen, batch, name)
+                    await self._send_writes(chosen, batch, batch_id)
                 self._skipped += len(writes) - len(chosen)
                 return
             except ConditionFailed:
-                # Another client was faster.
+                # Choose the writes again: another client has written a key first.
                 chosen = None
                 error: KVSError = Overloaded("other clients write the same keys")
             except KVSError as failed:
                 error = failed
             is_late = self._clock.seconds() >= until
-            ended = self._body.error or self._batch_error or is_late
-            # Retry lists only after overload: another replica would not recognize the
-            # batch, and would add its elements again.
+            must_stop = self._body.error or self._batch_error or is_late
+            # Retry a batch with lists only after a 503, when nothing was written.
+            # After a timeout another replica would not recognize the batch, and would
+            # add its elements again.
             has_lists = any(is_sequence(write.value) for write in writes)
             may_double = has_lists and error.status != Overloaded.status
-            if ended or may_double or error.status not in _RETRIED_STATUSES:
+            if must_stop or may_double or error.status not in _RETRIED_STATUSES:
                 raise error
             await deferLater(self._clock, wait_s)
             wait_s = min(2 * wait_s, RETRY_WAIT_MAX_S)
 
-    async def _change(
-        self, writes: tuple[Write, ...], batch: LoadBatch, name: str
+    async def _send_writes(
+        self, writes: tuple[Write, ...], batch: LoadBatch, batch_id: str
     ) -> None:
         hidden = {w.key: batch.hidden[w.key] for w in writes if w.key in batch.hidden}
-        result = await self._target.change(writes, hidden, name)
+        result = await self._target.change(writes, hidden, batch_id)
         if self._only_new and result.origin is not None:
             self._own_batches.add(result.origin)
         large_keys = batch.large_values.keys() & [write.key for write in writes]
@@ -342,26 +348,27 @@ class Load:
         """
         With ``only_new``, leave out the keys that have a value of another writer.
 
-        Each write has a condition, so that this is still true when it is made.
+        Each write has a condition, so it fails if another client writes the key first.
         """
         if not self._only_new:
             return writes
         chosen = []
         for start in range(0, len(writes), KEYS_MAX):
-            some = writes[start : start + KEYS_MAX]
-            keys = tuple(write.key for write in some)
+            portion = writes[start : start + KEYS_MAX]
+            keys = tuple(write.key for write in portion)
             options = RequestOptions(selection=Selection(keys=keys, values=False))
-            result = await self._target.look(options)
-            found = {entry.key: entry for entry in result.entries}
-            for write in some:
-                state = found[write.key]
+            result = await self._target.list_page(options)
+            entries = {entry.key: entry for entry in result.entries}
+            for write in portion:
+                listed = entries[write.key]
                 if write.key in batch.appended:
-                    # Workers may have popped since the first line.
+                    # Append without a condition, if the first line was written: clients
+                    # may have popped since, which changes the ETag.
                     chosen += [write] * batch.large_values[write.key].is_written
-                elif not state.etag:
+                elif not listed.etag:
                     chosen.append(msgspec.structs.replace(write, expects=()))
-                elif (state.node, state.ts) in self._own_batches:
-                    expects = (state.etag,)
+                elif (listed.node, listed.ts) in self._own_batches:
+                    expects = (listed.etag,)
                     chosen.append(msgspec.structs.replace(write, expects=expects))
         return tuple(chosen)
 

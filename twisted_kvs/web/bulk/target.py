@@ -47,12 +47,12 @@ class LoadTarget(Protocol):
     """Whether any result so far was marked as stale."""
 
     def token(self) -> str:
-        """Return a payload that covers the client's, and all that was written."""
+        """Return a causal payload that includes the client's, and all writes so far."""
 
     def divide(self, writes: tuple[Write, ...]) -> Iterable[tuple[Write, ...]]:
         """Split writes by group, so that ``change`` can write each part atomically."""
 
-    async def look(self, options: RequestOptions) -> Listed:
+    async def list_page(self, options: RequestOptions) -> Listed:
         """Return a page of a listing."""
 
     async def change(
@@ -86,7 +86,7 @@ class NodeTarget:
     def divide(self, writes: tuple[Write, ...]) -> Iterable[tuple[Write, ...]]:
         return (writes,)
 
-    async def look(self, options: RequestOptions) -> Listed:
+    async def list_page(self, options: RequestOptions) -> Listed:
         result = await self._node.reads.route_read(
             Operation.KEYS, "", self._payload, options
         )
@@ -101,14 +101,15 @@ class NodeTarget:
         name: str,
     ) -> BatchResult:
         node = self._node
-        # Head office must be able to restore the keys of shops that are connected.
-        restores = node.protocol.version >= LINKS_PROTOCOL and not node.linked_keys.own
+        # Write as the owner of links' keys: head office must be able to restore the
+        # keys of shops that are connected.
+        is_owner = node.protocol.version >= LINKS_PROTOCOL and not node.linked_keys.own
         result = await node.writes.change(
             Operation.BATCH,
             writes,
             self._payload,
-            RequestOptions(id=name, hidden=dict(hidden) or None, is_owner=restores),
-            # A load cannot repeat a part of a list after a timeout.
+            RequestOptions(id=name, hidden=dict(hidden) or None, is_owner=is_owner),
+            # Wait instead of timing out: a load cannot repeat a part of a list.
             waits=any(needs_rows(write.value) for write in writes),
             client_left=self._client_left,
         )
@@ -117,12 +118,12 @@ class NodeTarget:
         assert isinstance(result, WriteOutcome), result
         self.stale |= not result.fresh
         self._payload = join_payloads([self._payload, result.payload])
-        done = result.executed
-        if done is None:
+        executed = result.executed
+        if executed is None:
             return BatchResult(0, None)
-        number = node.members.view.numbers.get(actor_name(done.first[0]), 0)
-        versions = len(writes) - done.statuses.count(NOTHING_TO_DELETE)
-        return BatchResult(versions, (number, done.ts))
+        number = node.members.view.numbers.get(actor_name(executed.first[0]), 0)
+        versions = len(writes) - executed.statuses.count(NOTHING_TO_DELETE)
+        return BatchResult(versions, (number, executed.ts))
 
     async def put_library(self, library: Library, only_new: bool) -> bool:
         words = [msgspec.json.encode(library), *[b"NX"] * only_new]

@@ -1,5 +1,5 @@
 """
-Sorts the lines of a bulk load by key, a window at a time, and cuts them into batches.
+Sorts the lines of a bulk load by key, a window at a time, and splits them into batches.
 
 In a large store each scattered key is on another SQLite page of the index, and a commit
 writes every such page that it has changed.  Sorted keys share these pages.  A
@@ -101,7 +101,7 @@ class LoadWindow:
         self._lines_max = batches * WRITES_MAX
         self._bytes_left = min(batches * BATCH_BYTES, WINDOW_BYTES_MAX)
         self._lines: dict[str, LoadLine] = {}
-        self._began = 0.0
+        self._began_at = 0.0
 
     def __len__(self) -> int:
         return len(self._lines)
@@ -113,7 +113,7 @@ class LoadWindow:
 
     def add(self, line: LoadLine, now: float) -> None:
         if not self._lines:
-            self._began = now
+            self._began_at = now
         self._lines[line.write.key] = line
         self._bytes_left -= line.size
 
@@ -121,7 +121,7 @@ class LoadWindow:
         """Return how long to wait for more lines; None if there is nothing to write."""
         if not self._lines:
             return None
-        late_s = now - self._began - LINE_S * len(self._lines)
+        late_s = now - self._began_at - LINE_S * len(self._lines)
         return max(0.0, PAUSE_S - max(0.0, late_s))
 
     def batches(self) -> Iterator[LoadBatch]:

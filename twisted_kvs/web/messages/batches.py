@@ -101,9 +101,9 @@ def parse_writes(fields: parsing.Fields, *, value_bytes_max: int) -> tuple[Write
     """
     Return the writes of a batch.
 
-    :param fields: of the body.
-    :raises BadRequest: if there are none or too many, a key is there twice, or one of
-        them is invalid; the error names the first invalid one.
+    :param fields: the fields of the body.
+    :raises BadRequest: if there are no writes or too many, a key is there twice, or a
+        write is invalid; the error names the first invalid write.
     """
     unknown = fields.keys() - {"writes", "causal_payload"}
     if unknown:
@@ -112,7 +112,7 @@ def parse_writes(fields: parsing.Fields, *, value_bytes_max: int) -> tuple[Write
         )
     try:
         text = fields.get("writes", b"null")
-        # Fails at the first item that is no object: there may be millions.
+        # Decode as objects first, to fail early on a list of millions of other items.
         _OBJECTS.decode(text)
         items = _LIST.decode(text)
     except msgspec.DecodeError as error:
@@ -144,10 +144,10 @@ def parse_writes(fields: parsing.Fields, *, value_bytes_max: int) -> tuple[Write
 
 def count_items(value: bytes | None) -> int:
     """Return how many fields or members a CRDT has; a write takes time for each."""
-    if part := chunk_of(value):
-        groups = part.groups if isinstance(part, SequenceChunk) else ()
+    if chunk := chunk_of(value):
+        groups = chunk.groups if isinstance(chunk, SequenceChunk) else ()
         rows = sum([len(one.consumers) + len(one.pending) for _, one in groups])
-        count = part.end - part.before + 2 * rows
+        count = chunk.end - chunk.before + 2 * rows
         return count * (_ELEMENT_ITEMS if needs_rows(value) else 1)
     return int(merges(value))
 
@@ -202,7 +202,7 @@ def expiring(write: Write, item: KeyWrite) -> Write:
         raise BadRequest("expires must be a time such as 1900000000.5, as a string")
     seconds, _, fraction = item.expires.partition(".")
     expires = int(seconds) * 1_000_000 + int(fraction.ljust(6, "0"))
-    # 0 would mean never.
+    # Use at least 1: 0 would mean never.
     return msgspec.structs.replace(write, expires=min(max(expires, 1), COUNTER_MAX))
 
 
@@ -256,23 +256,23 @@ def parse_value(
     return parsing.check_value(bytes(value), "value", bytes_max=bytes_max)
 
 
-def _pack_if_complete(part: SequenceChunk | CollectionChunk, item: KeyWrite) -> bytes:
+def _pack_if_complete(chunk: SequenceChunk | CollectionChunk, item: KeyWrite) -> bytes:
     """
     Encode a value; refuse it if it is empty, or lacks its stated ``length``.
 
     A read shows only a part of a large value; writing that back would lose the rest.
     """
-    if item.length not in (msgspec.UNSET, part.end):
-        what = "elements" if part.kind.is_sequence else "fields or members"
+    if item.length not in (msgspec.UNSET, chunk.end):
+        units = "elements" if chunk.kind.is_sequence else "fields or members"
         raise BadRequest(
-            f"the value has {part.end} of {item.length} {what}; kvs export copies "
+            f"the value has {chunk.end} of {item.length} {units}; kvs export copies "
             "large values whole, as does kvs watch --all"
         )
-    if part.end == part.before and part.kind is not ValueKind.STREAM:
+    if chunk.end == chunk.before and chunk.kind is not ValueKind.STREAM:
         raise BadRequest(
             f"a {item.kind} cannot be empty; to remove it, send deleted: true"
         )
-    return part.pack()
+    return chunk.pack()
 
 
 def _condition(item: BatchWrite) -> tuple[str, ...] | None:

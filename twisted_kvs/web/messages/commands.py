@@ -98,7 +98,7 @@ def parse_commands(
     planned = plan(calls, {}, token)
     if token is not None:
         for condition in conditions:
-            # Whether a condition holds says something about the value.
+            # Require "read": a condition reveals something about the value.
             token.check_right("read")
             token.check_key(condition.key)
     step = msgspec.structs.replace(planned.step, whole=True)
@@ -128,8 +128,8 @@ def _call(words: list[Word], database: int | None, value_bytes_max: int) -> Redi
 
 
 def _conditions(body: Commands, database: int | None) -> tuple[Write, ...]:
-    if both := body.if_match.keys() & body.if_none_match.keys():
-        raise BadRequest(f"{min(both)[:200]!r} is in if_match and in if_none_match")
+    if in_both := body.if_match.keys() & body.if_none_match.keys():
+        raise BadRequest(f"{min(in_both)[:200]!r} is in if_match and in if_none_match")
     expected: Mapping[str, tuple[str, ...]] = {
         **{key: parse_expected(etag) for key, etag in body.if_match.items()},
         **dict.fromkeys(body.if_none_match, ()),
@@ -179,7 +179,7 @@ def _result(reply: Reply) -> object:
             return _result([one for pair in reply.items() for one in pair])
         case list():
             texts = [one for one in reply if isinstance(one, bytes)]
-            # Most long lists are all text; to check each item takes five times as long.
+            # Check a list of texts in one piece, which is five times as fast.
             if len(texts) == len(reply) and is_readable(b" ".join(texts)):
                 return list(map(bytes.decode, texts))
             return list(map(_result, reply))

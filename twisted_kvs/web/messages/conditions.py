@@ -26,7 +26,7 @@ READ_HEADERS = _CONDITIONS | {b"kvs-max-staleness"}
 """The headers that change what a GET does, besides the causal payload."""
 _ETAG = r'(?:W/)?"([!#-~]*)"'
 _ETAGS = re.compile(rf"{_ETAG}(?:[ \t]*,[ \t]*{_ETAG})*")
-# Programs print what they have computed as 0.30000000000000004, or as 1e-05.
+# Accept computed numbers, which programs print as 0.30000000000000004, or as 1e-05.
 _SECONDS = re.compile(rb"[0-9]{1,9}(?:\.[0-9]{1,30})?(?:[eE]-[0-9]{1,3})?")
 _ID = re.compile(r"[!-~]{1,64}")
 
@@ -35,7 +35,7 @@ def parse_options(headers: Mapping[bytes, bytes]) -> RequestOptions:
     """
     Parse the headers ``KVS-Acks`` and ``Idempotency-Key`` of a write.
 
-    :raises BadRequest: if one of them is invalid.
+    :raises BadRequest: if a header is invalid.
     """
     if _OPTIONS.isdisjoint(headers):
         return NO_OPTIONS
@@ -140,7 +140,7 @@ def parse_etags(header: bytes) -> tuple[str, ...]:
     A weak ETag counts as a strong one: proxies mark an ETag as weak when they compress
     an answer, but it still names the same versions.
 
-    :raises BadRequest: if the header has none.
+    :raises BadRequest: if the header is no list of ETags.
     """
     text = header.decode("latin-1").strip(" \t")
     if text == "*":

@@ -33,25 +33,25 @@ async def list_database(
 
     :param list_range: lists one range.
     """
-    wanted = options.selection
-    prefixes = ranges_of(wanted.prefix)
-    if wanted.after >= _BETWEEN:
+    query = options.selection
+    prefixes = ranges_of(query.prefix)
+    if query.after >= _BETWEEN:
         prefixes = prefixes[-1:]
     page = Listed(entries=[], folders=[], next=None, payload=payload)
     for prefix in prefixes:
-        remaining = wanted.limit - len(page.entries) - len(page.folders)
+        remaining = query.limit - len(page.entries) - len(page.folders)
         if page.next is not None or not remaining:
             page = replace(page, next=page.next or _BETWEEN)
             break
-        after = wanted.after if is_encoded(wanted.after) == is_encoded(prefix) else ""
-        selection = replace(wanted, prefix=prefix, after=after, limit=remaining)
-        found = await list_range(page.payload, replace(options, selection=selection))
-        if not isinstance(found, Listed):
-            return found
+        after = query.after if is_encoded(query.after) == is_encoded(prefix) else ""
+        selection = replace(query, prefix=prefix, after=after, limit=remaining)
+        listed = await list_range(page.payload, replace(options, selection=selection))
+        if not isinstance(listed, Listed):
+            return listed
         page = replace(
-            found,
-            entries=page.entries + found.entries,
-            folders=page.folders + found.folders,
-            fresh=page.fresh and found.fresh,
+            listed,
+            entries=page.entries + listed.entries,
+            folders=page.folders + listed.folders,
+            fresh=page.fresh and listed.fresh,
         )
     return replace(page, next=page.next and cursor_of(page.next))

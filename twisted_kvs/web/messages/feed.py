@@ -38,7 +38,7 @@ class FeedLines:
         return Stream(_FeedChunks(watch, self.of), LINES)
 
     def of(self, batch: Watched) -> bytes:
-        """Return the lines of a batch; the last one is its checkpoint."""
+        """Return the lines of a batch; the last line is its checkpoint."""
         text = self._texts.get(batch)
         if text is None:
             keys, end = self._write(batch)

@@ -36,7 +36,7 @@ def parse_selection(query: bytes) -> tuple[Selection, str]:
     """
     database, pairs = _pairs(query)
     keys = [value for name, value in pairs if name == "key"]
-    fields = parsing.only_once(
+    fields = parsing.by_name(
         [pair for pair in pairs if pair[0] != "key"], (*_PARAMETERS, "key")
     )
     payload = fields.get("causal_payload", "")
@@ -47,12 +47,12 @@ def parse_selection(query: bytes) -> tuple[Selection, str]:
             raise BadRequest(f"key and {min(excluded)} exclude each other")
         if len(keys) > KEYS_MAX:
             raise BadRequest(f"key is given {len(keys)} times; the limit is {KEYS_MAX}")
-        keys = [_stored("key", key_in, database, key) for key in keys]
+        keys = [_to_stored("key", key_in, database, key) for key in keys]
         return Selection(keys=tuple(keys), values=values), payload
-    prefix = _stored("prefix", prefix_in, database, fields.get("prefix", ""))
+    prefix = _to_stored("prefix", prefix_in, database, fields.get("prefix", ""))
     after = fields.get("after", "")
     if database is None:
-        after = _stored("after", prefix_in, None, after)
+        after = _to_stored("after", prefix_in, None, after)
     else:
         after = after_cursor(after)
     limit = fields.get("limit", "100")
@@ -71,7 +71,7 @@ def parse_selection(query: bytes) -> tuple[Selection, str]:
 
 def parse_losses(query: bytes) -> AskLosses:
     """Parse the query of ``GET /kvs/conflicts``; raise as ``parse_selection`` does."""
-    fields = parsing.only_once(_pairs(query)[1], ("prefix", "key", "limit", "db"))
+    fields = parsing.by_name(_pairs(query)[1], ("prefix", "key", "limit", "db"))
     selection, _ = parse_selection(query)
     limit = selection.limit if "limit" in fields else LOSSES_MAX
     return AskLosses(selection.keys, selection.prefix, limit)
@@ -79,19 +79,19 @@ def parse_losses(query: bytes) -> AskLosses:
 
 def _delimiters(fields: Mapping[str, str], *, ascii_only: bool) -> str:
     """Return the characters that end a folder."""
-    one, several = fields.get("delimiter"), fields.get("delimiters")
-    if one is not None and several is not None:
+    single, several = fields.get("delimiter"), fields.get("delimiters")
+    if single is not None and several is not None:
         raise BadRequest("delimiter and delimiters exclude each other")
-    if one is not None and len(one) != 1:
+    if single is not None and len(single) != 1:
         raise BadRequest("delimiter must be one character, such as /")
     if several is not None and not 1 <= len(several) <= DELIMITERS_MAX:
         raise BadRequest(
             f"delimiters must be 1 to {DELIMITERS_MAX} characters, such as /:"
         )
-    found = one or several or ""
-    if ascii_only and not all("\0" < each < "\x80" for each in found):
+    characters = single or several or ""
+    if ascii_only and not all("\0" < each < "\x80" for each in characters):
         raise BadRequest("with db, a delimiter must be a character of ASCII, such as /")
-    return found
+    return characters
 
 
 def parse_watch_options(query: bytes) -> tuple[WatchOptions, bool, str]:
@@ -104,9 +104,9 @@ def parse_watch_options(query: bytes) -> tuple[WatchOptions, bool, str]:
     :raises TooLarge: if the prefix is longer than a key can be.
     """
     database, pairs = _pairs(query)
-    fields = parsing.only_once(pairs, _FEED_PARAMETERS)
+    fields = parsing.by_name(pairs, _FEED_PARAMETERS)
     watch_options = WatchOptions(
-        prefix=_stored("prefix", prefix_in, database, fields.get("prefix", "")),
+        prefix=_to_stored("prefix", prefix_in, database, fields.get("prefix", "")),
         since=fields.get("since", ""),
         values=_boolean(fields, "values"),
         all=_boolean(fields, "all", default="false"),
@@ -147,7 +147,7 @@ def _pairs(query: bytes) -> tuple[int | None, list[tuple[str, str]]]:
     return database, pairs
 
 
-def _stored(
+def _to_stored(
     name: str,
     convert: Callable[[int | None, str], str],
     database: int | None,

@@ -90,10 +90,10 @@ def database_of(query: bytes) -> int | None:
 
     :raises BadRequest: if it is no valid database number.
     """
-    found = _PARAMETER.search(query)
-    if found is None:
+    match = _PARAMETER.search(query)
+    if match is None:
         return None
-    number = _NUMBERS.get(percent_decoded(found[1] or b""))
+    number = _NUMBERS.get(percent_decoded(match[1] or b""))
     if number is None:
         raise BadRequest(f"db must be a number from 0 to {DATABASES - 1}")
     return number
@@ -130,10 +130,10 @@ def refuse_database(query: bytes) -> None:
     Raise ``BadRequest`` if a query of ``/kv-store/`` names one of databases 1 to 15.
 
     These paths ignore their parameters, and would use the key of database 0.  Any other
-    ``db`` is ignored, too: programs send it for their proxies or logs.
+    value of ``db`` is ignored: programs send it for their proxies or logs.
     """
-    for given in _PARAMETER.findall(query):
-        if percent_decoded(given).lstrip(b"0") in _NUMBERS:
+    for number in _PARAMETER.findall(query):
+        if percent_decoded(number).lstrip(b"0") in _NUMBERS:
             raise BadRequest(
                 "only paths under /v1/ reach other databases than 0, such as "
                 "/v1/raw/KEY and /v1/keys; to delete, use /v1/batch"

@@ -5,9 +5,9 @@ Invariant: nothing is guessed.  Ambiguous input is refused: a broken escape, inv
 UTF-8, a field with two different values.  A value is returned as JSON text, and every
 client that reads the key gets this text.
 
-Decisions where the API is silent: an empty body has no fields, whatever its type.
-``val`` is read from the body only, because URLs end up in logs.  A body or query has at
-most ``FIELDS_MAX`` fields.  The object in a body has no duplicate names.
+Cases that the API specification leaves open: an empty body has no fields, whatever its
+type.  ``val`` is read from the body only, because URLs end up in logs.  A body or query
+has at most ``FIELDS_MAX`` fields.  The object in a body has no duplicate names.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from twisted_kvs.core.values import (
 
 FIELDS_MAX = 100
 """Limit for the number of fields in a form, a query or the JSON object of a body."""
-JSON_ENDS_MAX = 2_000_000
+JSON_BRACKETS_MAX = 2_000_000
 """Limit for the brackets and braces of a body, without the innermost ones.  Checking
 the depth of so many takes 0.1 s."""
 JSON_DEPTH_MAX = 100
@@ -44,12 +44,12 @@ JSON_DEPTH_MAX = 100
 Fields: TypeAlias = Mapping[str, str | msgspec.Raw]
 """The fields of a body by name: text from a form, or JSON text as received."""
 
-KEYS = b"/kv-store/"
+KEY_PATH = b"/kv-store/"
 """Prefix of the paths of keys."""
 FORM = b"application/x-www-form-urlencoded"
 _PERCENT = ord("%")
-"""``%`` as an integer, for fast ``in`` tests: to look for bytes in bytes, Python first
-raises and drops a ``TypeError``."""
+"""``%`` as an integer, for fast ``in`` tests: ``b"%" in text`` is slower, because
+Python first tries the operand as an integer and discards a ``TypeError``."""
 _BAD_ESCAPE = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 _MEDIA_TYPE = re.compile(f"[ -~]{{1,{MEDIA_TYPE_MAX}}}")
 _UTF_8 = frozenset({b"utf-8", b"utf8"})
@@ -66,9 +66,9 @@ _DEPTH_CHANGES = bytes.maketrans(b"[]", b"\x01\xff")
 _BRACKETS_AT_ONCE = 2**16
 
 
-def parse_path(path: bytes, prefix: bytes = KEYS) -> str:
+def parse_path(path: bytes, prefix: bytes = KEY_PATH) -> str:
     """
-    Return the key, or the reserved name, in the path of a request.
+    Return the key in a request's path, or a reserved name such as ``update_view``.
 
     It is percent-decoded once; slashes, dots and empty segments are part of the key.
 
@@ -145,10 +145,10 @@ def parse_query(text: bytes, *allowed: str) -> dict[str, str]:
     """
     Read the query of a path under ``/v1/``, where no parameter is ignored.
 
-    :raises BadRequest: if a parameter is not ``allowed`` or repeated, or as
+    :raises BadRequest: if a parameter is repeated or is not in ``allowed``, or as
         ``parse_form`` does.
     """
-    return only_once(parse_pairs(text), allowed) if text else {}
+    return by_name(parse_pairs(text), allowed) if text else {}
 
 
 def parse_group(query: bytes, groups: range) -> int | None:
@@ -158,20 +158,20 @@ def parse_group(query: bytes, groups: range) -> int | None:
     :param groups: the groups for which the port answers.
     :raises BadRequest: if the parameter names another group.
     """
-    given = parse_form(query).get("group")
-    if given is not None and given not in map(str, groups):
+    number = parse_form(query).get("group")
+    if number is not None and number not in map(str, groups):
         expected = f"{groups[0]}, the only group at this port"
         if len(groups) > 1:
             expected = f"{groups[0]} to {groups[-1]}"
-        raise BadRequest(f"group: got {given[:20]!r}, expected {expected}")
-    return None if given is None else int(given)
+        raise BadRequest(f"group: got {number[:20]!r}, expected {expected}")
+    return None if number is None else int(number)
 
 
-def only_once(pairs: list[tuple[str, str]], allowed: Iterable[str]) -> dict[str, str]:
+def by_name(pairs: list[tuple[str, str]], allowed: Iterable[str]) -> dict[str, str]:
     """
     Return query parameters by name.
 
-    :raises BadRequest: if one is not ``allowed`` or repeated.
+    :raises BadRequest: if a parameter is repeated, or is not in ``allowed``.
     """
     for name, _ in pairs:
         if name not in allowed:
@@ -186,14 +186,14 @@ def only_once(pairs: list[tuple[str, str]], allowed: Iterable[str]) -> dict[str,
 
 
 def parse_json(
-    text: bytes, *, depth_max: int | None = JSON_DEPTH_MAX, what: str = "the body"
+    text: bytes, *, depth_max: int | None = JSON_DEPTH_MAX, subject: str = "the body"
 ) -> dict[str, msgspec.Raw]:
     """
     Read a JSON object.
 
     :param depth_max: limit for nested arrays and objects inside of it; None if the text
         was checked.
-    :param what: the text, for error messages.
+    :param subject: what error messages call the text.
     :returns: its members by name, as the JSON text received: valid UTF-8 without lone
         surrogates, nested at most ``depth_max`` deep.
     :raises BadRequest: if the text is anything else, or has a duplicate name.
@@ -202,15 +202,15 @@ def parse_json(
         try:
             text.decode()
         except UnicodeDecodeError:
-            raise _unreadable(text, f"{what} is not valid UTF-8") from None
-    # Checked first, because the decoder recurses.
+            raise _unreadable(text, f"{subject} is not valid UTF-8") from None
+    # Check the depth first, because the decoder recurses.
     if depth_max is not None:
-        for _ in check_nesting(text, depth_max, ends_max=JSON_ENDS_MAX):
+        for _ in check_nesting(text, depth_max, brackets_max=JSON_BRACKETS_MAX):
             pass
     try:
         members = _MEMBERS.decode(text)
     except msgspec.DecodeError as error:
-        raise _unreadable(text, f"{what} is not a JSON object: {error}") from None
+        raise _unreadable(text, f"{subject} is not a JSON object: {error}") from None
     if len(members) > FIELDS_MAX:
         raise BadRequest(f"too many fields; the limit is {FIELDS_MAX}")
     if not _has_unique_names(text, members):
@@ -242,7 +242,7 @@ def parse_body(
 
     :param content_type: the header; without it the body is a form.
     :param content_encoding: the header; only ``identity`` is supported.
-    :param json_only: whether the body must be JSON, and say so.
+    :param json_only: whether ``content_type`` must be ``application/json``.
     :raises UnsupportedBody: if the type, charset or encoding is not supported.
     :raises BadRequest: if the body does not match its type.
     """
@@ -305,7 +305,8 @@ def value_field(fields: Fields, *, bytes_max: int) -> bytes:
     :param bytes_max: limit for a string without quotes and escapes, or for the JSON
         text of any other value.
     :raises BadRequest: if ``val`` is missing.
-    :raises TooLarge: if it exceeds ``bytes_max``, or as JSON ``STORED_BYTES_MAX``.
+    :raises TooLarge: if it exceeds ``bytes_max``, or if its JSON text exceeds
+        ``STORED_BYTES_MAX``.
     """
     field = fields.get("val")
     if field is None:
@@ -323,7 +324,8 @@ def check_value(text: bytes, name: str, *, bytes_max: int) -> bytes:
     """
     length = len(text)
     if length > bytes_max and text.startswith(b'"'):
-        # An escape is never shorter than its character, so most need no decoding.
+        # Decode the string only if it is still too long without its quotes: an escape
+        # is never shorter than its character.
         length -= 2
         if length > bytes_max:
             length = len(_TEXT.decode(text).encode())
@@ -336,7 +338,7 @@ def check_value(text: bytes, name: str, *, bytes_max: int) -> bytes:
     return text
 
 
-def only_token(in_body: str, elsewhere: Iterable[str], *, bytes_max: int) -> str:
+def one_payload(in_body: str, elsewhere: Iterable[str], *, bytes_max: int) -> str:
     """
     Return the causal payload of a request; empty if there is none.
 
@@ -345,27 +347,27 @@ def only_token(in_body: str, elsewhere: Iterable[str], *, bytes_max: int) -> str
     :raises TooLarge: if one of them exceeds it.
     :raises BadRequest: if the request has two different payloads.
     """
-    token = in_body
+    payload = in_body
     for other in elsewhere:
         if len(other) > bytes_max:
             raise TooLarge(
                 f"causal_payload has {len(other)} characters; the limit in a header or "
                 f"a query is {bytes_max}, so send it in the body"
             )
-        if other and token and other != token:
+        if other and payload and other != payload:
             raise BadRequest("causal_payload is given twice with different values")
-        token = other or token
-    return token
+        payload = other or payload
+    return payload
 
 
 def check_nesting(
-    text: bytes, depth_max: int = JSON_DEPTH_MAX, *, ends_max: int | None = None
+    text: bytes, depth_max: int = JSON_DEPTH_MAX, *, brackets_max: int | None = None
 ) -> Iterator[None]:
     """
     Check that the arrays and objects within a client's JSON object are not nested too
     deeply.
 
-    :param ends_max: limit for brackets and braces, without the innermost ones.
+    :param brackets_max: limit for brackets and braces, without the innermost ones.
     :returns: an iterator that does the check, and yields every few milliseconds so that
         the caller can let the reactor run; for a short text it never yields.
     :raises BadRequest: if the nesting is too deep, or there are too many brackets.
@@ -374,15 +376,15 @@ def check_nesting(
     if text.count(b"[") + text.count(b"{") <= depth_max + 1:
         return
     bare = text.replace(b"\\\\", b"").replace(b'\\"', b"")
-    # Two adjacent quotes do not change whether the text after them is in a string.
+    # Drop adjacent quotes, to split less; the same text stays inside strings.
     bare = bare.translate(None, _NOT_STRUCTURE).replace(b'""', b"")
     bare = b"".join(bare.split(b'"')[::2]).translate(_BRACKETS)
     # Drop the innermost pairs, which are the majority; this lowers the depth by one.
     changes = memoryview(bare.replace(b"[]", b"").translate(_DEPTH_CHANGES)).cast("b")
-    if ends_max is not None and len(changes) > ends_max:
+    if brackets_max is not None and len(changes) > brackets_max:
         raise BadRequest(
-            f"the JSON has more than {ends_max // 2} arrays and objects that contain "
-            "others"
+            f"the JSON has more than {brackets_max // 2} arrays and objects that "
+            "contain others"
         )
     depth = 1
     # Count in slices, to find excessive depth early, and in C, because hundreds of
@@ -399,11 +401,11 @@ def check_nesting(
 
 
 def _has_unique_names(text: bytes, members: Mapping[str, msgspec.Raw]) -> bool:
-    # Of duplicate names the decoder keeps the last member.  So a walk over the text by
-    # the lengths of the kept members reaches the end only if all were kept.  Counting
-    # colons is a quicker check: each member has one, even if it was dropped.
-    colons = text.count(b":") - len(members)
-    if not colons or colons == b"".join(members.values()).count(b":"):
+    # Of duplicate names the decoder keeps the last member.  So step through the text,
+    # skipping each decoded value; this reaches the end only if no member was dropped.
+    # Counting colons is a quicker check: each member has one, even if it was dropped.
+    extra_colons = text.count(b":") - len(members)
+    if not extra_colons or extra_colons == b"".join(members.values()).count(b":"):
         return True
     at = 0
     seen: set[str] = set()
@@ -429,8 +431,8 @@ def binary_value(
 
     :param content_type: the header; kept as the media type.
     :param content_encoding: the header; only ``identity`` is supported.
-    :param bytes_max: None for a value that a cluster has stored: only the limit of the
-        protocol applies.
+    :param bytes_max: the size limit; None means ``VALUE_BYTES_MAX``, for a value that a
+        cluster has already stored.
     :raises BadRequest: if the media type is longer than ``MEDIA_TYPE_MAX`` characters.
     :raises TooLarge: if the content exceeds ``bytes_max``.
     :raises UnsupportedBody: if it is compressed.

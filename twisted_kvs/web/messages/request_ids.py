@@ -1,8 +1,8 @@
 """
 Makes the id of a request from its ``Idempotency-Key`` and its access token (R22).
 
-Invariant: a client gets a remembered result only if its token allows the same as the
-one with which the request was executed.
+Invariant: a client gets a remembered result only if its access token allows the same as
+the token with which the request was executed.
 
 Rule: R22, repeated requests.
 """
@@ -19,7 +19,7 @@ def request_id(key: str, token: AccessToken) -> str:
     Return the id under which the nodes remember a request's result, so that a retry is
     not executed twice.
 
-    :param key: its ``Idempotency-Key``.
+    :param key: the request's ``Idempotency-Key``.
     """
     # Hash only the name, rights and prefix: a retry may come with a renewed token.
     rights = ",".join(sorted(token.rights - {"admin"}))

@@ -26,8 +26,8 @@ SAMPLE_S = 2.0
 SAMPLES_KEPT = 150
 PAUSE_FACTOR = 200
 """If counting needs a listing of the keys, the next listing waits this many times as
-long as that one took.  The web UI stays open for days, so listing gets half a percent
-of the time."""
+long as the last listing took.  The web UI stays open for days, so listing gets half a
+percent of the time."""
 _WRITES = (Kind.PUT, Kind.DELETE, Kind.BATCH, Kind.BULK)
 _SERVER_ERROR = 500
 
@@ -79,7 +79,9 @@ class _Totals(NamedTuple):
 
 
 class ActivityApi:
-    """Samples a node's request rates and replication lag, and serves the samples."""
+    """
+    Samples a node's request rates and replication lag, and answers with the samples.
+    """
 
     def __init__(self, node: NodeApi) -> None:
         self._node = node

@@ -16,14 +16,14 @@ from twisted_kvs.requests.local.consumer_lag import ConsumerLag, GroupLag
 NAMED_MAX = 100
 """Limit for the series of one metric."""
 _LABELS = "db", "stream", "consumer_group"
-_COUNTED = {
+_HELP_BY_FIELD = {
     "lag": "Entries that a consumer group has not been given",
     "pending": "Entries that a consumer group has been given and has not acknowledged",
 }
 
 
 class ConsumerGroupMetrics:
-    """Collects the metrics of consumer groups; yields nothing without any."""
+    """Collects the metrics of consumer groups; yields nothing if there is no group."""
 
     def __init__(self, consumer_lag: ConsumerLag) -> None:
         self._consumer_lag = consumer_lag
@@ -34,16 +34,16 @@ class ConsumerGroupMetrics:
         if not (backlogs := self._consumer_lag.count()):
             return
         yield gauge("kvs_consumer_groups", "Consumer groups of streams.", len(backlogs))
-        for field, what in _COUNTED.items():
+        for field, help_text in _HELP_BY_FIELD.items():
             counts = [getattr(backlog, field) for backlog in backlogs]
             name = f"kvs_consumer_groups_{field}_entries"
-            yield gauge(name, f"{what}; the sum of all.", sum(counts))
+            yield gauge(name, f"{help_text}; the sum of all.", sum(counts))
             if not self.shows_names:
                 continue
             largest = nlargest(NAMED_MAX, zip(counts, backlogs, strict=True))
             yield gauge(
                 f"kvs_consumer_group_{field}_entries",
-                f"{what}; of the {NAMED_MAX} groups with the most.",
+                f"{help_text}; of the {NAMED_MAX} groups with the most.",
                 {_labels(backlog): count for count, backlog in largest},
                 *_LABELS,
             )

@@ -1,4 +1,4 @@
-"""``GET /kvs/conflicts``: the writes that have lost to concurrent ones."""
+"""``GET /kvs/conflicts``: the writes that concurrent writes have overridden."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ async def answer_conflicts(node: NodeApi, question: AskLosses) -> Answer:
     """
     Return the writes that have lost a conflict, as the members have recorded them.
     """
-    found, unanswered = await node.conflicts.gather(question)
+    gathered, unanswered = await node.conflicts.gather(question)
     sites = node.members.sites
     lost = [
         LostWrite(
@@ -67,7 +67,7 @@ async def answer_conflicts(node: NodeApi, question: AskLosses) -> Answer:
             origin=Origin(loss.node, sites.of(Name(loss.node)) or ""),
             winner=Origin(loss.winner, sites.of(Name(loss.winner)) or ""),
         )
-        for loss in found.losses
+        for loss in gathered.losses
     ]
-    until = format_time(found.dropped_ts) if found.dropped_ts else None
+    until = format_time(gathered.dropped_ts) if gathered.dropped_ts else None
     return Answer(200, to_json(LostWrites(lost, until, [*unanswered])))

@@ -44,8 +44,8 @@ def join_metrics(groups: Sequence[bytes | None]) -> bytes:
         end = _END if text.endswith(_END) else b""
         for comments, name, samples in _FAMILY.findall(text.removesuffix(end)):
             families.setdefault(name, [comments]).append(samples)
-    for number, answered in enumerate(groups):
-        if answered is None:
+    for number, group_text in enumerate(groups):
+        if group_text is None:
             sample = f'{_GROUP_UP}{{group="{number}"}} 0.0\n'
             families[_GROUP_UP.encode()].append(sample.encode())
     return b"".join([*map(b"".join, families.values()), end])

@@ -51,8 +51,8 @@ class MetricsApi:
         collectors = [*of_node, ProcessCollector(registry=None)]
         if slot_range.groups > 1:
             collectors = [GroupLabelCollector(collectors, slot_range.number)]
-        for one in collectors:
-            self._registry.register(one)
+        for collector in collectors:
+            self._registry.register(collector)
 
     def answer(self, request: HttpRequest) -> Answer:
         """Return all metrics, in the format that the client accepts."""
@@ -74,17 +74,17 @@ def _encoder_for(accepted: str) -> tuple[Callable[[CollectorRegistry], bytes], s
 def _family(metric: Metric) -> Family:
     kind, name, help_text, value, labels = metric
     number = CounterMetricFamily if kind == "counter" else GaugeMetricFamily
-    make = HistogramMetricFamily if kind == "histogram" else number
-    family = make(name, help_text, labels=labels)
+    family_type = HistogramMetricFamily if kind == "histogram" else number
+    family = family_type(name, help_text, labels=labels)
     if isinstance(value, (int, float, Histogram)):
         value = {(): value}
-    for key, measured in value.items():
-        texts = [key] if isinstance(key, str) else key
+    for key, sample in value.items():
+        label_values = [key] if isinstance(key, str) else key
         if isinstance(family, HistogramMetricFamily):
-            assert isinstance(measured, Histogram)
-            buckets = [(floatToGoString(le), n) for le, n in measured.cumulative()]
-            family.add_metric(texts, buckets, measured.total)
+            assert isinstance(sample, Histogram)
+            buckets = [(floatToGoString(le), n) for le, n in sample.cumulative()]
+            family.add_metric(label_values, buckets, sample.total)
         else:
-            assert not isinstance(measured, Histogram)
-            family.add_metric(texts, measured)
+            assert not isinstance(sample, Histogram)
+            family.add_metric(label_values, sample)
     return family

@@ -41,7 +41,7 @@ class OperatorApi:
     metrics_api: MetricsApi
     consumer_groups: ConsumerGroupMetrics
     client_gate: ClientGate | None
-    """None if clients need no token."""
+    """None if clients need no access token."""
     run_command: RunCommand | None
     """None if the node has no Redis port."""
 
@@ -100,7 +100,8 @@ def describe_groups(counts: GroupCounts) -> dict[str, object]:
     Return the fields of the status that are about groups.
 
     Only the process of a group has ``group``, its number.  ``other_group_counts`` maps
-    unreachable members and seeds to their ``group_count``, if it differs from ours.
+    unreachable members and seeds to their ``group_count``, if it differs from this
+    node's.
     """
     number, groups = counts.slot_range
     return {

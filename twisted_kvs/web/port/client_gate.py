@@ -52,8 +52,8 @@ class ClientGate:
             return
         header = request.headers.get(b"authorization", b"")
         if right is _LINK:
-            if link := self._decode_link(header):
-                self._check_expiry(link.sub, link.exp)
+            if link_token := self._decode_link(header):
+                self._check_expiry(link_token.sub, link_token.exp)
             return
         token = self._decode(header)
         if token is None:
@@ -94,7 +94,7 @@ def check_writes(token: AccessToken, writes: Sequence[Write]) -> None:
         try:
             token.check_key(write.key)
             if write.expects is not None:
-                # Whether a condition holds says something about the value.
+                # Require "read": a condition reveals something about the value.
                 token.check_right(Right.READ)
         except Forbidden as error:
             if len(writes) == 1:

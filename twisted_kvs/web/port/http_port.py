@@ -21,7 +21,7 @@ _PLAIN = "plain HTTP, but this port requires TLS; use https"
 class HttpPort(Connections, Factory):
     """The factory of a node's HTTP port, with TLS if configured."""
 
-    # The node's start line says more than Twisted's line about a factory.
+    # Suppress Twisted's log line about a factory; the node's start line says more.
     noisy = False
 
     @cached_property

@@ -3,7 +3,7 @@ The body of a request, for an operation that reads it while it arrives.
 
 Invariant: at most ``BUFFER_BYTES_MAX`` and one read of the socket wait in memory.
 Above that limit the port reads no more from the client until the operation has taken
-what is there.
+the buffered bytes.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class IncomingBody:
         self._pieces: list[bytes] = []
         self._buffered_bytes = 0
         self._paused = False
-        self._awaited: Deferred[None] | None = None
+        self._wakeup: Deferred[None] | None = None
         self._waiting_since = clock.seconds()
         self.complete = False
         self.error: KVSError | None = None
@@ -38,14 +38,14 @@ class IncomingBody:
         Wait for the next bytes of the request body; return None at its end.
 
         :param limit_s: return empty bytes if nothing arrives for so long.
-        :raises KVSError: if the node reads no more; what was not taken is dropped.
+        :raises KVSError: if the node reads no more; buffered bytes are dropped.
         """
         if not (self._pieces or self.complete or self.error):
-            self._waiting_since, self._awaited = self._clock.seconds(), Deferred()
+            self._waiting_since, self._wakeup = self._clock.seconds(), Deferred()
             if limit_s is not None:
-                self._awaited.addTimeout(limit_s, self._clock, lambda *_: None)
-            await self._awaited
-            self._awaited = None
+                self._wakeup.addTimeout(limit_s, self._clock, lambda *_: None)
+            await self._wakeup
+            self._wakeup = None
         if self.error is not None:
             raise self.error
         if not self._pieces:
@@ -58,7 +58,7 @@ class IncomingBody:
 
     def waited_s(self) -> float:
         """Return for how long the operation has waited for the client."""
-        return self._clock.seconds() - self._waiting_since if self._awaited else 0.0
+        return self._clock.seconds() - self._waiting_since if self._wakeup else 0.0
 
     def feed(self, data: bytes) -> None:
         if self.error is not None:
@@ -81,6 +81,6 @@ class IncomingBody:
             self._wake()
 
     def _wake(self) -> None:
-        awaited, self._awaited = self._awaited, None
-        if awaited is not None:
-            awaited.callback(None)
+        wakeup, self._wakeup = self._wakeup, None
+        if wakeup is not None:
+            wakeup.callback(None)

@@ -6,7 +6,7 @@ ends it, and applies the limits; ``OpenStream`` asks for one piece after another
 
 Invariants: a stream has at most one piece that its client has not taken.  Its
 ``Chunks`` are closed once, whether the stream was complete, was ended by the node, or
-lost its client.
+its client disconnected.
 """
 
 from __future__ import annotations
@@ -42,17 +42,17 @@ class OpenStream:
     def __attrs_post_init__(self) -> None:
         self.status = self._stream.status
         self._pieces = self._stream.pieces
-        self._awaited: Deferred[bytes | None] | None = None
+        self._fetching: Deferred[bytes | None] | None = None
         self._closed = False
 
     def fetch_next(self) -> None:
-        """Fetch and send the next piece, unless one is awaited already."""
-        if self._awaited is None and not self._closed:
-            self._awaited = ensureDeferred(self._pieces.next())
-            self._awaited.addCallbacks(self._send_piece, self._fail)
+        """Fetch and send the next piece, unless a fetch is in progress."""
+        if self._fetching is None and not self._closed:
+            self._fetching = ensureDeferred(self._pieces.next())
+            self._fetching.addCallbacks(self._send_piece, self._fail)
 
     def _send_piece(self, piece: bytes | None) -> None:
-        self._awaited = None
+        self._fetching = None
         if self._closed:
             return
         if piece is None:
@@ -79,10 +79,10 @@ class OpenStream:
     def close(self) -> None:
         """Close the ``Chunks``, and cancel the wait for the next piece."""
         self._closed = True
-        if self._awaited is not None:
-            self._awaited.cancel()
+        if self._fetching is not None:
+            self._fetching.cancel()
         try:
             self._pieces.close()
         except Exception:
-            # The connection must still be released.
+            # Only log the error: the connection must still be released.
             self._log.failure("internal error while closing a stream")

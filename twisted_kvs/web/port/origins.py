@@ -28,7 +28,7 @@ _ALLOWED = Answer(
         ("Access-Control-Max-Age", str(PREFLIGHT_S)),
     ),
 )
-# Browsers send no token with a preflight.
+# Require no right: browsers send no access token with a preflight.
 _PREFLIGHT = Route(lambda request: _ALLOWED, Kind.OTHER, Right.NONE)
 
 
@@ -52,8 +52,8 @@ class Origins:
         """Wrap the router ``match`` so that it also answers CORS preflight requests."""
 
         def find(request: HttpRequest) -> Route:
-            asks = b"access-control-request-method" in request.headers
-            if asks and request.method == b"OPTIONS" and self.lines(request):
+            is_preflight = b"access-control-request-method" in request.headers
+            if is_preflight and request.method == b"OPTIONS" and self.lines(request):
                 return _PREFLIGHT
             return match(request)
 

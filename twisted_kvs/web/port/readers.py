@@ -65,21 +65,21 @@ class SimpleReader:
             body = data[: self._missing_bytes]
             self._missing_bytes -= len(body)
             return [body], None if self._missing_bytes else data[len(body) :]
-        first = _FIRST_LINE.match(data)
-        if first is None:
+        first_line = _FIRST_LINE.match(data)
+        if first_line is None:
             return None
-        start = first.end()
+        start = first_line.end()
         end = data.find(b"\r\n\r\n", start - 2) + 2
         if end < start:
             return None
         lines = data[start:end]
         # Most clients repeat the same headers in every request.
         read = _read_cached if len(lines) <= _CACHED_BYTES_MAX else _read_headers
-        found = read(lines)
-        if found is None:
+        parsed = read(lines)
+        if parsed is None:
             return None
-        headers, length = found
-        method, path, query = first.groups(b"")
+        headers, length = parsed
+        method, path, query = first_line.groups(b"")
         start = end + 2
         end = start + length
         body = data[start:end]
@@ -160,10 +160,10 @@ class WebReader(HTTPChannel):
         return bool(super().headerReceived(line))
 
     def allHeadersReceived(self) -> None:
-        read: Request = self.requests[-1]
+        parsed: Request = self.requests[-1]
         method, target, version = self._request_line.split()
-        request = HttpRequest.of(method, target, read.requestHeaders, self.length)
-        request.keep_alive = self.checkPersistence(read, version)
+        request = HttpRequest.of(method, target, parsed.requestHeaders, self.length)
+        request.keep_alive = self.checkPersistence(parsed, version)
         request.is_http_10 = version != b"HTTP/1.1"
         expect = request.headers.get(b"expect", b"").lower()
         request.expects_continue = expect == b"100-continue" and not request.is_http_10
