@@ -8,7 +8,7 @@ from twisted_kvs.limits.admission import PortState
 from twisted_kvs.limits.connection_limit import OVER_LIMIT_MAX
 from twisted_kvs.resp.connection.closing import FINISH_S
 from twisted_kvs.resp.connection.connection import COMMAND_S, RedisConnection
-from twisted_kvs.resp.connection.input_memory import PATIENCE_S
+from twisted_kvs.resp.connection.input_memory import OVERLOAD_WAIT_S
 from twisted_kvs.simulation.world.redis_client import (
     RefusedCommand,
     SimulatedRedisClient,
@@ -137,7 +137,7 @@ class LimitTests(OneNodeCase):
         requests = self.port_of(0).state.clients.requests
         requests.used += 10**6
         self.line.send("SET", "a", "1")
-        self.cluster.advance(PATIENCE_S / 2)
+        self.cluster.advance(OVERLOAD_WAIT_S / 2)
         self.assertEqual(self.line.received(), [])
         requests.used -= 10**6
         self.cluster.advance(0.1)

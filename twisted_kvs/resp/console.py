@@ -44,7 +44,7 @@ def run_command(
             "for each command; use redis-cli"
         )
     if name.startswith((b"EVAL", b"SCRIPT", b"FCALL", b"FUNCTION")):
-        # An operator may shield the Lua sandbox by who can reach the Redis port.
+        # Refuse scripts: an operator may rely on a firewall around the Redis port.
         raise BadRequest("scripts run only over the Redis port; use redis-cli")
     connection = port.connect()
     transport = _Transport(port, connection, host)

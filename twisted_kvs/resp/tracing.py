@@ -21,7 +21,7 @@ from .reader import CommandReader, split_commands
 
 SLOW_ENTRIES_MAX, MONITORS_MAX = 1024, 16
 _SLOWLOG_LIMITS, _MONITOR_LIMITS = (32, 128), (128, 1024)
-"""How many words of a command are shown, and how many bytes of each."""
+"""For the slow log and for monitors: words shown of a command, and bytes of each."""
 _UNPARSED_BYTES_MAX = 4096
 """The slow log stores shorter input of the fast path unparsed, until SLOWLOG GET."""
 _WITH_SECRETS = frozenset(b"AUTH HELLO CONFIG ACL MIGRATE".split())
@@ -93,7 +93,7 @@ class Tracer:
         self._update_threshold()
 
     def detach(self, client: Traced) -> None:
-        """End MONITOR for a client, if it has sent it."""
+        """End MONITOR for a client, if it is a monitor."""
         self.monitors.pop(client, None)
         self._update_threshold()
 
@@ -109,12 +109,12 @@ class Tracer:
         now: float,
     ) -> None:
         """Record commands that were answered: as many as there are ``results``."""
-        began, commands, _ = started
+        began_at, commands, _ = started
         if not results or results[0][1] == Unauthorized.status:
             return
-        # The wait of a blocking command is not slowness.
-        if now - began >= self._slow_s and results[0][0] is not Kind.WATCH:
-            self._log(client, started, len(results), now - began)
+        # Leave out blocking commands, whose wait is not slowness.
+        if now - began_at >= self._slow_s and results[0][0] is not Kind.WATCH:
+            self._log(client, started, len(results), now - began_at)
         if self.monitors and client not in self.monitors:
             if isinstance(commands, bytes):
                 commands = split_commands(commands)
@@ -123,7 +123,7 @@ class Tracer:
                 command = self._commands.get(words[0].upper())
                 if command is None or not command.takes(len(words)):
                     continue
-                shown = map(_quoted, _shortened(words, *_MONITOR_LIMITS))
+                shown = map(_quote_word, _shorten(words, *_MONITOR_LIMITS))
                 line = " ".join([prefix, *shown])
                 for show in list(self.monitors.values()):
                     show(Status(line))
@@ -141,9 +141,9 @@ class Tracer:
             )
         elif queue and commands[0][0].upper() == b"EXEC":
             first = [queue[0].command.name.upper().encode(), *queue[0].words]
-            shown, count = [b"EXEC", *_shortened(first, *_SLOWLOG_LIMITS)], len(queue)
+            shown, count = [b"EXEC", *_shorten(first, *_SLOWLOG_LIMITS)], len(queue)
         else:
-            shown = _shortened(commands[0], *_SLOWLOG_LIMITS)
+            shown = _shorten(commands[0], *_SLOWLOG_LIMITS)
         sender, times = (client.address, client.name), (self._wall_us(), seconds)
         entry = SlowEntry(self._next_number, *times, shown, count - 1, *sender)
         self.entries.append(entry)
@@ -156,10 +156,10 @@ def _first_command(commands: bytes) -> list[bytes]:
     reader.feed(commands)
     words = reader.next()
     assert words, "the fast path has run it"
-    return _shortened(words, *_SLOWLOG_LIMITS)
+    return _shorten(words, *_SLOWLOG_LIMITS)
 
 
-def _shortened(words: list[bytes], count: int, length: int) -> list[bytes]:
+def _shorten(words: list[bytes], count: int, length: int) -> list[bytes]:
     """Return a command without secrets, in ``count`` words of ``length`` bytes."""
     if words[0].upper() in _WITH_SECRETS:
         return [words[0], b"(redacted)"]
@@ -174,5 +174,5 @@ def _shortened(words: list[bytes], count: int, length: int) -> list[bytes]:
     ]
 
 
-def _quoted(word: bytes) -> str:
+def _quote_word(word: bytes) -> str:
     return f'"{word.decode("latin-1").translate(_ESCAPES)}"'

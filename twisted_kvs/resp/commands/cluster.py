@@ -83,7 +83,7 @@ def _shards(client: RedisClient, shards: list[DescribedShard]) -> Reply:
             b"ip": node.host,
             b"endpoint": node.host,
             b"role": b"replica" if index else b"master",
-            # Clients may take a replica with the offset 0 for an empty one.
+            # Not 0: clients may take such a replica for empty.
             b"replication-offset": 1,
             b"health": b"online",
         }

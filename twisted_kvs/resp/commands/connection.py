@@ -59,7 +59,7 @@ def _log_in(client: RedisClient, user: bytes | None, password: bytes) -> None:
         check_rights(token, client.channels, pattern=False)
         check_rights(token, client.patterns, pattern=True)
         if client.tracker is not None and password != client.password:
-            # The new token may not hear of the keys in the client's cache.
+            # Invalidate all keys: the new token may not allow the cached keys.
             client.tracker.send(None)
         client.password = password
     elif user is None:
@@ -161,13 +161,13 @@ def client_(client: RedisClient, args: Args) -> Reply | Later:
         case b"INFO", []:
             return _lines([client])
         case b"LIST" | b"KILL", _ if token is not None and "admin" not in token.rights:
-            # CLIENT LIST shows the addresses of other clients.
+            # Require admin: CLIENT LIST shows the addresses of other clients.
             token.check_right("admin")
         case b"LIST", []:
             return _lines(client.shared.clients.values())
         case b"LIST", [option, *numbers] if option.upper() == b"ID" and numbers:
-            clients, wanted = client.shared.clients, map(integer, numbers)
-            return _lines(clients[one] for one in wanted if one in clients)
+            clients, ids = client.shared.clients, map(integer, numbers)
+            return _lines(clients[one] for one in ids if one in clients)
         case b"LIST", [option, word] if option.upper() == b"TYPE":
             return _lines(_of_type(client.shared.clients.values(), word.lower()))
         case b"KILL", [address]:
@@ -210,13 +210,13 @@ def _kill(client: RedisClient, words: list[bytes]) -> int:
     if len(words) % 2:
         raise RedisError(SYNTAX)
     filters = dict(zip(map(bytes.upper, words[::2]), words[1::2], strict=True))
-    skips = filters.pop(b"SKIPME", b"yes").lower()
-    if skips not in {b"yes", b"no"}:
+    skip_me = filters.pop(b"SKIPME", b"yes").lower()
+    if skip_me not in {b"yes", b"no"}:
         raise RedisError(SYNTAX)
     clients = client.shared.clients
-    chosen = [c for c in clients.values() if c is not client or skips == b"no"]
+    chosen = [c for c in clients.values() if c is not client or skip_me == b"no"]
     for option, word in filters.items():
-        chosen = _filtered(chosen, option, word)
+        chosen = _apply_filter(chosen, option, word)
     for other in chosen:
         if other is client:
             client.closes_after_reply = True
@@ -227,7 +227,7 @@ def _kill(client: RedisClient, words: list[bytes]) -> int:
     return len(chosen)
 
 
-def _filtered(
+def _apply_filter(
     clients: list[RedisClient], option: bytes, word: bytes
 ) -> list[RedisClient]:
     """Return the clients that match one filter of CLIENT KILL."""
@@ -262,10 +262,10 @@ def _unblock(other: RedisClient | None, how: bytes = b"TIMEOUT") -> int:
     return 1
 
 
-def _of_type(clients: Iterable[RedisClient], wanted: bytes) -> list[RedisClient]:
-    if wanted not in _CLIENT_TYPES:
-        raise RedisError(f"ERR Unknown client type '{quoted(wanted)}'")
-    return [c for c in clients if wanted == (b"pubsub" if c.subscribed else b"normal")]
+def _of_type(clients: Iterable[RedisClient], kind: bytes) -> list[RedisClient]:
+    if kind not in _CLIENT_TYPES:
+        raise RedisError(f"ERR Unknown client type '{quoted(kind)}'")
+    return [c for c in clients if kind == (b"pubsub" if c.subscribed else b"normal")]
 
 
 def _lines(clients: Iterable[RedisClient]) -> Reply:

@@ -54,7 +54,8 @@ _CATEGORIES = {
 }
 """Regular expressions for the commands of each category; / precedes a subcommand."""
 _ACL_CATEGORIES = b"admin dangerous fast read slow write".split()
-"""The categories that are meant for the rights of users, which tokens replace."""
+"""The categories that are meant for the rights of users, which access tokens
+replace."""
 _KEY_FLAGS = {
     "RO": "h?exists .*len memory object [sz]card sismember touch type watch",
     "RO access, OW update": "copy georadius(bymember)? sort",
@@ -100,15 +101,15 @@ def command(client: RedisClient, args: Args) -> Reply:
         case b"COUNT", []:
             return len(names)
         case b"DOCS", []:
-            # After an error, redis-cli shows its own help.
+            # Fail, so that redis-cli shows its own help.
             raise RedisError("ERR this store has no texts for COMMAND DOCS")
         case b"DOCS", _:
             return {}
         case b"LIST", words:
             return _list([one.name for one in names.values()], words)
-        case b"INFO", wanted:
+        case b"INFO", requested:
             described = {name: _describe(one) for name, one in names.items()}
-            return [*map(described.get, map(bytes.upper, wanted or names))]
+            return [*map(described.get, map(bytes.upper, requested or names))]
         case b"GETKEYS", [name, *words]:
             return [*_keys_of(names.get(name.upper()), words)]
         case b"GETKEYSANDFLAGS", [name, *words]:
@@ -139,8 +140,8 @@ def _list(names: list[str], words: list[bytes]) -> Reply:
                 "ACLs; COMMAND INFO says which commands write"
             )
         case b"filterby", b"aclcat", category:
-            wanted = _CATEGORIES.get(category, "")
-            return [name.encode() for name in names if _is_among(name, wanted)]
+            regexes = _CATEGORIES.get(category, "")
+            return [name.encode() for name in names if _is_among(name, regexes)]
     raise RedisError(SYNTAX)
 
 
@@ -149,8 +150,8 @@ def _key_flags(name: str, words: list[bytes]) -> list[Reply]:
     options = [word for word in words[first:] if word.lower() in deciding.split()]
     for word in words[:1] if name == "xgroup" else options[:1]:
         name += f"|{quoted(word.lower())}"
-    found = (flags for flags, some in _KEY_FLAGS.items() if _is_among(name, some))
-    sets = next(found, "").split(",")
+    hits = (flags for flags, names in _KEY_FLAGS.items() if _is_among(name, names))
+    sets = next(hits, "").split(",")
     return [Shaped(Shape.SET, [*map(Status, one.split())]) for one in sets]
 
 

@@ -57,7 +57,7 @@ async def publish(client: RedisClient, args: Args) -> Reply:
 
 
 async def pubsub(client: RedisClient, args: Args) -> Reply:
-    """PUBSUB: describe the subscriptions at all nodes, as far as the token allows."""
+    """PUBSUB: describe the subscriptions at all nodes, within the client's rights."""
     token, count = client.token(), client.shared.shards.count
     allowed = literal(token.prefix if token else "") + b"*"
     action = args.take().upper()
@@ -67,8 +67,8 @@ async def pubsub(client: RedisClient, args: Args) -> Reply:
             pattern = patterns[0] if patterns else allowed
             check_name(pattern)
             check_listener(token, pattern, pattern=True)
-            found = await count(CountSubscribers(matching=mark + pattern))
-            return [name.removeprefix(mark) for name in sorted(found)]
+            channels = await count(CountSubscribers(matching=mark + pattern))
+            return [name.removeprefix(mark) for name in sorted(channels)]
         case b"NUMSUB" | b"SHARDNUMSUB", names:
             for name in names:
                 check_name(name)

@@ -1,8 +1,9 @@
 """
 The commands by which clients find a master, as if they asked a Sentinel.
 
-Every member takes all commands, so clients accept whichever one is named.  No replicas
-and no other Sentinels are listed: a client would use addresses that it may not reach.
+Every member takes all commands, so clients accept whichever member is named.  No
+replicas and no other Sentinels are listed: a client would use addresses that it may not
+reach.
 """
 
 from __future__ import annotations
@@ -62,7 +63,7 @@ async def sentinel(client: RedisClient, args: Args) -> Reply:
             _, (host, port) = found
             return [host.encode(), b"%d" % port]
         case b"MASTERS", []:
-            # After an error, some clients ask no other Sentinel.
+            # Never fail: after an error, some clients ask no other Sentinel.
             found = await master.find(client.own_address)
             return [_describe(client, *found)] if found else []
         case b"MASTER", [name] if name == SERVICE:

@@ -25,7 +25,7 @@ async def subscribe(client: RedisClient, args: Args, *, pattern: bool = False) -
     new = set(names).difference(subscribed)
     if len(client.channels) + len(client.patterns) + len(new) > CHANNELS_MAX:
         raise RedisError(f"ERR the limit is {CHANNELS_MAX} channels for a client")
-    # An error is the only reply, so it must come before the first subscription.
+    # Check everything before the first subscription: an error is the only reply.
     channels.check(new, pattern=pattern)
     if token is not None:
         check_rights(token, new, pattern=pattern)
@@ -51,7 +51,7 @@ def channels_of(command: str, names: list[bytes]) -> list[bytes]:
 
 
 def check_rights(token: AccessToken, names: Iterable[bytes], *, pattern: bool) -> None:
-    """Raise ``Forbidden`` unless a token allows all of these subscriptions."""
+    """Raise ``Forbidden`` unless an access token allows all these subscriptions."""
     for name in names:
         check_listener(token, name, pattern=pattern)
 

@@ -27,7 +27,7 @@ from . import (
 )
 from .subscriptions import subscribe, unsubscribe
 
-_JOINS = Runs.SUBSCRIBED | Runs.WAITING
+_SUBSCRIBING = Runs.SUBSCRIBED | Runs.WAITING
 _OF_CLIENTS: dict[bytes, Command[RedisClient, Reply | Later]] = by_name(
     Command("ping", -1, connection.ping, runs=Runs.SUBSCRIBED),
     Command("echo", 2, connection.echo),
@@ -48,13 +48,13 @@ _OF_CLIENTS: dict[bytes, Command[RedisClient, Reply | Later]] = by_name(
     Command("randomkey", 1, listings.randomkey, Kind.LIST),
     Command("flushdb", -1, listings.flush, Kind.BATCH),
     Command("flushall", -1, partial(listings.flush, everywhere=True), Kind.BATCH),
-    Command("subscribe", -2, subscribe, runs=_JOINS),
-    Command("psubscribe", -2, partial(subscribe, pattern=True), runs=_JOINS),
+    Command("subscribe", -2, subscribe, runs=_SUBSCRIBING),
+    Command("psubscribe", -2, partial(subscribe, pattern=True), runs=_SUBSCRIBING),
     Command("unsubscribe", -1, unsubscribe, runs=Runs.SUBSCRIBED),
     Command(
         "punsubscribe", -1, partial(unsubscribe, pattern=True), runs=Runs.SUBSCRIBED
     ),
-    Command("ssubscribe", -2, subscribe, runs=_JOINS),
+    Command("ssubscribe", -2, subscribe, runs=_SUBSCRIBING),
     Command("sunsubscribe", -1, unsubscribe, runs=Runs.SUBSCRIBED),
     Command("publish", 3, publish.publish),
     Command("spublish", 3, publish.publish),
@@ -75,7 +75,7 @@ _OF_CLIENTS: dict[bytes, Command[RedisClient, Reply | Later]] = by_name(
     Command("wait", 3, sessions.wait, runs=Runs.WAITING),
     Command("waitaof", 4, sessions.wait_aof, runs=Runs.WAITING),
     Command("kvs.session", -1, sessions.move_session, runs=Runs.WAITING),
-    Command("readonly", 1, partial(sessions.choose_reads, here=True)),
-    Command("readwrite", 1, partial(sessions.choose_reads, here=False)),
+    Command("readonly", 1, partial(sessions.set_readonly, readonly=True)),
+    Command("readwrite", 1, partial(sessions.set_readonly, readonly=False)),
 )
 COMMANDS: dict[bytes, Command[Any, Any]] = {**KEY_COMMANDS, **_OF_CLIENTS}

@@ -32,8 +32,8 @@ def _check_rights(client: RedisClient) -> None:
 
 def slowlog(client: RedisClient, args: Args) -> Reply:
     """SLOWLOG: show or clear the slow commands of this node's clients."""
-    # Without the rights, show an empty log: exporters ask with any token, and an error
-    # would fail their scrape.
+    # Without the rights, show an empty log: exporters ask with any access token, and an
+    # error would fail their scrape.
     entries = client.shared.tracer.entries if _may_trace(client) else []
     match args.take().upper(), args.rest():
         case b"GET", ([] | [_]) as rest:
@@ -53,14 +53,14 @@ def slowlog(client: RedisClient, args: Args) -> Reply:
     raise RedisError("ERR expected SLOWLOG GET, LEN or RESET")
 
 
-def configure_slowlog(client: RedisClient, given: dict[bytes, int]) -> None:
+def configure_slowlog(client: RedisClient, values: dict[bytes, int]) -> None:
     """Set the threshold or the length of the slow log, for CONFIG SET."""
     _check_rights(client)
     tracer = client.shared.tracer
-    length = given.get(MAX_LEN, tracer.length)
+    length = values.get(MAX_LEN, tracer.length)
     if not 0 <= length <= SLOW_ENTRIES_MAX:
         raise RedisError(f"ERR slowlog-max-len must be from 0 to {SLOW_ENTRIES_MAX}")
-    tracer.configure(slow_us=given.get(SLOWER_THAN, tracer.slow_us), length=length)
+    tracer.configure(slow_us=values.get(SLOWER_THAN, tracer.slow_us), length=length)
 
 
 def monitor(client: RedisClient, args: Args) -> Reply:

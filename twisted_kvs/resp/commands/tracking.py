@@ -112,7 +112,7 @@ def _check_rights(
 
 def _send(client: RedisClient, names: list[bytes] | None) -> None:
     """
-    Send an invalidation of the keys that the client's token allows.
+    Send an invalidation of the keys that the client's access token allows.
 
     If the token of the REDIRECT connection forbids one of them, invalidate all keys.
     """
@@ -124,17 +124,17 @@ def _send(client: RedisClient, names: list[bytes] | None) -> None:
         if client.protocol == 3:
             client.deliver(Pushed([b"tracking-redir-broken", tracker.redirect]))
         return
-    for one in client, target:
+    for party in client, target:
         try:
-            token = one.token()
+            token = party.token()
         except Unauthorized:
-            one.disconnect()
+            party.disconnect()
             names = None
             continue
         if token is not None and names:
-            prefix, reads = token.prefix.encode(), "read" in token.rights
-            allowed = [name for name in names if reads and name.startswith(prefix)]
-            names = allowed if one is client or allowed == names else None
+            prefix, can_read = token.prefix.encode(), "read" in token.rights
+            allowed = [name for name in names if can_read and name.startswith(prefix)]
+            names = allowed if party is client or allowed == names else None
     if names == []:
         return
     keys: Reply = None if names is None else [*names]

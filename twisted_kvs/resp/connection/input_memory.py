@@ -1,15 +1,16 @@
-"""What one Redis connection may take of a node's limits, and how long it waits."""
+"""The input memory of one Redis connection, and its wait during overload."""
 
 from __future__ import annotations
 
 from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.limits.admission import PortState
 
-PATIENCE_S, OVERLOADED_S = 0.5, 5.0
+OVERLOAD_WAIT_S, OVERLOAD_PERIOD_S = 0.5, 5.0
 """Two periods that begin when a connection meets overload.  Its commands wait until the
 first ends, and are then refused at once until the second ends."""
-FREE_BYTES = 64 * 1024
-"""This much input of a connection does not count against the limit for bodies."""
+UNCOUNTED_BYTES = 64 * 1024
+"""Input up to this size is not counted against the limit for request bodies; larger
+input counts in full."""
 PIPELINE_SHARE = 4
 """A client that reads no replies may buffer 1/PIPELINE_SHARE of the memory for request
 bodies."""
@@ -23,9 +24,9 @@ class OverloadWait:
 
     def should_wait(self, now: float) -> bool:
         """Return whether a command that meets overload now should wait."""
-        if self.since is None or now - self.since > OVERLOADED_S:
+        if self.since is None or now - self.since > OVERLOAD_PERIOD_S:
             self.since = now
-        return now - self.since < PATIENCE_S
+        return now - self.since < OVERLOAD_WAIT_S
 
 
 class InputMemory:
@@ -35,16 +36,16 @@ class InputMemory:
         self._state = state
         self.reserved = 0
 
-    def reserve(self, length: int, *, keeps: bool = False) -> None:
+    def reserve(self, length: int, *, grow_only: bool = False) -> None:
         """
         Set the connection's reserved memory to ``length``, or raise ``Overloaded``.
 
-        :param keeps: release nothing, because a parsed command still waits or runs.
+        :param grow_only: release nothing, because a parsed command still waits or runs.
         """
-        if keeps and length <= self.reserved:
+        if grow_only and length <= self.reserved:
             return
         body_bytes = self._state.clients.body_bytes
-        length = length if length > FREE_BYTES else 0
+        length = length if length > UNCOUNTED_BYTES else 0
         if length > self.reserved:
             body_bytes.take(length - self.reserved)
         else:

@@ -20,7 +20,7 @@ from twisted_kvs.resp.tracing import Commands
 from twisted_kvs.resp.wire import NIL
 
 from .connection import READING, RUNNING, RedisConnection
-from .input_memory import FREE_BYTES
+from .input_memory import UNCOUNTED_BYTES
 
 
 class ShortcutConnection(RedisConnection):
@@ -34,7 +34,7 @@ class ShortcutConnection(RedisConnection):
     def _take_alone(self, data: bytes) -> bool:
         """Run the bytes if they are one short command; else return False."""
         state, shared, client = self._state, self._shared, self.client
-        if state.draining or len(data) > FREE_BYTES or not shared.turn.has_time():
+        if state.draining or len(data) > UNCOUNTED_BYTES or not shared.turn.has_time():
             return False
         began, wall_us = self._now(), shared.node.runtime.wall_us()
         command = lone_command(
@@ -71,12 +71,12 @@ class ShortcutConnection(RedisConnection):
         return self._run_parsed(short[0], data, began)
 
     def _run_parsed(self, args: list[bytes], data: bytes, began: float) -> bool:
-        if (read := self._interpreter.read_alone(args)) is not None:
-            if isinstance(read, Answered):
-                self._reply_at_once(data, read.replies, read.results[0][1], began)
+        if (answer := self._interpreter.read_alone(args)) is not None:
+            if isinstance(answer, Answered):
+                self._reply_at_once(data, answer.replies, answer.results[0][1], began)
             else:
                 self._begin(began, data)
-                read.addCallback(self._finish_alone)
+                answer.addCallback(self._finish_alone)
             return True
         if (batch := PipelineBatch(self.client)).add(args):
             self._begin(began, batch.commands)

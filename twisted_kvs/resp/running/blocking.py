@@ -58,20 +58,20 @@ class BlockingCommand:
         self._client, self._call, self._node = client, call, client.shared.node
         self._began = self._node.runtime.now()
         self._deadline = self._began + timeout_s
-        self._planned: StepPlan | None = None
-        self._hangs_up = False
+        self._plan: StepPlan | None = None
+        self._must_close = False
         self._timeout_reply: Reply = NoArray()
-        self._served: tuple[bytes, Payload, int] | None = None
-        """The outcome that the primary has sent, its payload, and the id that
+        self._received: tuple[bytes, Payload, int] | None = None
+        """The outcome that the primary has sent, its causal payload, and the id that
         ``Confirmations.begin`` has returned (R43)."""
         self._sleep: Deferred[None] | None = None
         self._wait_id = self._node.blocked.add(self)
 
     def serve(self, outcome: bytes, past: Payload) -> None:
         """Take the outcome that the primary has sent."""
-        if self._served is None:
+        if self._received is None:
             pop_id = self._node.steps.confirmations.begin(self._began)
-            self._served = outcome, past, pop_id
+            self._received = outcome, past, pop_id
             self.wake()
 
     def wake(self) -> None:
@@ -81,7 +81,7 @@ class BlockingCommand:
 
     def interrupt(self, reply: Reply = None) -> None:
         """End the wait with a reply; without one, close the connection."""
-        self._hangs_up |= reply is None
+        self._must_close |= reply is None
         self._timeout_reply, self._deadline = reply, self._began
         self.wake()
 
@@ -94,12 +94,12 @@ class BlockingCommand:
         finally:
             client.interrupt, client.is_blocked = None, False
             self._node.blocked.remove(self._wait_id)
-            if self._served is not None:
-                self._node.steps.confirmations.end(self._served[2])
+            if self._received is not None:
+                self._node.steps.confirmations.end(self._received[2])
         if outcome is not None:
             return outcome[0] if isinstance(outcome, list) else outcome
-        client.closes_after_reply |= self._hangs_up
-        return Encoded(b"") if self._hangs_up else self._timeout_reply
+        client.closes_after_reply |= self._must_close
+        return Encoded(b"") if self._must_close else self._timeout_reply
 
     async def _wait(self) -> Reply:
         """Return the outcome of the command; None if it has got nothing in time."""
@@ -123,15 +123,15 @@ class BlockingCommand:
                     raise
             if self._client.input_ended or self._client.has_left():
                 self.interrupt()
-            if self._served is None and (left_s := self._deadline - now()) > 0:
+            if self._received is None and (left_s := self._deadline - now()) > 0:
                 await self._pause(min(pause_s, left_s))
-            if self._served is not None or now() >= self._deadline - 1e-6:
+            if self._received is not None or now() >= self._deadline - 1e-6:
                 break
-        if self._served is None:
+        if self._received is None:
             with suppress(KVSError):
                 if (outcome := await self._try(StepKind.WRITES)) is not None:
                     return outcome
-        return await self._take_served()
+        return await self._take_received()
 
     async def _pause(self, seconds: float) -> None:
         # A blocked client must not use up the node's limit for running requests.
@@ -157,9 +157,9 @@ class BlockingCommand:
         lease_s = _LEASE_TRIES * node.blocked.renew_s
         again = client.is_blocked
         wait = Wait(self._wait_id, waited_s, lease_s, again=again, last=last)
-        token, planned = client.token(), self._planned
+        token, planned = client.token(), self._plan
         if planned is None or planned.step.token != token:
-            planned = self._planned = plan([self._call], {}, token)
+            planned = self._plan = plan([self._call], {}, token)
         batch = StepBatch.of(replace(planned, step=replace(planned.step, wait=wait)))
         if needs is StepKind.READS:
             routing = client.routing(needs, batch.plans)
@@ -175,13 +175,13 @@ class BlockingCommand:
             return self._accept(outcome)
         client.is_blocked = True
         if words := [word for word in outcome.items if isinstance(word, bytes)]:
-            self._call, self._planned = replace(self._call, words=words), None
+            self._call, self._plan = replace(self._call, words=words), None
         return None
 
-    async def _take_served(self) -> Reply:
-        if self._served is None:
+    async def _take_received(self) -> Reply:
+        if self._received is None:
             return None
-        outcome, past, _ = self._served
+        outcome, past, _ = self._received
         if self._node.members.sites.own:
             await self._node.steps.bring_to_site(past)
         self._client.shared.session.learn(past)
@@ -196,11 +196,11 @@ class BlockingCommand:
         if isinstance(outcome, KVSError):
             raise outcome
         if not isinstance(outcome, Popped):
-            self._client.token()  # It may have expired meanwhile.
+            self._client.token()  # Check the access token again; it may expire.
         return outcome
 
     def _has_waited(self) -> bool:
-        return self._client.is_blocked or self._served is not None
+        return self._client.is_blocked or self._received is not None
 
     # The next members are those of a ``StepClient``.
 
@@ -215,7 +215,7 @@ class BlockingCommand:
         return self._client.shared.session.send(batch, routing, lambda: False)
 
     def takes_pops(self) -> bool:
-        self._client.token()  # It may have expired meanwhile.
+        self._client.token()  # Check the access token again; it may expire.
         # A worker that has died looks like a client that has closed one direction.  As
         # in Redis, neither gets an element after a wait.  A pop that has not waited
         # counts as a pop that does not block.

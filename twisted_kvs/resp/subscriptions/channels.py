@@ -56,9 +56,9 @@ class Channels:
     def check(self, names: Collection[bytes], *, pattern: bool) -> None:
         """Raise an error if the node would have too many channels or patterns."""
         table = self._patterns if pattern else self._names
-        limit, what = (PATTERNS_MAX, "patterns") if pattern else (NAMES_MAX, "channels")
+        limit, unit = (PATTERNS_MAX, "patterns") if pattern else (NAMES_MAX, "channels")
         if len(table) + sum(name not in table for name in names) > limit:
-            raise RedisError(f"ERR the limit is {limit} {what} for a node")
+            raise RedisError(f"ERR the limit is {limit} {unit} for a node")
 
     async def join(self, name: bytes, deliver: Deliver, *, pattern: bool) -> None:
         """
@@ -74,7 +74,7 @@ class Channels:
         table = self._patterns if pattern else self._names
         try:
             if name not in table:
-                # Other clients may have subscribed since the check.
+                # Check again: other clients may have subscribed meanwhile.
                 self.check([name], pattern=pattern)
                 table[name] = {}
                 self._keyspace_count += is_keyspace
@@ -104,12 +104,12 @@ class Channels:
         List the subscribers of a channel, each with the first fields of its ``message``
         or ``pmessage`` reply.
         """
-        found = [(one, [b"message", name]) for one in self._names.get(name, ())]
+        entries = [(one, [b"message", name]) for one in self._names.get(name, ())]
         for pattern, matches in self._matchers.items():
             if matches(name):
                 beginning = [b"pmessage", pattern, name]
-                found += [(one, beginning) for one in self._patterns[pattern]]
-        return found
+                entries += [(one, beginning) for one in self._patterns[pattern]]
+        return entries
 
     async def hear(self, channel: bytes, text: bytes, past: Payload) -> int:
         """
@@ -136,7 +136,8 @@ class Channels:
         delivered = 0
         for deliver in list(listeners):
             await self._turn.wait_for_time()
-            # A client that has unsubscribed would take a message for its next reply.
+            # Skip a client that has unsubscribed: it would mistake the message for its
+            # next reply.
             if deliver in listeners:
                 deliver(Pushed(message))
                 delivered += 1

@@ -27,7 +27,7 @@ RETRY_S = 0.1
 
 @define(eq=False, repr=False, slots=False)
 class FeedReader:
-    """Follows the feed while it is wanted, at a replica or a proxy."""
+    """Follows the feed between ``start`` and ``stop``, at a replica or a proxy."""
 
     _log = Logger()
 

@@ -47,8 +47,8 @@ READ_MAX = 100_000
 """A command with more keys invalidates its client's whole cache: they would not fit,
 and to track them one by one would stall the node."""
 CHECK_S = 2.0
-"""The feed has this long to report what the node has seen.  Seals spread only by
-gossip, which may take a second."""
+"""The feed has this long to report what the node has seen.  Seals (a kind of tombstone)
+spread only by gossip, which may take a second."""
 RECENT_BATCHES_MAX = 200
 """How many batches of the feed with changes a node keeps for commands that are under
 way."""
@@ -134,7 +134,7 @@ class Tracking:
 
     async def add(self, tracker: Tracker) -> None:
         """
-        Begin to serve a tracker.
+        Begin to send invalidations to a tracker.
 
         :raises KVSError: if the feed cannot be read.
         """
@@ -146,7 +146,7 @@ class Tracking:
             self._check(EMPTY)
 
     def remove(self, tracker: Tracker) -> None:
-        """Forget a tracker and its keys; the last one closes the feed."""
+        """Forget a tracker and its keys; close the feed if no tracker is left."""
         for name in list(tracker.names):
             self._forget(tracker, name)
         del self.trackers[tracker]
@@ -173,8 +173,8 @@ class Tracking:
         session, plans = self._session, batch.plans
         read, written, overwrites = _keys_of(plans)
         running.written.update(dict.fromkeys(written))
-        if tracks := tracker.caching == (tracker.mode == b"OPTIN"):
-            # The replica that answers may be behind the one that serves the feed.
+        if is_tracked := tracker.caching == (tracker.mode == b"OPTIN"):
+            # Make the read see the feed's writes: another replica may be behind.
             session.learn(Payload(self._seen, 0))
             plans = list(map(_with_used_keys, plans))
         past, left = session.past, None if routing.needs is StepKind.READS else has_left
@@ -182,14 +182,14 @@ class Tracking:
             raise ClientLeft
         # Avoid a shared request, where one version holds the writes of many clients.
         result = await self._node.steps.request(plans, routing, past, left)
-        found = session.outcomes(result)
-        outcomes = found if isinstance(found, list) else await found
+        pending = session.outcomes(result)
+        outcomes = pending if isinstance(pending, list) else await pending
         if tracker.noloop and overwrites and isinstance(result, WriteOutcome):
             _record_own_writes(tracker, result)
-        if tracks:
-            for one, outcome in zip(batch.plans, outcomes, strict=False):
-                if one.uses_others and isinstance(outcome, list):
-                    read += cast("list[bytes]", outcome.pop(len(one.step.commands)))
+        if is_tracked:
+            for planned, outcome in zip(batch.plans, outcomes, strict=False):
+                if planned.uses_others and isinstance(outcome, list):
+                    read += cast("list[bytes]", outcome.pop(len(planned.step.commands)))
             running.read = dict.fromkeys(read, past.vector) | running.read
             running.is_fresh &= result.fresh
         return outcomes
@@ -254,7 +254,7 @@ class Tracking:
         changes = _Changes(checkpoint.seen, {}, set(expired))
         for entry in watched.entries:
             name = _name(entry.key)
-            # It may have changed in two databases.
+            # Keep no ETag for a name that has changed in two databases.
             changes.etags[name] = "" if name in changes.etags else entry.etag
         if names := list(dict.fromkeys([*changes.etags, *expired])):
             self._recent_changes.append(changes)
@@ -278,7 +278,7 @@ class Tracking:
         session = self._session
         reported, self._reported = self._reported, None
         self._timer.start(CHECK_S, self._check, session.known_writes())
-        # Checkpoints leave out the writes that were given up (R28).
+        # Do not expect lost writes, which checkpoints leave out (R28).
         if reported is None or not leq(session.without_lost(expected), reported):
             self._drop_all()
 
@@ -310,8 +310,8 @@ def _broadcast(tracker: Tracker, names: Iterable[bytes], changes: _Changes) -> N
     matching = [name for name in names if name.startswith(tracker.prefixes)]
     changed = [name for name in matching if _is_affected(tracker, name, EMPTY, changes)]
     for prefix in tracker.prefixes if changed else ():
-        if some := [name for name in changed if name.startswith(prefix)]:
-            tracker.send(some)
+        if with_prefix := [name for name in changed if name.startswith(prefix)]:
+            tracker.send(with_prefix)
 
 
 def _keys_of(plans: Sequence[StepPlan]) -> tuple[list[bytes], list[bytes], bool]:
@@ -322,13 +322,13 @@ def _keys_of(plans: Sequence[StepPlan]) -> tuple[list[bytes], list[bytes], bool]
     read: list[bytes] = []
     written: list[bytes] = []
     overwrites = True
-    for one in plans:
-        for name, words, _ in one.step.commands:
+    for planned in plans:
+        for name, words, _ in planned.step.commands:
             command = KEY_COMMANDS.get(name.upper())
             if command and command.keys and name != b"watch":
                 (written if command.writes else read).extend(command.keys.find(words))
                 overwrites &= not command.writes or command.name in _OVERWRITES
-        overwrites &= not one.uses_others
+        overwrites &= not planned.uses_others
     return read, written, overwrites
 
 

@@ -81,35 +81,35 @@ class Master:
             return None
         primary = self._primary()
         if primary is not None and self._is_reachable(primary, reached):
-            primary = await self._confirmed(primary, PROBE_TIMEOUT_S)
-        found = self._answer(primary, reached)
-        return None if found[0] == self._node.me and self.obstacle() else found
+            primary = await self._if_alive(primary, PROBE_TIMEOUT_S)
+        master = self._answer(primary, reached)
+        return None if master[0] == self._node.me and self.obstacle() else master
 
     async def shard(self, reached: Address) -> dict[Name, Address]:
         """
         Return the nodes that a cluster client may use, the master first.
 
         Such a client keeps its master until that fails, and may compare the answers of
-        several nodes.  So the next replica in failover order takes a silent one's
-        place.
+        several nodes.  So the next replica in failover order takes the place of a
+        silent master.
         """
         node = self._node
         master, silent = node.me, set()
         for name in node.primary_order.of(node.members.sites.own).queue():
             if name == node.me:
                 break
-            if name in self._usable(reached):
+            if name in self._usable_nodes(reached):
                 if not await self._has_answered(name):
                     silent.add(name)
-                # Its answer may say that it drains, or that it was removed.
-                elif name in self._usable(reached):
+                # Check again: its answer may say that it drains, or was removed.
+                elif name in self._usable_nodes(reached):
                     master = name
                     break
-        usable = self._usable(reached)
+        usable = self._usable_nodes(reached)
         order = [master, *sorted(usable)]
         return {name: usable[name] for name in order if name not in silent}
 
-    def _usable(self, reached: Address) -> dict[Name, Address]:
+    def _usable_nodes(self, reached: Address) -> dict[Name, Address]:
         """Return this node, and the live members that its client may be sent to."""
         members = self._node.members
         usable = {self._node.me: self.address(reached)}
@@ -146,7 +146,7 @@ class Master:
         return _unmapped(reached)
 
     def _is_reachable(self, other: Destination, reached: Address) -> bool:
-        """Whether a client that has reached this node can also reach the other one."""
+        """Whether a client that has reached this node can also reach ``other``."""
         own = self.own
         if other.announced:
             return True
@@ -176,14 +176,14 @@ class Master:
         node, own = self._node, self.own
         if name == node.me or not node.members.sites.is_local(name):
             return None
-        theirs = node.peers.redis_address(name)
-        if theirs is None or theirs.name is None or not is_name(theirs.name):
+        other = node.peers.redis_address(name)
+        if other is None or other.name is None or not is_name(other.name):
             return None
-        if (own.plain and not theirs.plain) or (own.tls and not theirs.tls):
+        if (own.plain and not other.plain) or (own.tls and not other.tls):
             return None
-        return Destination(name, split_name(theirs.name), theirs.announced)
+        return Destination(name, split_name(other.name), other.announced)
 
-    async def _confirmed(
+    async def _if_alive(
         self, primary: Destination, limit_s: float
     ) -> Destination | None:
         """
@@ -221,7 +221,7 @@ class Master:
         if primary is not None:
             # Wait longer for this probe, because some clients reconnect at each
             # message.
-            primary = await self._confirmed(primary, self._node.settings.probe_after_s)
+            primary = await self._if_alive(primary, self._node.settings.probe_after_s)
         self._is_publishing = False
         if self.obstacle() or (primary == self._published and not self._node_has_gone):
             return

@@ -67,8 +67,8 @@ class SlotRouter:
             return
         slot, slot_range = _only_slot(keys), self._slot_range
         if distance := slot_range.owner(slot) - slot_range.number:
-            # The owner's process lives as long as this one, and takes all commands
-            # (R30).
+            # Redirect to this machine: the owner's process lives as long as this
+            # process, and takes all commands (R30).
             host, port = self._master.address(reached)
             raise RedisError(f"MOVED {slot} {host}:{port + distance}")
 

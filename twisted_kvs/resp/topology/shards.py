@@ -25,7 +25,7 @@ class Shards:
     """
     Describes the cluster's shards to Redis clients, and reaches all subscribers.
 
-    This class serves a cluster without groups, which is one shard; ``groups/shards.py``
+    This class is for a cluster without groups, which is one shard; ``groups/shards.py``
     extends it to several.
     """
 
