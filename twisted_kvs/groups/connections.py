@@ -3,7 +3,7 @@ Remote procedure calls between the group processes of one machine, over one sock
 for each two processes (G4).
 
 Invariants: every call gets its result or a ``KVSError``.  A call that has waited for
-``LATE_S`` is not begun.  Calls begin in the order in which they were made.  A lost
+``LATE_S`` is not begun.  Calls begin in the order in which they were made.  A closed
 connection is never reopened: if one process ends, all do (G3).
 
 Rules: G3, a machine lives and dies as a whole; G4, relay.
@@ -84,7 +84,7 @@ class _OpenCall(NamedTuple):
 
 _decode_messages = msgspec.msgpack.Decoder(list[_Message]).decode
 _decode_error = msgspec.msgpack.Decoder(tuple[str, int | None]).decode
-_Served = dict[str, tuple[Procedure[Any, Any], Callable[[Any], Any]]]
+_Procedures = dict[str, tuple[Procedure[Any, Any], Callable[[Any], Any]]]
 
 
 @implementer(IPushProducer)
@@ -98,7 +98,7 @@ class GroupConnection(Protocol):
     transport: Any
     _log = Logger()
 
-    def __init__(self, clock: IReactorTime, group: int, served: _Served) -> None:
+    def __init__(self, clock: IReactorTime, group: int, served: _Procedures) -> None:
         self._clock, self._group, self._served = clock, group, served
         self._numbers = count(1)
         self._open_calls: dict[int, _OpenCall] = {}
@@ -236,7 +236,7 @@ class GroupConnections:
 
     def __init__(self, clock: IReactorTime, slot_range: SlotRange) -> None:
         self.slot_range, self.groups = slot_range, range(slot_range.groups)
-        self._served: _Served = {}
+        self._served: _Procedures = {}
         self.relay_ids = count(slot_range.number, slot_range.groups)
         """Yields ids for relayed commands; they are unique on the machine."""
         self.by_group = {
@@ -245,7 +245,7 @@ class GroupConnections:
             if group != slot_range.number
         }
         """The connection to each other group; attach the sockets once all procedures
-        are served."""
+        are registered."""
 
     def serve(
         self, procedure: Procedure[_A, _R], function: Callable[[_A], _R | Awaitable[_R]]

@@ -38,7 +38,7 @@ from .connections import CALL_S, GroupConnections, Procedure, gather
 from .parts import CHECKPOINT, GroupParts
 
 BATCH_S = CHECKPOINT_S + 2 * CATCH_UP_S + CALL_S
-"""The timeout for a group's next batch; a serving group always answers within it."""
+"""The timeout for a group's next batch; a healthy group always answers within it."""
 
 
 class OpenFeed(NamedTuple):
@@ -81,9 +81,9 @@ class GroupFeeds:
         connections.serve(CLOSE, self._close)
 
     async def _open(self, request: OpenFeed) -> GroupBatch | None:
-        reader, watch_options, token, ends = request
+        reader, watch_options, encoded, ends = request
         self._watches[reader] = None
-        payload = self._node.payloads.decode(token)
+        payload = self._node.payloads.decode(encoded)
         watch = await self._node.watch(watch_options, payload, ends=ends)
         if reader not in self._watches:
             watch.close()
@@ -152,8 +152,8 @@ class MergedFeed:
         calls = []
         for group in self._groups:
             watch_options = replace(self._watch_options, since=cursors.get(group, ""))
-            token = self._client_payloads.get(group, "")
-            request = OpenFeed(self._reader, watch_options, token, self._ends)
+            encoded = self._client_payloads.get(group, "")
+            request = OpenFeed(self._reader, watch_options, encoded, self._ends)
             calls.append(self._connections.call(group, OPEN, request))
         try:
             batches = await gather(calls)

@@ -62,8 +62,8 @@ def serve_lists(connections: GroupConnections, node: NodeApi) -> None:
     """Let all processes list and load the keys of this group."""
 
     async def list_keys(argument: tuple[str, RequestOptions]) -> tuple[Listed, str]:
-        token, options = argument
-        payload = node.payloads.decode(token)
+        encoded, options = argument
+        payload = node.payloads.decode(encoded)
         listed = await node.reads.route_read(Operation.KEYS, "", payload, options)
         if isinstance(listed, Rejected):
             raise listed.error
@@ -110,12 +110,12 @@ class AllGroups:
 
     def _advance(self, group: int, sent: str, received: str) -> None:
         if (current := self._tokens.get(group, "")) != sent:
-            # Another batch of the load was answered meanwhile.
+            # Join both payloads: another batch of the load was answered meanwhile.
             both = [self._parts.combine({group: part}) for part in (current, received)]
             received = self._parts.split_payloads(both).get(group, "")
         self._tokens[group] = received or current
 
-    async def look(self, options: RequestOptions) -> Listed:
+    async def list_page(self, options: RequestOptions) -> Listed:
         """Return a page of keys merged from the groups; ``token`` has the payload."""
         selection, slot_range = options.selection, self._connections.slot_range
         queries = dict.fromkeys(range(slot_range.groups), options)
@@ -129,8 +129,8 @@ class AllGroups:
             self._connections.call(n, LIST_KEYS, (sent[n], queries[n])) for n in queries
         ]
         results = dict(zip(queries, await gather(calls), strict=True))
-        for group, (_, token) in results.items():
-            self._advance(group, sent[group], token)
+        for group, (_, encoded) in results.items():
+            self._advance(group, sent[group], encoded)
         page = merge_pages([page for page, _ in results.values()], selection)
         self.stale |= not page.fresh
         return page
@@ -149,8 +149,8 @@ class AllGroups:
             raise Overloaded("the client no longer waits")
         group = self._connections.slot_range.owner(slot_of_key(writes[0].key))
         batch = LoadedBatch(self._tokens.get(group, ""), writes, dict(hidden), name)
-        written, token, stale = await self._connections.call(group, LOAD, batch)
-        self._advance(group, batch.token, token)
+        written, encoded, stale = await self._connections.call(group, LOAD, batch)
+        self._advance(group, batch.token, encoded)
         self.stale |= stale
         return written
 

@@ -130,9 +130,9 @@ def _replicas(answers: list[Answer]) -> Answer:
 
 
 def _status(answers: list[Answer]) -> Answer:
-    groups = [msgspec.json.decode(one.body) for one in answers]
-    for n, one in enumerate(answers):
-        if one.status != _OK:
+    groups = [msgspec.json.decode(answer.body) for answer in answers]
+    for n, answer in enumerate(answers):
+        if answer.status != _OK:
             groups[n] = {"group": n, "error": groups[n]["msg"]}
     return Answer(_OK, to_json(machine_status(groups)))
 

@@ -76,8 +76,8 @@ def make_ports(
     node: NodeApi, port: HttpPort, connections: GroupConnections
 ) -> tuple[HttpPort, HttpPort]:
     """
-    Return the factories of the group's port and the public port; serve the other
-    groups.
+    Return the factories of the group's port and the public port; also register this
+    group's procedures for the other groups.
 
     :param port: has the routes of this group, with ``ConnectedGroups``.
     """

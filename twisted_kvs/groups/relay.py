@@ -124,11 +124,11 @@ def serve_relayed(connections: GroupConnections, port: Connections) -> None:
             return refusal(request, error)
         reply = respond(request)
         if not isinstance(reply, Deferred):
-            return leave(reply, request)
+            return release(reply, request)
         request.enter()
-        return reply.addCallback(leave, request)
+        return reply.addCallback(release, request)
 
-    def leave(reply: object, request: HttpRequest) -> Answer:
+    def release(reply: object, request: HttpRequest) -> Answer:
         request.leave()
         assert isinstance(reply, Answer), "streams are not passed on"
         return reply
@@ -144,11 +144,11 @@ def serve_relayed(connections: GroupConnections, port: Connections) -> None:
             del unsent[relay_id]
         return result, relay_id in unsent
 
-    def settle(relay_id: int, sent: bool) -> None:
+    def report_sent(relay_id: int, sent: bool) -> None:
         if request := unsent.pop(relay_id, None):
             request.settle(sent)
 
     for procedure in HTTP, LONG_HTTP:
         connections.serve(procedure, lambda relayed: answer(relayed.request()))
     connections.serve(COMMANDS, run)
-    connections.serve(SENT, lambda argument: settle(*argument))
+    connections.serve(SENT, lambda argument: report_sent(*argument))

@@ -2,7 +2,7 @@
 Routes HTTP requests at a machine with several groups (G2).
 
 Both HTTP ports of a group's process answer for all keys.  The routes for operators
-cover the whole machine at the public port, and one group at that group's own port.
+answer for the whole machine at the public port, and one group at that group's own port.
 
 Rule: G2, groups.
 """
@@ -50,7 +50,7 @@ class GroupRouter:
     def match_public(self, request: HttpRequest) -> Route:
         """Return the route of a request at the public port."""
         route = self.match_own(request)
-        # A client may have escaped letters of a reserved name.
+        # Use the decoded reserved name: a client may have escaped some letters.
         path = request.path
         if request.key in RESERVED:
             path = b"/kv-store/" + request.key.encode()

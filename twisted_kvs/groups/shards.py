@@ -103,7 +103,8 @@ class ConnectedShards(Shards):
         """
         Guess the nodes of a group whose process is silent or not ready.
 
-        Every machine has a process of that group, and each of these takes its commands.
+        Every machine has a process of that group, and each such process takes the
+        group's commands.
         """
         others = [name for name in own if name != self._node.me]
         distance = group - self.slot_range.number
@@ -113,12 +114,12 @@ class ConnectedShards(Shards):
         """Let each group deliver to its subscribers; return the number of receivers."""
         # Publish in this group first, so that after an error no subscriber has the
         # message.
-        here = super().publish(channel, text)
+        own_count = super().publish(channel, text)
         wait_s = self._node.settings.read_try_s
         calls = self._ask_all(PUBLISH, lambda _: (channel, text), wait_s=wait_s)
 
         async def add_up() -> int:
-            return await here + sum(filter(None, await calls))
+            return await own_count + sum(filter(None, await calls))
 
         return add_up()
 

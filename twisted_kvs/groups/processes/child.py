@@ -126,7 +126,7 @@ def close_together(
         nonlocal is_closed
         await close()
         is_closed = True
-        # A process that has ended or hangs has no requests.
+        # Ignore errors: a process that has ended or hangs has no requests.
         with suppress(KVSError):
             while True in await connections.call_all(_IS_CLOSING, None):
                 pass
@@ -164,7 +164,7 @@ def run_child(
     _install_signal_handlers(service, reactor)
     reactor.addSystemEventTrigger("before", "shutdown", service.stopService)
     reactor.run(installSignalHandlers=False)
-    # Python gives up its handlers before the process ends.
+    # Ignore SIGHUP from now on: Python removes its handlers before the process ends.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
 
 

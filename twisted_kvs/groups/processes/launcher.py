@@ -142,7 +142,7 @@ class Launcher(Service):
     def startService(self) -> None:
         super().startService()
         log_start(self._log, self._start_lines, self._warnings)
-        # Only a running reactor notices that a child has ended.
+        # Spawn later: only a running reactor notices that a child has ended.
         self._reactor.callWhenRunning(self._spawn)
 
     def _spawn(self) -> None:
@@ -189,7 +189,7 @@ class Launcher(Service):
             # Fail through the reactor's queue: if a signal to stop went to all
             # processes, the launcher handles its own signal first.
             self._reactor.callFromThread(self._fail, cause)
-        # These signals end a child that is still starting.
+        # Accept SIGTERM and HURRY, which end a child that is still starting.
         elif status not in (0, -signal.SIGTERM, -HURRY):
             self._log.warn("{line}", line=cause)
             self._end_waits()
@@ -239,8 +239,8 @@ class Launcher(Service):
     def _kill(self) -> None:
         self._kill_timer = self._reactor.callLater(KILL_S, self._kill)
         for child in self._children:
-            hangs = self._is_hurried or seconds() - child.heard_at >= KILL_S
-            if hangs and not child.ended.called:
+            is_hung = self._is_hurried or seconds() - child.heard_at >= KILL_S
+            if is_hung and not child.ended.called:
                 self._log.warn(
                     "the process of group {group} did not stop in time, killing it",
                     group=child.group,

@@ -96,9 +96,9 @@ class GroupLayout(NamedTuple):
 
     def check_ports(self) -> None:
         """Raise ``BadConfiguration`` unless all ports of the machine are free."""
-        for needed in filter(None, (self.http, self.redis)):
-            for port in needed.ports:
-                needed.listen(port).close()
+        for port_range in filter(None, (self.http, self.redis)):
+            for port in port_range.ports:
+                port_range.listen(port).close()
 
 
 def lay_out(machine: Configuration, reactor: IReactorCore) -> list[GroupLayout]:
