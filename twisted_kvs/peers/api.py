@@ -44,7 +44,7 @@ class PeerTransport(Protocol):
         changes (``AnnounceView``) are never retried, because they are not idempotent.
 
         :param connect_s: limit for getting a connection, name lookup included.
-        :param total_s: limit for the whole exchange, bodies included.  The exchange
+        :param total_s: limit for request and answer, bodies included.  The request
             also ends if nothing is transferred for ``gossip_progress_s``, unless it is
             a forwarded client request.
         :param version: the protocol version; the peer refuses one that it does not

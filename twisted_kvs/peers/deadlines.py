@@ -20,8 +20,8 @@ class Alarm:
     """
     One shared timer for the timeouts of all requests to peers.
 
-    It stays set when the request that it was set for has ended, and then serves later
-    requests.
+    It stays set when the request that it was set for has ended, and is then reused for
+    later requests.
     """
 
     def __init__(self, clock: IReactorTime) -> None:
@@ -113,7 +113,7 @@ class Deadlines:
 
     def stop(self) -> None:
         self._alarm.leave(self)
-        # The callback forms a reference cycle, which would keep the request in memory.
+        # Drop the callback: its reference cycle would keep the request in memory.
         self._expired = None
 
     def check(self) -> None:

@@ -75,7 +75,7 @@ class Wiring:
     traffic: Traffic
     certificates: Certificates | None
     """None: connections to peers are in plain text."""
-    complaints: PeerWarnings
+    peer_warnings: PeerWarnings
     port_offset: int
     """Added to the port in a peer's name: each group has a port of its own."""
 
@@ -123,7 +123,7 @@ class PeerCall:
         self._request: Envelope | None = None
         self._answer: Envelope | None = None
         self._pending: Deferred[Any] | None = None
-        """The wait for a connection, or the HTTP exchange."""
+        """The wait for a connection, or for the HTTP answer."""
 
     def start(self) -> None:
         """Send the request as soon as there is a connection."""
@@ -161,7 +161,8 @@ class PeerCall:
             self._pending.addCallbacks(self.answered, self.failed)
 
     def _may_try_frames(self) -> bool:
-        # An HTTP proxy may have passed on the offer.  It refuses the first frame.
+        # Try only with a repeatable request: an HTTP proxy may have passed on the
+        # offer, and then refuses the first frame.
         now = self._wiring.reactor.seconds()
         return self._question.repeatable and now >= self.pool.no_frames_until
 
@@ -229,7 +230,7 @@ class PeerCall:
         host, port = split_name(self._question.peer)
         port += self._wiring.port_offset
         addresses = self._wiring.addresses
-        problem, kinds = "the host name has no address", set()
+        problem, error_types = "the host name has no address", set()
         for address in await addresses.find(host):
             kind = TCP6ClientEndpoint if ":" in address else TCP4ClientEndpoint
             endpoint = kind(self._wiring.reactor, address, port, timeout=limit_s)
@@ -240,13 +241,13 @@ class PeerCall:
                 raise CancelledError from error
             except (ConnectError, OSError, TlsFailed) as error:
                 addresses.failed(host, address)
-                kinds.add(type(error))
+                error_types.add(type(error))
                 # Some of Twisted's errors end with the text of the original failure.
                 problem = f"{address}: {str(error).partition(': [Failure')[0]}"
                 continue
             addresses.worked(host, address)
             return connection
-        failure = PeerRefused if kinds == {NothingListens} else PeerUnreachable
+        failure = PeerRefused if error_types == {NothingListens} else PeerUnreachable
         where = f" at its group's port {port}" if self._wiring.port_offset else ""
         raise failure(f"cannot connect to {self._question.peer}{where}: {problem}")
 
@@ -269,7 +270,7 @@ class PeerCall:
         return connection
 
     def _warn_of_tls(self, error: TlsFailed) -> None:
-        self._wiring.complaints.warn(
+        self._wiring.peer_warnings.warn(
             self._question.peer,
             PeerUnreachable(str(error)),
             _NO_TLS,
@@ -303,8 +304,8 @@ class PeerCall:
         if self._is_over:
             return
         error, connection = failure.value, self._connection
-        # The peer may have closed an idle connection just before the request was sent
-        # over it.  That does not explain the loss of a new one.
+        # Retry if a reused connection was closed: the peer may have closed it as idle
+        # just before the request.  That does not apply to a new connection.
         was_closed = isinstance(error, Lost) and connection and connection.is_reused
         if (was_closed or self._is_first_frame) and self._question.repeatable:
             self._hang_up(is_suspect=True)
@@ -336,7 +337,7 @@ class PeerCall:
                 # Frames have reached that process before, so it may just be slow.  Do
                 # not give up frames this time.
                 self._is_first_frame, self.pool.framed_boot_id = False, None
-            # The peer may have moved, and another node may have its old address.
+            # Resolve the name again: another node may now have the old address.
             self._wiring.addresses.failed(split_name(self._question.peer)[0])
         self._hang_up(is_suspect=is_suspect)
         self._ended(self)
@@ -350,7 +351,7 @@ class PeerCall:
         connection.user = None
         connection.transport.abortConnection()
         if is_suspect:
-            # The idle connections lead to the same process, which may be gone.
+            # Close the idle connections, too: the process behind them may be gone.
             self.pool.close_idle()
             if self._is_first_frame:
                 self._is_first_frame = False

@@ -111,7 +111,7 @@ class _BorrowedConnection:
 
     def head_received(self, length: int) -> None:
         self._protocol.dataReceived(_VERIFIED_HEAD % length)
-        # Twisted stops reading until the upload ends, but a peer may refuse it earlier.
+        # Read on: Twisted pauses until the upload ends, but a peer may refuse it.
         self._connection.transport.resumeProducing()
 
     def body_received(self, data: bytes, *, is_last: bool) -> None:

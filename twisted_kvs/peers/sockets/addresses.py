@@ -40,8 +40,8 @@ Lookup = Callable[[str], "Deferred[list[str]]"]
 @dataclass(slots=True)
 class _Host:
     addresses: list[str] = field(default_factory=list)
-    """The last one that accepted a connection first, those that failed last, otherwise
-    in the resolver's order."""
+    """The last address that accepted a connection first, those that failed last,
+    otherwise in the resolver's order."""
     looked_up_at: float = float("-inf")
     """When the last lookup ended, in monotonic seconds."""
     is_suspect: bool = False
@@ -96,8 +96,8 @@ class AddressBook:
         """
         Resolve a host name again soon, because an address did not work.
 
-        :param address: the one that could not be connected to; it comes last from now
-            on.
+        :param address: the address that could not be connected to; it comes last from
+            now on.
         """
         entry = self._hosts.get(host)
         if entry is None:
@@ -126,19 +126,19 @@ class AddressBook:
         entry.is_resolving = True
         self._lookup_count += 1
 
-        def lookup_ended(found: list[str] | Failure) -> None:
+        def lookup_ended(result: list[str] | Failure) -> None:
             self._lookup_count -= 1
             entry.is_resolving = False
             entry.looked_up_at = self._clock.seconds()
             # After a failed lookup the next one is due in RETRY_S, too.
-            entry.is_suspect = isinstance(found, Failure) or not found
+            entry.is_suspect = isinstance(result, Failure) or not result
             waiting, entry.waiting = entry.waiting, []
-            if isinstance(found, Failure):
-                entry.failure = f"name lookup failed: {found.getErrorMessage()}"
-            elif found:
+            if isinstance(result, Failure):
+                entry.failure = f"name lookup failed: {result.getErrorMessage()}"
+            elif result:
                 # The address in use stays first if the name still resolves to it.
                 used = entry.addresses[:1]
-                entry.addresses = sorted(found, key=lambda address: [address] != used)
+                entry.addresses = sorted(result, key=lambda address: [address] != used)
             for deferred in waiting:
                 if deferred.called:
                     continue
@@ -158,22 +158,22 @@ def thread_lookup(reactor: IReactorFromThreads) -> Lookup:
     """
 
     def look_up(host: str) -> Deferred[list[str]]:
-        found: Deferred[list[str]] = Deferred()
+        lookup: Deferred[list[str]] = Deferred()
 
         def ask() -> None:
             try:
                 entries = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
             except (OSError, UnicodeError):
-                reactor.callFromThread(found.errback, Failure())
+                reactor.callFromThread(lookup.errback, Failure())
                 return
             addresses = list(dict.fromkeys(str(entry[4][0]) for entry in entries))
-            reactor.callFromThread(found.callback, addresses)
+            reactor.callFromThread(lookup.callback, addresses)
 
         try:
             threading.Thread(target=ask, name=f"lookup of {host}", daemon=True).start()
         except RuntimeError:
             return fail(Failure())
-        return found
+        return lookup
 
     return look_up
 

@@ -102,7 +102,7 @@ class Certificates:
 
     def _newest(self) -> _Contexts:
         stats = self._stat_files()
-        # Files that cannot be used may become valid, or their directory readable.
+        # Retry unusable files: they may become valid, or their directory readable.
         is_retry_due = self._problem and self._now() - self._tried_at >= RETRY_S
         if is_retry_due or stats != self._stats:
             self._reload(stats)
@@ -127,7 +127,7 @@ class Certificates:
         """
         Return inode, size and times of the TLS files that exist, to detect changes.
         """
-        files, found = self.files, []
+        files, stats = self.files, []
         for path in (files.certificate, files.key, files.authorities):
             try:
                 file = os.stat(path)
@@ -135,8 +135,8 @@ class Certificates:
                 continue
             # The ctime changes with the owner and the permissions, too.
             times = file.st_mtime_ns, file.st_ctime_ns
-            found.append((file.st_ino, file.st_size, *times))
-        return tuple(found)
+            stats.append((file.st_ino, file.st_size, *times))
+        return tuple(stats)
 
 
 def _read(files: TlsFiles) -> _Contexts:
@@ -150,7 +150,7 @@ def _read(files: TlsFiles) -> _Contexts:
         client.load_verify_locations(authorities)
     try:
         with _for_openssl(files.certificate) as chain, _for_openssl(files.key) as key:
-            # Without a password, OpenSSL would ask for one on the terminal.
+            # Pass an empty password, or OpenSSL would ask for one on the terminal.
             server.load_cert_chain(chain, key, password="")
     except (OSError, ValueError) as error:
         raise BadConfiguration(
@@ -174,7 +174,7 @@ def _read(files: TlsFiles) -> _Contexts:
 def _client(*, partial_chain: bool) -> ssl.SSLContext:
     """:param partial_chain: whether a trust anchor may be other than a root CA."""
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    # Nodes have many names and addresses.  Their signed messages say who they are.
+    # Check no host name: nodes have many, and their signed messages say who they are.
     client.check_hostname = False
     if partial_chain:
         client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
@@ -269,14 +269,14 @@ def _chain(server: ssl.SSLContext, client: ssl.SSLContext) -> dict[bytes, int]:
     }
 
 
-def _check_pem(setting: str, path: str, wanted: str) -> None:
+def _check_pem(setting: str, path: str, content: str) -> None:
     try:
         with _for_openssl(path) as readable:
             ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(readable)
     except OSError as error:
         raise BadConfiguration(
             f"{setting}: got {path!r} ({_reason(error)}), expected a PEM file with "
-            f"{wanted}"
+            f"{content}"
         ) from None
 
 

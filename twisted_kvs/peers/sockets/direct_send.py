@@ -44,7 +44,8 @@ class EagerSender:
         """Wrap a connected transport; without a plain socket, all writes go to it."""
         self._transport = transport
         if ITCPTransport.providedBy(transport):
-            # Twisted's default only since 24.10; without it small messages wait 40 ms.
+            # Set TCP_NODELAY, Twisted's default only since 24.10; without it small
+            # messages wait 40 ms.
             transport.setTcpNoDelay(True)
         handle = transport.getHandle() if ISystemHandle.providedBy(transport) else None
         self._socket = handle if isinstance(handle, socket.socket) else None
@@ -70,7 +71,7 @@ class EagerSender:
     def keep_alive(self) -> None:
         """Enable TCP keepalive, which closes the connection to a dead peer."""
         if self._socket is not None and ITCPTransport.providedBy(self._transport):
-            # The other end may be gone already, or this is a Unix socket.
+            # Ignore errors: the other end may be gone, or this is a Unix socket.
             with suppress(OSError):
                 self._transport.setTcpKeepAlive(True)
                 for name in filter(partial(hasattr, socket), _KEEPALIVE):
@@ -125,8 +126,8 @@ if sys.platform == "linux":
     def _unacknowledged(tcp: socket.socket) -> int:
         info = tcp.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
         state, silent_ms = _TCP_INFO.unpack(info)
-        # Some clients read a reply and close with a reset, before their delayed
-        # acknowledgement is due.
+        # After a reset, count only untransmitted bytes: some clients read a reply and
+        # close with a reset, before their delayed acknowledgement is due.
         has_left = state == _TCP_CLOSE and silent_ms < _ALIVE_MS
         answer = fcntl.ioctl(tcp, _SIOCOUTQNSD if has_left else _SIOCOUTQ, bytes(4))
         return int.from_bytes(answer, sys.byteorder)

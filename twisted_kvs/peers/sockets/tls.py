@@ -106,7 +106,7 @@ class TlsConnection:
                 tls.do_handshake()
                 self._is_ready = True
                 self.secured_now()
-            # Asking for more than there is would cost an exception.
+            # Read only while input is pending; more would cost an exception.
             while self._incoming.pending or tls.pending():
                 data = tls.read(PIECE_BYTES)
                 if not data:
