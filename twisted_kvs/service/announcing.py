@@ -61,7 +61,7 @@ def _default_name(
         IP.
     """
     address = address_of(endpoint)
-    # Clients may be unable to resolve a host name that the nodes resolve.
+    # Announce no host name: clients may be unable to resolve it, though nodes can.
     if address is None or not ip_version(me):
         return None
     (interface, port), (host, _) = address, split_name(me)
@@ -78,8 +78,8 @@ def show_endpoint(endpoint: str) -> str:
     address = address_of(endpoint)
     if address is None:
         return endpoint
-    listens, port = address
-    return f"[{listens}]:{port}" if listens.version == 6 else f"{listens}:{port}"
+    ip, port = address
+    return f"[{ip}]:{port}" if ip.version == 6 else f"{ip}:{port}"
 
 
 def address_of(

@@ -57,7 +57,7 @@ AskCount: TypeAlias = Callable[[Name], Coroutine[Any, Any, int | None]]
 
 
 class GroupCounts:
-    """Finds unreachable members whose number of groups differs from ours."""
+    """Finds unreachable members whose number of groups differs from this machine's."""
 
     _log = Logger()
 
@@ -78,9 +78,9 @@ class GroupCounts:
         now, silent = self._clock.seconds(), members.peers - members.alive()
         if members.joining:
             silent = frozenset(members.seeds.names)
-        for known in self.others, self._ask_at, self._log_at:
-            for name in known.keys() - silent:
-                del known[name]
+        for table in self.others, self._ask_at, self._log_at:
+            for name in table.keys() - silent:
+                del table[name]
         for name in sorted(silent):
             # Do not ask in the first call: most seeds have answered by the next call.
             if now >= self._ask_at.setdefault(name, now + LOOK_S / 2):
@@ -88,8 +88,8 @@ class GroupCounts:
                 self._ask_count(name, ASK_TIMEOUT_S).addCallback(self._record, name)
 
     def _ask_count(self, name: Name, limit_s: float) -> Deferred[int | None]:
-        asked = ensureDeferred(self._ask(name))
-        return asked.addTimeout(limit_s, self._clock, lambda *_: None)
+        reply = ensureDeferred(self._ask(name))
+        return reply.addTimeout(limit_s, self._clock, lambda *_: None)
 
     def _record(self, count: int | None, name: Name) -> None:
         if count is None or count == self.slot_range.groups or name not in self._ask_at:
@@ -153,15 +153,15 @@ class ExplainingTransport:
         total_s: float,
         version: int = PROTOCOL_VERSION,
     ) -> Deferred[Reply]:
-        asked = self._transport.ask(
+        reply = self._transport.ask(
             peer, request, connect_s=connect_s, total_s=total_s, version=version
         )
-        # Probes and joins are repeated until they succeed, so they may count as never
-        # sent.
+        # Report probes and joins as never sent, which is safe: they are repeated until
+        # they succeed.
         if peer in self._counts.others and isinstance(request, Hello | Join):
             problem = self._counts.explain(peer, self._counts.others[peer])
-            asked.addErrback(_unreachable, problem)
-        return asked
+            reply.addErrback(_unreachable, problem)
+        return reply
 
     def close(self) -> Deferred[None]:
         return self._transport.close()
@@ -190,8 +190,8 @@ class PublicPorts:
         with suppress(PeerUnreachable):
             for address in await self._addresses.find(host):
                 with suppress(ConnectError, OSError, TlsFailed):
-                    question = await self._connect(address, port)
-                    return _count_in(await question.ask(name))
+                    probe = await self._connect(address, port)
+                    return _count_in(await probe.ask(name))
         return None
 
     async def _connect(self, address: str, port: int) -> _LivenessRequest:
@@ -199,16 +199,16 @@ class PublicPorts:
         endpoint = kind(self._reactor, address, port, timeout=ASK_TIMEOUT_S)
         if (certificates := self._certificates) is not None:
             try:
-                question = _LivenessRequest()
-                await connect_secured(endpoint, question, certificates.client())
+                probe = _LivenessRequest()
+                await connect_secured(endpoint, probe, certificates.client())
             except TlsFailed:
                 if certificates.files.required:
                     raise
             else:
-                return question
-        question = _LivenessRequest()
-        await endpoint.connect(OneProtocol(question))
-        return question
+                return probe
+        probe = _LivenessRequest()
+        await endpoint.connect(OneProtocol(probe))
+        return probe
 
 
 class _LivenessRequest(Protocol):
@@ -240,8 +240,8 @@ class _LivenessRequest(Protocol):
 
 def _count_in(answer: bytes) -> int | None:
     head, _, body = answer.partition(b"\r\n\r\n")
-    if found := _HEADER.search(head):
-        return int(found[1])
+    if match := _HEADER.search(head):
+        return int(match[1])
     # A node with one group sends no such header, but neither does another program at
     # this port: the body tells them apart.
     return 1 if b'"live":true' in body else None

@@ -35,15 +35,15 @@ def where(environment: Mapping[str, str]) -> tuple[str, int]:
     """Return host and port at which a node with this environment can be reached."""
     listen = environment.get("KVS_LISTEN", "").strip(_AROUND)
     kind, *parts = _PARTS.split(listen)
-    named = dict(part.split("=", 1) for part in parts if "=" in part)
-    port = named.get("port") or next((part for part in parts if "=" not in part), "")
+    options = dict(part.split("=", 1) for part in parts if "=" in part)
+    port = options.get("port") or next((part for part in parts if "=" not in part), "")
     if kind in ("tcp", "tcp6") and port.isdecimal():
-        return _reachable(named.get("interface", "").replace("\\", "")), int(port)
-    if found := _ADDRESS.fullmatch(listen.lower()):
-        scheme, host, port = found.groups()
+        return _reachable(options.get("interface", "").replace("\\", "")), int(port)
+    if match := _ADDRESS.fullmatch(listen.lower()):
+        scheme, host, port = match.groups()
         if port or scheme:
-            usual = 443 if scheme == "https" else 80
-            return _reachable(host.strip("[]*")), int(port or usual)
+            default_port = 443 if scheme == "https" else 80
+            return _reachable(host.strip("[]*")), int(port or default_port)
     # Else the node listens on IPPORT's own address if that is a loopback address, else
     # on all addresses.
     host, _, port = environment.get("IPPORT", "").strip(_AROUND).rpartition(":")
@@ -78,7 +78,7 @@ def _secured(connection: socket.socket) -> socket.socket:
     import ssl
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    # An expired certificate is no reason to restart the node.
+    # Do not verify: an expired certificate is no reason to restart the node.
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     return context.wrap_socket(connection)
 

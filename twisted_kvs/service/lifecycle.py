@@ -5,9 +5,10 @@ The start order is store, port, node, gossip.
 
 A stop begins with a drain: the node reports that it is not ready, but still answers, so
 that load balancers can send clients elsewhere.  A primary hands over meanwhile (R38).
-Then the parts stop in such an order that none outlives one that it uses.  That takes
-``STOP_S`` at most, beside three waits that last as long as they must: for the handover,
-the last replies, and the confirmation of pops.  A second signal ends these waits.
+Then the parts stop in such an order that no part outlives a part that it uses.  That
+takes ``STOP_S`` at most, beside three waits that last as long as they must: for the
+handover, the last replies, and the confirmation of pops.  A second signal ends these
+waits.
 
 Invariants:
 
@@ -301,9 +302,9 @@ class KVSService(MultiService):
         return ensureDeferred(self._stop())
 
     def _open(self) -> None:
-        stored = self._storage.open()
+        stored_state = self._storage.open()
         self._is_open = True
-        self._parts = parts = self._assemble(stored)
+        self._parts = parts = self._assemble(stored_state)
         for part in (parts.port, parts.node, parts.gossip, parts.turns):
             part.setServiceParent(self)
         super().privilegedStartService()
@@ -324,8 +325,8 @@ class KVSService(MultiService):
             self._exit(reason)
 
     def _exit(self, reason: str) -> NoReturn:
-        # The interpreter prints the message to standard error, which may already lead
-        # to the log: one line makes one log entry.
+        # Keep the message to one line, and so one log entry: the interpreter prints it
+        # to standard error, which may already lead to the log.
         self._close_store().addErrback(lambda _: None)
         raise StartFailed(f"kvs: {reason}") from None
 
@@ -368,7 +369,8 @@ class KVSService(MultiService):
             )
         if self._drain_s > 0:
             await self._wait(deferLater(self._clock, self._drain_s))
-        # Each part has some of ``STOP_S``, and the time that earlier parts leave.
+        # Each part gets its fraction of ``STOP_S``, and the time that earlier parts
+        # have not used.
         stops: tuple[tuple[str, Callable[[], object], float, str], ...] = (
             ("handover", parts.node.hand_over, 0.5, "the next primary has its writes"),
             ("port", parts.port.stopService, 0.2, ""),

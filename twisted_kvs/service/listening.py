@@ -76,15 +76,15 @@ def find_endpoint(configuration: Configuration, reactor: IReactorCore) -> str:
     """
     listen, (_, port) = configuration.listen, split_name(configuration.me)
     if listen is not None and listen != IN_CONTAINER:
-        return _checked_endpoint(configuration, listen, reactor, _HTTP)
+        return _parse_endpoint(configuration, listen, reactor, _HTTP)
     interface = _usual_interface(configuration)
     if not interface and not configuration.is_named:
-        # Only in a container, where no other process has the port.
+        # Skip the probe: this is a container, where no other process has the port.
         return endpoint(interface, port)
     family = socket.AF_INET6 if ":" in interface else socket.AF_INET
     try:
         with closing(socket.socket(family, socket.SOCK_STREAM)) as probe:
-            # Twisted sets SO_REUSEADDR, too.  Without it, connections that closed a
+            # Set SO_REUSEADDR, as Twisted does.  Without it, connections that closed a
             # moment ago would block the port.
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             probe.bind((interface, port))
@@ -109,7 +109,7 @@ def find_redis_endpoint(
     listen = configuration.redis_listen
     if listen is None:
         return None
-    return _checked_endpoint(configuration, listen, reactor, _REDIS)
+    return _parse_endpoint(configuration, listen, reactor, _REDIS)
 
 
 def _usual_interface(configuration: Configuration) -> str:
@@ -120,7 +120,7 @@ def _usual_interface(configuration: Configuration) -> str:
     return default_interface(configuration.me, has_ipv6=_has_ipv6())
 
 
-def _checked_endpoint(
+def _parse_endpoint(
     configuration: Configuration, listen: str, reactor: IReactorCore, kind: _PortKind
 ) -> str:
     """
@@ -144,9 +144,9 @@ def _checked_endpoint(
     if listen.startswith(("tcp:", "tcp6:", "unix:")) and "backlog=" not in listen:
         # Adding a backlog fails if the operator has set one without its name.
         with suppress(TypeError, ValueError):
-            longer = f"{listen}:backlog={BACKLOG}"
-            serverFromString(reactor, longer)
-            return longer
+            with_backlog = f"{listen}:backlog={BACKLOG}"
+            serverFromString(reactor, with_backlog)
+            return with_backlog
     try:
         serverFromString(reactor, listen)
     except Exception as error:

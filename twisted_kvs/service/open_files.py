@@ -16,8 +16,8 @@ from twisted_kvs.core.settings import Settings
 
 RESERVED = 512
 """File descriptors that client connections may not use; half of all if the limit is
-low.  They are for 128 connections beyond the clients' limit, for those from and to
-peers, and for the store: at most 16 for each snapshot and commit."""
+low.  They are for 128 connections beyond the clients' limit, for connections from and
+to peers, and for the store: at most 16 for each snapshot and commit."""
 
 Limits = tuple[int, int]
 """The limits of open files: the soft one, which is in force, and the hard one, to which
@@ -47,17 +47,17 @@ def fit_connections(
         chose.
     """
     soft, hard = read()
-    wanted = settings.connections_max + RESERVED
-    if soft != resource.RLIM_INFINITY and soft < wanted:
-        soft = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
+    needed = settings.connections_max + RESERVED
+    if soft != resource.RLIM_INFINITY and soft < needed:
+        soft = needed if hard == resource.RLIM_INFINITY else min(needed, hard)
         write((soft, hard))
-    if soft == resource.RLIM_INFINITY or soft >= wanted:
+    if soft == resource.RLIM_INFINITY or soft >= needed:
         return settings
-    possible = soft - min(RESERVED, soft // 2)
+    capacity = soft - min(RESERVED, soft // 2)
     if settings.connections_max != Settings().connections_max:
         raise BadConfiguration(
             f"KVS_CONNECTIONS_MAX (--connections-max): got {settings.connections_max}, "
-            f"expected at most {possible}, since the process may open only {soft} "
+            f"expected at most {capacity}, since the process may open only {soft} "
             "files; raise that limit with ulimit -n"
         )
-    return replace(settings, connections_max=max(1, possible))
+    return replace(settings, connections_max=max(1, capacity))

@@ -25,11 +25,11 @@ def die_of_signals_as_others(
     """
     Exit at once on SIGTERM if this is process 1; do nothing in any other process.
 
-    The handler stays until another one replaces it: Twisted's, when the reactor runs.
+    The handler stays until Twisted's replaces it, when the reactor runs.
     Nothing is lost, since a node that does not run yet has not acknowledged anything.
 
     :param pid: this process's id; by default the system is asked.
     """
-    first = (os.getpid() if pid is None else pid) == 1
-    if first and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
+    is_pid_1 = (os.getpid() if pid is None else pid) == 1
+    if is_pid_1 and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
         signal.signal(signal.SIGTERM, lambda *_: exit_process(EXIT_STATUS))

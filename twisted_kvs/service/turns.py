@@ -70,9 +70,9 @@ class TurnProbe(Service):
         if self._used_s - used_s >= self.BUSY_FRACTION * self.INTERVAL_S:
             interval_s = self.INTERVAL_S
         self._due_at = self._clock.seconds() + interval_s
-        self._timer.start(interval_s, self._woken)
+        self._timer.start(interval_s, self._record_lag)
 
-    def _woken(self) -> None:
+    def _record_lag(self) -> None:
         now = self._clock.seconds()
         if now >= self._window_ends_at:
             self._maxima.append(0.0)

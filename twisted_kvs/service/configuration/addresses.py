@@ -34,18 +34,18 @@ def parse_address(
     if text.isdigit():
         return None, _port(text)
     if url := _URL.fullmatch(text):
-        given, address, path = url.groups()
-        _check_scheme(given, scheme, has_tls)
+        url_scheme, address, path = url.groups()
+        _check_scheme(url_scheme, scheme, has_tls)
         if "@" in text:
             raise BadName("it has a user or password; set KVS_AUTH_FILE instead")
         if path not in ("", "/") and (scheme, path) != ("redis", "/0"):
             raise BadName("it has a path or a database")
         host, colon, port = address.rpartition(":")
         if not colon or address.endswith("]"):
-            host, port = address, str(_DEFAULT_PORTS.get(given, ""))
+            host, port = address, str(_DEFAULT_PORTS.get(url_scheme, ""))
         return _interface(host), _port(port)
-    if found := _ADDRESS.fullmatch(text):
-        return _interface(found[1]), _port(found[2] or "")
+    if match := _ADDRESS.fullmatch(text):
+        return _interface(match[1]), _port(match[2] or "")
     if _UNBRACKETED.fullmatch(text):
         raise BadName("an IPv6 address needs brackets")
     return None
@@ -73,7 +73,7 @@ def _interface(host: str) -> str:
             return str(ipaddress.IPv6Address(host[1:-1]))
         return str(ipaddress.IPv4Address(host))
     except ValueError:
-        # A host name can stand for several addresses, and for others tomorrow.
+        # Refuse a host name: it can stand for several addresses, and they can change.
         raise BadName("the host is neither an IP address nor localhost") from None
 
 

@@ -49,16 +49,16 @@ def read_env_file(
         name = setting[1]
         is_ours = name.upper() in NAMES or name.upper().startswith("KVS_")
         if is_ours and not name.isupper():
-            # The misspelled name would be ignored, and may be the setting that protects
-            # the node.
+            # Refuse a name in lower case: it would be ignored, and may be the setting
+            # that protects the node.
             raise BadConfiguration(
                 f"line {number} of {path} has {name}, expected {name.upper()}"
             )
         if name not in {*NAMES, *NON_NODE_VARIABLES}:
-            meant = suggestion(name, NAMES)
-            # A line with a secret in Base64 looks like a name, too.
-            what = f"{name} in line" if is_ours or meant else "line"
-            warn(f"ignoring {what} {number} of {path}: no setting has this name{meant}")
+            hint = suggestion(name, NAMES)
+            # Show only a likely name: a secret in Base64 looks like a name, too.
+            place = f"{name} in line" if is_ours or hint else "line"
+            warn(f"ignoring {place} {number} of {path}: no setting has this name{hint}")
         variables[name] = setting[2]
     if not variables:
         warn(f"{path} has no settings")
@@ -77,12 +77,12 @@ def find_repeats(path: str) -> Iterator[str]:
     last: dict[str, tuple[int, str]] = {}
     for number, line in enumerate(split_lines(read_text(path)), 1):
         setting = _LINE.fullmatch(line)
-        # Any other name may be a secret.
+        # Warn only of known names: any other name may be a secret.
         if setting and setting[1] in {*NAMES, *NON_NODE_VARIABLES, "REDIS_NODES"}:
             name, value = setting[1], unquoted(setting[2])
-            earlier, replaced = last.get(name, (0, value))
+            earlier, old_value = last.get(name, (0, value))
             last[name] = number, value
-            if replaced != value:
+            if old_value != value:
                 yield (
                     f"ignoring {name} in line {earlier} of {path}: line {number} sets "
                     f"it again; {ONCE}"
@@ -96,5 +96,5 @@ def replace_settings(text: str, names: Collection[str], lines: Sequence[str]) ->
         for line in split_lines(text.rstrip())
         if not ((setting := _LINE.fullmatch(line)) and setting[1] in names)
     ]
-    # A comment may be in any encoding.
+    # Keep the bytes of comments, which may be in any encoding.
     return "\n".join([*kept, *lines, ""]).encode(errors="surrogateescape")

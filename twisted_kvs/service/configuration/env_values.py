@@ -18,8 +18,8 @@ from difflib import get_close_matches
 from twisted_kvs.core.errors import BadConfiguration
 
 _QUOTES = "[\"'\u2018-\u201f]"
-_NOT_REPLACED = re.compile(rf"^~|^{_QUOTES}|{_QUOTES}$|(?:^|\s)#|\$[A-Za-z_{{(]")
-_NOT_REMOVED = re.compile(rb"""(["']).*\1|(?:.*\s)?#\s.*""")
+_SHELL_SYNTAX = re.compile(rf"^~|^{_QUOTES}|{_QUOTES}$|(?:^|\s)#|\$[A-Za-z_{{(]")
+_QUOTED_OR_COMMENTED = re.compile(rb"""(["']).*\1|(?:.*\s)?#\s.*""")
 NON_NODE_VARIABLES = (
     *("KVS_CA", "KVS_NODE", "KVS_PAYLOAD_FILE", "KVS_TOKEN"),
     *("KVS_FILES", "KVS_NET", "KVS_PUBLISH"),
@@ -34,7 +34,7 @@ def unquoted(text: str) -> str:
     """Return a value without the blanks and the quotes around it."""
     text = text.strip()
     if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'":
-        # So ``shlex.quote`` writes a single quote between single quotes.
+        # Undo how ``shlex.quote`` writes a single quote between single quotes.
         return text[1:-1].replace("'\"'\"'", "'").strip()
     return text
 
@@ -46,7 +46,7 @@ def expanded_path(text: str) -> str:
 
 def is_unclear_path(text: str) -> bool:
     """Whether a configured path has quotes, ``~``, a comment or a shell variable."""
-    return text != expanded_path(text) or _NOT_REPLACED.search(text) is not None
+    return text != expanded_path(text) or _SHELL_SYNTAX.search(text) is not None
 
 
 def find_path(text: str, directory: str = "") -> str:
@@ -68,7 +68,7 @@ def parse_path(text: str, directory: str = "") -> str:
         single quote would become a part of its name.
     """
     path = find_path(text, directory)
-    if _NOT_REPLACED.search(path) and not os.path.exists(os.path.join(directory, path)):
+    if _SHELL_SYNTAX.search(path) and not os.path.exists(os.path.join(directory, path)):
         raise BadConfiguration(
             f"got {text[:100]!r}, expected only a path, without comment, variables or "
             "single quotes; if they belong to its name, create it first"
@@ -80,7 +80,7 @@ def is_unclear_secret(secret: bytes) -> bool:
     """
     Whether a secret seems to include quotes or a comment, which count as part of it.
     """
-    return _NOT_REMOVED.fullmatch(secret) is not None
+    return _QUOTED_OR_COMMENTED.fullmatch(secret) is not None
 
 
 def find_misspelled(environ: Mapping[str, str], known: Sequence[str]) -> list[str]:
@@ -89,16 +89,16 @@ def find_misspelled(environ: Mapping[str, str], known: Sequence[str]) -> list[st
 
     :param known: the names of a node's variables.
     """
-    # Names such as DATA_DIR are common, so those of other programs must match closely.
+    # Without KVS_ a name must match closely: other programs use DATA_DIR and the like.
     letters = set(map(_letters, known))
-    ours = {
+    candidates = {
         name
         for name in environ
         if name.upper().startswith("KVS_") or _letters(name) in letters
     }
     return sorted(
         name
-        for name in ours - {*known, *NON_NODE_VARIABLES}
+        for name in candidates - {*known, *NON_NODE_VARIABLES}
         if not (_SERVICE.fullmatch(name) or environ[name].startswith("tcp://"))
     )
 

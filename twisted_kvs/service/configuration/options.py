@@ -123,7 +123,7 @@ class Configuration:
     ``IN_CONTAINER``; None: ``default_interface`` and the port of ``me``."""
     redis_listen: str | None
     """Where the Redis port listens: an address or a Twisted server endpoint; None:
-    Redis clients are not served."""
+    the node has no Redis port."""
     redis_announce: Name | None
     """The address of this node that Redis clients are told, as in Sentinel answers;
     None: not set."""
@@ -237,7 +237,7 @@ class Options(usage.Options):
         directory = str(rundir / directory) if directory else None
         self.configuration = Configuration(
             me=me,
-            is_named=self._given(IPPORT) is not None,
+            is_named=self._raw_value(IPPORT) is not None,
             replica_count=replica_count,
             first_view=first_view,
             join=self._join(me, is_first=bool(first_view)),
@@ -275,13 +275,13 @@ class Options(usage.Options):
                 + (suggestion(name, NAMES) or "; see twistd kvs --help")
             )
 
-    def _given(self, variable: Variable) -> str | None:
+    def _raw_value(self, variable: Variable) -> str | None:
         given: str | None = self[variable.option]
         return self._environ.get(variable.name) if given is None else given
 
     def _text(self, variable: Variable) -> str | None:
         """Return a setting's value without quotes; None if the setting is absent."""
-        given = self._given(variable)
+        given = self._raw_value(variable)
         return None if given is None else _not_empty(variable, unquoted(given))
 
     def _path(
@@ -293,12 +293,12 @@ class Options(usage.Options):
         A relative path in the file of settings is relative to the directory of that
         file.
         """
-        given, base = self._given(variable), ""
+        given, base = self._raw_value(variable), ""
         if given is None:
             return None
         if self[variable.option] is None and variable.name in self._in_file:
             directory = base = os.path.dirname(os.path.abspath(self[ENV_FILE]))
-        path = _parsed(variable, partial(parse_path, directory=directory), given)
+        path = _parse(variable, partial(parse_path, directory=directory), given)
         if path == given and is_unclear_path(given):
             self._warnings.append(
                 f"{variable.shown}: using {path!r} as it is, because it exists, though "
@@ -311,27 +311,28 @@ class Options(usage.Options):
     def _membership(self) -> tuple[Name, int | None, tuple[Name, ...]]:
         me = Name(ME_DEFAULT)
         if text := self._text(IPPORT):
-            me = _parsed(IPPORT, _own_name, text)
+            me = _parse(IPPORT, _own_name, text)
         replica_count: int | None = None
         view: tuple[Name, ...] = ()
         if text := self._text(K):
             replica_count = int(_number(K, text, 1, REPLICAS_MAX, whole=True))
         if text := self._text(VIEW):
-            view = _parsed(VIEW, parse_names, text)
-            if me not in view and self._given(JOIN) is None:
+            view = _parse(VIEW, parse_names, text)
+            if me not in view and self._raw_value(JOIN) is None:
                 raise BadConfiguration(
                     f"{IPPORT.shown}: got {me}, expected one of the nodes in VIEW: "
                     f"{','.join(view)}; to add a node to a running cluster, start it "
                     f"with {JOIN.name}"
                 )
-        # With KVS_JOIN the first nodes and later ones can have the same settings.
+        # Ignore a VIEW without this node: with KVS_JOIN, all can have the same
+        # settings.
         return me, replica_count, view if me in view else ()
 
     def _join(self, me: Name, *, is_first: bool) -> tuple[Name, ...]:
         text = self._text(JOIN)
         if text is None:
             return ()
-        others = tuple(name for name in _parsed(JOIN, parse_names, text) if name != me)
+        others = tuple(name for name in _parse(JOIN, parse_names, text) if name != me)
         if not (others or is_first):
             raise BadConfiguration(
                 f"{JOIN.shown}: got only {me}, which is this node's {IPPORT.name}; "
@@ -341,18 +342,18 @@ class Options(usage.Options):
 
     def _site(self, variable: Variable) -> str:
         text = self._text(variable)
-        return "" if text is None else _parsed(variable, parse_site, text)
+        return "" if text is None else _parse(variable, parse_site, text)
 
     def _redis_announce(self) -> Name | None:
         text = self._text(REDIS_ANNOUNCE)
         if text is None:
             return None
-        if self._given(REDIS_LISTEN) is None:
+        if self._raw_value(REDIS_LISTEN) is None:
             raise BadConfiguration(
                 f"{REDIS_LISTEN.shown} is not set, but {REDIS_ANNOUNCE.name} is; "
                 "expected the port on which this node listens for Redis clients"
             )
-        name = _parsed(REDIS_ANNOUNCE, parse_name, text)
+        name = _parse(REDIS_ANNOUNCE, parse_name, text)
         if _means_all(name):
             raise BadConfiguration(
                 f"{REDIS_ANNOUNCE.shown}: got {text!r}, which means all addresses; "
@@ -386,8 +387,8 @@ class Options(usage.Options):
             self._warnings.append(f"{SECRET_FILE.shown}: {line}")
 
         read = partial(read_secret_file, directory=directory, warn=warn)
-        secrets = _parsed(SECRET_FILE, read, path)
-        # A secret that begins with # is escaped, or has a warning of its own.
+        secrets = _parse(SECRET_FILE, read, path)
+        # Skip secrets that begin with #: they are escaped, or have their own warning.
         self._check_secrets(SECRET_FILE.shown, [x for x in secrets if x[:1] != b"#"])
         return Secrets(secrets)
 
@@ -405,13 +406,13 @@ class Options(usage.Options):
         if certificate is None or key is None:
             missing = TLS_KEY if certificate else TLS_CERT
             for variable in (TLS_CERT, TLS_KEY, TLS_CA, TLS):
-                if self._given(variable) is not None:
+                if self._raw_value(variable) is not None:
                     raise BadConfiguration(
                         f"{missing.shown} is not set, but {variable.name} is; TLS "
                         "needs a certificate and its key"
                     )
             return None
-        # The files are read again later, when the process may be in another directory.
+        # Use absolute paths: the files are read again, perhaps from another directory.
         return TlsFiles(
             certificate=os.path.abspath(certificate),
             key=os.path.abspath(key),
@@ -421,10 +422,10 @@ class Options(usage.Options):
 
     def _origins(self) -> tuple[str, ...]:
         text = self._text(CORS_ORIGINS)
-        return () if text is None else _parsed(CORS_ORIGINS, parse_origins, text)
+        return () if text is None else _parse(CORS_ORIGINS, parse_origins, text)
 
     def _patterns(self, variable: Variable) -> tuple[str, ...]:
-        patterns = _parsed(variable, parse_patterns, self._text(variable) or "")
+        patterns = _parse(variable, parse_patterns, self._text(variable) or "")
         self._warnings += [f"{variable.shown}: {one}" for one in doubts(patterns)]
         return patterns
 
@@ -476,8 +477,8 @@ class Options(usage.Options):
             chosen["small_bytes_max"] = chosen["value_bytes_max"]
         if dead_after_s := chosen.get("dead_after_s"):
             # Keep the ratio of the defaults: a silent node is probed at half the time.
-            part = settings.probe_after_s / settings.dead_after_s
-            chosen["probe_after_s"] = dead_after_s * part
+            ratio = settings.probe_after_s / settings.dead_after_s
+            chosen["probe_after_s"] = dead_after_s * ratio
         # The constructor of Settings checks how the values relate to each other.
         settings = replace(settings, **chosen)  # type: ignore[arg-type] # whole ones are ints
         if settings.gossip_interval_s > settings.dead_after_s / 2:
@@ -540,8 +541,9 @@ def parse_site(text: str) -> str:
 
 
 def _not_empty(variable: Variable, text: str) -> str:
-    # VIEW="" most often comes from a script in which another variable is not set.  If
-    # it counted as absent, the node would start alone without a warning.
+    # Refuse an empty value: VIEW="" most often comes from a script in which another
+    # variable is not set.  If it counted as absent, the node would start alone without
+    # a warning.
     if not text:
         raise BadConfiguration(
             f"{variable.shown} is empty; leave it out or set it: {variable.doc}"
@@ -565,7 +567,7 @@ def _own_name(text: str) -> Name:
     return name
 
 
-def _parsed(variable: Variable, parse: Callable[[str], _T], text: str) -> _T:
+def _parse(variable: Variable, parse: Callable[[str], _T], text: str) -> _T:
     try:
         return parse(text)
     except KVSError as error:

@@ -2,8 +2,8 @@
 Read the file with the cluster's secrets (``KVS_SECRET_FILE``).
 
 Up to release 0.3.0 every line was a secret, also a comment.  A node that signed with
-such a line at its last start accepts it once more: its data directory, the payloads of
-its clients and the members that are not updated yet depend on it.
+such a line at its last start accepts it once more: its data directory, the causal
+payloads of its clients and the members that are not updated yet depend on it.
 
 Invariant: a comment is accepted only while the data directory records its fingerprint.
 """
@@ -34,17 +34,17 @@ from .text_files import read_bytes
 LINES_MAX = 100
 """How many lines of the secret file are compared with the fingerprint in the data
 directory."""
-_ACCEPTS = (
+_ACCEPTS_COMMENT = (
     "this node has signed with line {number}, a comment, which anyone may guess; it "
     "now signs with the first secret, and accepts that line until its next start; "
     "restart it once more when all nodes are updated"
 )
-_HEADING = (
+_HEADING_WARNING = (
     "line {number} looks like a heading, but is a secret: anyone who guesses it can "
     "pose as a member; if it is a heading, retire it as under 'Change the secret' "
     "in the documentation"
 )
-_SIGNS = (
+_SIGNS_WITH_COMMENT = (
     "this node has signed with line {number}, which is no secret in this release, and "
     f"goes on with it; new nodes cannot use this file: {ESCAPE_ADVICE}; else see "
     "'Change the secret' in the documentation"
@@ -59,7 +59,7 @@ def read_secret_file(
 
     :param directory: its data directory; None: it has none.
     :param warn: gets a line for the log if the node depends on a comment, or a secret
-        looks like one.
+        looks like a heading.
     :raises BadConfiguration: if the file cannot be read, or has no secret.
     """
     content = read_bytes(path)
@@ -73,17 +73,17 @@ def read_secret_file(
         secrets = ()
     if len(secrets) > 1:
         for number, line, is_comment in secret_lines(decode(content)):
-            # Such a line may also be a passphrase, so it stays a secret.
-            words = line.partition(" #")[0].rstrip()  # That end has its own warning.
+            # Only warn of a line that looks like a heading: it may be a passphrase.
+            words = line.partition(" #")[0].rstrip()  # " #" has its own warning.
             if not is_comment and (" " in words or words.endswith(":")):
-                warn(_HEADING.format(number=number))
+                warn(_HEADING_WARNING.format(number=number))
     if last_used is None or last_used in secrets:
         return secrets
     # Members that are not updated yet must know the secret that this node signs with.
     if secrets and secrets[0] in old_secrets:
-        warn(_ACCEPTS.format(number=old_secrets[last_used]))
+        warn(_ACCEPTS_COMMENT.format(number=old_secrets[last_used]))
         return (*secrets, last_used)
-    warn(_SIGNS.format(number=old_secrets[last_used]))
+    warn(_SIGNS_WITH_COMMENT.format(number=old_secrets[last_used]))
     return (last_used, *secrets)
 
 
@@ -105,9 +105,9 @@ def _find_last_used(secrets: dict[bytes, int], directory: Path) -> bytes | None:
     Return the first of ``secrets`` whose fingerprint a store in ``directory`` has.
     """
     stored = set()
-    # A start with groups may end after only some of the stores have a new secret.
+    # Read all stores: a start with groups may end when only some have a new secret.
     for path in chain(*map(directory.glob, (IDENTITY_FILE, f"*/*/{IDENTITY_FILE}"))):
-        # The node reports a damaged or unreadable store when it opens it.
+        # Skip a damaged or unreadable store; the node reports it when it opens it.
         with suppress(OSError, msgspec.MsgspecError):
             stored.add(msgspec.json.decode(path.read_bytes(), type=Identity).secret)
     labels = [SlotRange(n, count).label for count in COUNTS for n in range(count)]

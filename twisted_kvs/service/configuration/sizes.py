@@ -21,8 +21,8 @@ def parse_size(variable: Variable, text: str, least: float, most: float) -> int:
     Units are those of Redis and Kubernetes: ``1m`` is a million bytes, and ``1mb``,
     ``1Mi`` and ``1MiB`` are 2**20.
     """
-    if found := _SIZE.fullmatch(text.strip().lower()):
-        plain, number, unit, binary = found.groups()
+    if match := _SIZE.fullmatch(text.strip().lower()):
+        plain, number, unit, binary = match.groups()
         factor = (1024 if binary else 1000) ** ("kmgt".index(unit) + 1) if unit else 1
         if least <= (size := int(Decimal(plain or number) * factor)) <= most:
             return size

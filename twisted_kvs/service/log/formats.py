@@ -7,7 +7,7 @@ exception, too.
 
 ``twistd`` and ``twist`` have options that choose where the log goes, but none for its
 format, and ``twistd`` has none for its level.  An application can only replace the
-whole observer.  So this module makes one that follows the same options, and
+whole observer.  So this module makes an observer that follows the same options, and
 ``LoggedService`` registers it.  All lines go through a ``LogQueue``.
 """
 
@@ -100,8 +100,8 @@ class LogStyle:
         """Return an observer that drops events below the level, except for stderr."""
         level = LogLevel.levelWithName(self.level)
         predicate = _FromLevel(level)
-        # At level info Twisted's HTTP client logs every unexpected 1xx response.  With
-        # those, anything that listens on a peer's port could flood the log.
+        # At level info Twisted's HTTP client logs every unexpected 1xx response.  Drop
+        # those lines: anything that listens on a peer's port could flood the log.
         predicate.setLogLevelForNamespace(_HTTP_LOGGER, max(level, LogLevel.warn))
         return FilteringLogObserver(observer, [predicate])
 
@@ -118,7 +118,7 @@ def _write_to(out: IO[Any], lines: Sequence[Line]) -> None:
         try:
             unwritten = unwritten[os.write(out.fileno(), unwritten) :]
         except BlockingIOError:
-            # Another process that shares the pipe has made it non-blocking.
+            # Wait: another process that shares the pipe has made it non-blocking.
             select.select([], [out], [])
 
 
@@ -135,7 +135,7 @@ class _FromLevel(LogLevelFilterPredicate):
 
 def _is_twistd_startup(event: LogEvent) -> bool:
     return _logger(event).startswith(("twisted.scripts.", "log_legacy")) and bool(
-        _TWISTD_STARTUP.fullmatch(_said(event))
+        _TWISTD_STARTUP.fullmatch(_message(event))
     )
 
 
@@ -150,7 +150,7 @@ def as_text(event: LogEvent) -> str:
 
 
 def _with_traceback(event: LogEvent, indent: str = "\t") -> str:
-    message, failure = f"{_said(event)}\n", event.get("log_failure")
+    message, failure = f"{_message(event)}\n", event.get("log_failure")
     traceback = event.get("log_traceback") if failure is None else _traceback(failure)
     if traceback is None:
         return message
@@ -166,8 +166,8 @@ def as_json(event: LogEvent) -> str:
     ``fields`` has the values that were formatted into the message.  An event with a
     failure also has ``error`` and ``traceback``.
     """
-    message = _said(event, escaped=False)
-    written: dict[str, object] = {
+    message = _message(event, escaped=False)
+    record: dict[str, object] = {
         "time": datetime.fromtimestamp(event.get("log_time") or 0.0, UTC).isoformat(
             timespec="microseconds"
         ),
@@ -183,14 +183,14 @@ def as_json(event: LogEvent) -> str:
         and value != message
     }
     if fields:
-        written["fields"] = fields
+        record["fields"] = fields
     failure = event.get("log_failure")
     if failure is not None:
-        written["error"] = _error(failure)
-        written["traceback"] = _traceback(failure)
+        record["error"] = _error(failure)
+        record["traceback"] = _traceback(failure)
     elif event.get("log_traceback"):
-        written |= {"error": event["log_error"], "traceback": event["log_traceback"]}
-    return json.dumps(written) + "\n"
+        record |= {"error": event["log_error"], "traceback": event["log_traceback"]}
+    return json.dumps(record) + "\n"
 
 
 def emit_json(
@@ -202,17 +202,17 @@ def emit_json(
     :param line: JSON from ``as_json``; any other text is logged as an error.
     """
     try:
-        found = json.loads(line)
+        record = json.loads(line)
         event = {
-            **found.get("fields", {}),
-            "_said": found["message"],
-            "log_level": LogLevel.lookupByName(found["level"]),
-            "log_namespace": str(found["logger"]),
-            "log_time": datetime.fromisoformat(found["time"]).timestamp(),
+            **record.get("fields", {}),
+            "_said": record["message"],
+            "log_level": LogLevel.lookupByName(record["level"]),
+            "log_namespace": str(record["logger"]),
+            "log_time": datetime.fromisoformat(record["time"]).timestamp(),
         }
-        if "traceback" in found:
-            event["log_error"] = str(found["error"])
-            event["log_traceback"] = str(found["traceback"])
+        if "traceback" in record:
+            event["log_error"] = str(record["error"])
+            event["log_traceback"] = str(record["traceback"])
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
         Logger("stderr", observer=publish).error(_OF_GROUP, group=group, _said=line)
     else:
@@ -231,7 +231,7 @@ def _logger(event: LogEvent) -> str:
     return str(event.get("log_namespace") or "-").translate(_CONTROLS)
 
 
-def _said(event: LogEvent, *, escaped: bool = True) -> str:
+def _message(event: LogEvent, *, escaped: bool = True) -> str:
     # If an event cannot be formatted, this returns a text that says so.
     message: str = eventAsText(
         event, includeTraceback=False, includeTimestamp=False, includeSystem=False
@@ -302,7 +302,7 @@ def twistd_observer(
 
     ``twistd`` ignores it if its own option ``--logger`` is given.
 
-    :param options: of ``twistd``.
+    :param options: the options of ``twistd``.
     :param call_later: calls a function in the next turn of the reactor; must be safe to
         call from a signal handler.
     :returns: None if ``twistd`` will reject the options itself.
@@ -349,10 +349,10 @@ def find_observer(
     """
     Make the log observer for the command that runs the node: ``twistd`` or ``twist``.
 
-    ``twist`` makes its observer itself, later.  Its options are changed, so that it
-    makes one in our format and at our level.
+    ``twist`` makes its observer itself, later.  Its options are changed, so that this
+    observer is in our format and at our level.
 
-    :param options: of the command; None if no command runs the node.
+    :param options: the options of the command; None if no command runs the node.
     :param call_later: see ``twistd_observer``.
     :returns: None if Twisted's own observer is to be used.
     """

@@ -32,11 +32,12 @@ every 5 ms, so line by line it could not keep up."""
 LAST_CHARS = 8 * 2**10
 """How much of the queue's end is kept if the log is too slow for an ending process."""
 ERRORS_KEPT_MAX = 16
-"""So many errors are kept beyond those limits, the latest ones."""
+"""How many of the latest errors are kept when other lines are dropped."""
 FINISH_S = 0.5
 """How long an ending process waits for its log; a usual stop ends within 5 s."""
 FINISH_ERROR_S = 2.0
-"""How long it waits if an error is queued, which may be the reason for the end."""
+"""How long the process waits if an error is queued, which may be the reason for the
+end."""
 _DROPPED = (
     "{dropped} log lines were dropped, because the log was blocked or could not be "
     "written; check its reader or its disk"
@@ -101,7 +102,7 @@ class LogQueue:
     def __call__(self, event: LogEvent) -> None:
         assert self._target is not None
         is_error = event.get("log_level") in {LogLevel.error, LogLevel.critical}
-        # Formatted now, because the event's fields may change.
+        # Format it now, because the event's fields may change.
         line = Line(self._target.render(event), is_error or "log_failure" in event)
         with self._changed:
             self._lines.append(line)
@@ -127,8 +128,8 @@ class LogQueue:
         try:
             self.start()
         except RuntimeError:
-            # twistd has failed before it started a service, and since Python 3.12 no
-            # thread starts in ``atexit``.
+            # Write in this thread: twistd has failed before it started a service, and
+            # since Python 3.12 no thread starts in ``atexit``.
             while self._has_work():
                 self._work()
         with self._changed:
@@ -188,17 +189,17 @@ class LogQueue:
             self._changed.wait_for(self._has_work)
             calls, self._calls = self._calls, {}
             self._writing, self._kept_errors = list(self._kept_errors), deque()
-            left = self._chars - WRITE_CHARS
-            while self._lines and self._chars > left:
+            chars_left = self._chars - WRITE_CHARS
+            while self._lines and self._chars > chars_left:
                 self._writing.append(self._pop())
             dropped = self._dropped
         for call in calls:
             with suppress(Exception):
                 call()
-        lost = self._write(self._writing, dropped) if self._writing else 0
+        failed_count = self._write(self._writing, dropped) if self._writing else 0
         with self._changed:
             self._writing = []
-            self._dropped += lost
+            self._dropped += failed_count
             self._changed.notify_all()
 
     def _write(self, lines: list[Line], dropped: int) -> int:
@@ -217,7 +218,7 @@ class LogQueue:
         try:
             self._target.write([*notice, *lines])
         except Exception:
-            # There is no other log in which to say why.
+            # Only count the lines: there is no other log in which to say why.
             return len(lines)
         self._reported_drops = dropped
         return 0
