@@ -2,13 +2,13 @@
 Admission control: a port's limits and counters, which health checks and metrics read.
 
 Invariant: every counted request is released once, whether it was answered, refused or
-lost its connection.  So all counters are zero when no request is in progress.  Peers
-have a budget of their own, so that a cluster converges even if clients overload it.
+disconnected.  So all counters are zero when no request is in progress.  Peers have a
+budget of their own, so that a cluster converges even if clients overload it.
 
 Requests that wait in sockets cannot be counted.  So ``LoadShedder`` limits how long
-HTTP clients are served after one poll of the sockets.  Requests that are read later
-have waited for as long.  They get 503 at once, because an answer would miss the
-promised second.
+HTTP clients are served after one poll of the sockets.  Requests that are read after
+that time have waited at least as long.  They get 503 at once, because an answer would
+miss the promised second.
 """
 
 from __future__ import annotations

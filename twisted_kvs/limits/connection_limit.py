@@ -1,5 +1,5 @@
 """
-The limit for open connections, and which one is closed when there are too many.
+The limit for open connections, and which to close when there are too many.
 
 Invariant: clients never use up the file descriptors of the process.  So a node can
 always connect to its peers, accept their connections and open its files.

@@ -67,9 +67,9 @@ class Outbox:
         if counted:
             self.unread_bytes += counted
             self._all_unread.used += counted
-        first = not self._waiting
+        was_empty = not self._waiting
         self._waiting += pieces
-        return first
+        return was_empty
 
     def send(self) -> None:
         if self._waiting and not self.is_paused:

@@ -97,7 +97,7 @@ class RefusedCommands:
         has_room = word in self.codes or len(self.codes) < CODES_MAX
         self.codes[word if has_room else "ERR"] += 1
         if isinstance(error, Unauthorized):
-            return  # A client without a token must not use up the names.
+            return  # A client without an access token must not use up the names.
         unsupported = _UNSUPPORTED.match(str(error))
         cause = CAUSES.get(error.status)
         if cause is None and (unsupported or isinstance(error, BadRequest)):
