@@ -135,7 +135,7 @@ def one_line_errors(
     try:
         yield
     except BrokenPipeError:
-        # The reader of the pipe has gone: click exits silently, as other tools do.
+        # Let click exit silently, as other tools do: the reader of the pipe has gone.
         raise
     except (KVSError, OSError) as error:
         kind: type[click.ClickException] = Failed
@@ -233,11 +233,11 @@ def with_client(command: Callable[..., None]) -> Callable[..., None]:
 
         connect: Connect = click.get_current_context().obj
         with one_line_errors(advice_for):
-            before = "" if payload_file is None else _read_payload(payload_file)
+            old_payload = "" if payload_file is None else _read_payload(payload_file)
             with connect(
                 unquoted(nodes),
                 ca=ca,
-                payload=before,
+                payload=old_payload,
                 parse_number=parse_number,
                 db=db,
             ) as client:
@@ -253,7 +253,7 @@ def with_client(command: Callable[..., None]) -> Callable[..., None]:
                     # Warn after an error, too: "no value" may be stale.
                     if client.stale:
                         click.echo(STALE, err=True)
-                    if payload_file is not None and client.payload != before:
+                    if payload_file is not None and client.payload != old_payload:
                         with open(payload_file, "w", encoding="ascii") as file:
                             file.write(client.payload + "\n")
 

@@ -46,7 +46,8 @@ COMMANDS = {
 The module of each command in ``commands/``, in the order in which help lists them.
 """
 _CREDENTIALS = re.compile(r"((?:redis|valkey)s?:/+)(?![/[]).*@", re.IGNORECASE)
-"""In the URL of a Redis; not in the form with brackets that messages explain."""
+"""Matches the credentials in a Redis URL, but not the placeholder
+``[[USER]:PASSWORD@]`` in error messages."""
 
 
 class _Commands(click.Group):
@@ -72,9 +73,9 @@ class _Commands(click.Group):
                 raise click.UsageError(
                     f"put -- before a value such as {error.option_name}", error.ctx
                 ) from None
-            # click quotes a misplaced argument.
+            # Hide credentials: click quotes a misplaced argument.
             message = _CREDENTIALS.sub(r"\1...@", error.message)
-            # The message may quote a node, a key or a file, with control characters.
+            # Escape control characters: the message may quote a node, a key or a file.
             error.message = error_message(message)  # type: ignore[misc] # final in click, but a copy would lose its kind
             raise
 

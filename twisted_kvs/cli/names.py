@@ -1,5 +1,5 @@
 r"""
-Escapes in key names for ``kvs --db``, where a name is any bytes: ``\xHH`` is one.
+Escapes in key names for ``kvs --db``, where ``\xHH`` stands for any byte.
 
 Invariant: ``unescape`` reverses ``escape``.  Other backslashes are ordinary characters,
 since the keys of PHP programs have many.

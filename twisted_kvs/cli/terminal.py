@@ -27,7 +27,7 @@ def echo(output: str | bytes, *, nl: bool = True, err: bool = False) -> None:
     """Print to standard output or error; on a terminal, escape control characters."""
     stream = sys.stderr if err else sys.stdout
     if is_terminal(stream):
-        click.echo(_escaped(output, stream.encoding), nl=nl, err=err)
+        click.echo(_escape_controls(output, stream.encoding), nl=nl, err=err)
         return
     # Print bytes, because click removes colour codes from a text.
     if isinstance(output, str):
@@ -50,7 +50,7 @@ def standard_input() -> BinaryIO:
 def error_message(message: str) -> str:
     """Return a message that click can safely print to standard error."""
     if is_terminal(sys.stderr):
-        return _escaped(message, sys.stderr.encoding)
+        return _escape_controls(message, sys.stderr.encoding)
     return message
 
 
@@ -66,7 +66,7 @@ def is_terminal(stream: TextIO | None) -> bool:
     return stream is not None and stream.isatty()
 
 
-def _escaped(output: str | bytes, encoding: str) -> str:
+def _escape_controls(output: str | bytes, encoding: str) -> str:
     if isinstance(output, bytes):
         output = output.decode(errors="backslashreplace")
     # Escape as JSON does, so that JSON stays valid.

@@ -20,7 +20,7 @@ from .client_options import BadInput
 from .terminal import standard_input
 
 INPUT_BYTES_MAX = 16 * 2**20
-"""How much of a value is read from standard input; no node takes a longer one."""
+"""How much of a value is read from standard input; no node takes more."""
 raw_option = flag("--raw", "Write VALUE as bytes, which need not be text.")
 json_option = flag("--from-json", "Write VALUE as JSON, such as 5 or [1, 2].")
 
@@ -29,10 +29,10 @@ class ValueCommand(click.Command):
     """A click command whose usage errors never quote its VALUE, a possible secret."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        known = {"-", *(name for one in self.get_params(ctx) for name in one.opts)}
-        given = args[: args.index("--")] if "--" in args else args
-        for one in [] if ctx.resilient_parsing else given:
-            if one[:1] == "-" and one.partition("=")[0] not in known:
+        known = {"-", *(name for param in self.get_params(ctx) for name in param.opts)}
+        before_dashes = args[: args.index("--")] if "--" in args else args
+        for argument in [] if ctx.resilient_parsing else before_dashes:
+            if argument[:1] == "-" and argument.partition("=")[0] not in known:
                 raise click.UsageError(
                     "no such option; put -- before a value that begins with a hyphen",
                     ctx,
@@ -65,10 +65,10 @@ def parse_value(text: str, *, raw: bool, from_json: bool) -> Value:
         except UnicodeDecodeError:
             message = "standard input is not UTF-8 text; write bytes with --raw"
             raise BadInput(message) from None
-    return _checked(text.removeprefix("\ufeff")) if from_json else text
+    return _as_json_text(text.removeprefix("\ufeff")) if from_json else text
 
 
-def _checked(text: str) -> JSONText:
+def _as_json_text(text: str) -> JSONText:
     """Check that a text is valid JSON, and wrap it to be sent unchanged."""
     try:
         # Numbers stay as they are written.
@@ -81,4 +81,4 @@ def _checked(text: str) -> JSONText:
 
 
 def _refuse(name: str) -> None:
-    raise ValueError(f"it has no {name}")
+    raise ValueError(f"JSON does not allow {name}")

@@ -508,8 +508,8 @@ class InitTests(SynchronousTestCase):
                 assert files is not None
                 self.assertGreater(Certificates(files).expires(), 0)
             ca = str(self.top / "ca.crt")
-            self.assertEqual(len(tls.trust(ca).get_ca_certs()), 1)
-            twisted_tls.trust(ca, "a")
+            self.assertEqual(len(tls.tls_context(ca).get_ca_certs()), 1)
+            twisted_tls.tls_options(ca, "a")
 
     def test_a_python_without_files_in_memory(self) -> None:
         """Those of macOS and of uv lack ``os.memfd_create``."""

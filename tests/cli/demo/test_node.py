@@ -42,7 +42,7 @@ class CutTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.clock = Clock()
         self.plain = PlainTransport()
-        self.cuttable = CuttableTransport(self.plain, clock=self.clock, lost=["b:1"])
+        self.cuttable = CuttableTransport(self.plain, clock=self.clock, cut_off=["b:1"])
 
     def ask(self, peer: str) -> Deferred[Reply]:
         """Ask a peer, with a second to connect and three for all."""
@@ -63,7 +63,7 @@ class CutTests(SynchronousTestCase):
         """A cut also loses the answers to requests that were sent before."""
         lost, other = self.ask("a:1"), self.ask("c:1")
         self.clock.advance(2)
-        self.cuttable.lose(["a:1"])
+        self.cuttable.cut_off(["a:1"])
         self.assertNoResult(lost)
         self.clock.advance(1)
         self.failureResultOf(lost, PeerTimedOut)
@@ -74,7 +74,7 @@ class CutTests(SynchronousTestCase):
     def test_distant(self) -> None:
         """Only a distant peer is 40 ms away in each direction, and can be cut off."""
         distant = DistantTransport(self.plain, clock=self.clock, distant=["b:1"])
-        self.cuttable = CuttableTransport(distant, clock=self.clock, lost=[])
+        self.cuttable = CuttableTransport(distant, clock=self.clock, cut_off=[])
         _, answered, lost = map(self.ask, ["a:1", "b:1", "b:1"])
         self.assertEqual(len(self.plain.asked), 1)
         self.clock.advance(0.04)
@@ -82,13 +82,13 @@ class CutTests(SynchronousTestCase):
         self.assertNoResult(answered)
         self.clock.advance(0.04)
         self.successResultOf(answered)
-        self.cuttable.lose(["b:1"])
+        self.cuttable.cut_off(["b:1"])
         self.clock.advance(3)
         self.failureResultOf(lost, PeerTimedOut)
 
     def test_heal(self) -> None:
         """After a cut, requests are sent again."""
-        self.cuttable.lose([])
+        self.cuttable.cut_off([])
         asked = self.ask("b:1")
         self.plain.asked[0].errback(PeerUnreachable("down"))
         self.failureResultOf(asked, PeerUnreachable)

@@ -78,7 +78,9 @@ class FollowTests(SynchronousTestCase):
         self.said = Said("", is_shown=False, now=self.world.seconds)
         self.time: dict[str, Any] = {"now": self.world.seconds, "sleep": self.sleep}
         move = Migration(self.said.warn)
-        self.follower = Follower(self.comparison, 0, self.said, move=move, **self.time)
+        self.follower = Follower(
+            self.comparison, 0, self.said, migration=move, **self.time
+        )
 
     def sleep(self, seconds: float) -> None:
         """Let simulated time pass."""

@@ -32,7 +32,7 @@ to the time that the nodes need to notice the silence.
 COPY_S = 3600.0
 """How long the balancer waits for a new replica to copy the data."""
 PROGRESS_S = 5.0
-_NO_COPY = (
+_DATA_RISK = (
     "; no live replica has caught up, so keys may be missing until you start it and "
     "add it again"
 )
@@ -67,8 +67,8 @@ def update_view(
     """
     Add a member, remove it or put it last, in one group or all; return the answer.
     """
-    only = "" if group is None else f"&group={group}"
-    path = f"/kv-store/update_view?type={kind}{only}"
+    group_query = "" if group is None else f"&group={group}"
+    path = f"/kv-store/update_view?type={kind}{group_query}"
     try:
         return client.ask("PUT", path, {"ip_port": node})
     except Unanswered as error:
@@ -103,9 +103,9 @@ class Balancer:
         k, sites = groups[0].replica_count, lasting_sites(groups[0].site_of, leaving)
         expected = [{*one.replicas[:k]} for one in groups]
         for number, move in enumerate(moves, 1):
-            what = f"move {number} of {len(moves)}: group {move.group}"
-            what = what if len(groups) > 1 else "moving the replica"
-            self.announce(f"{what} from {move.old} to {move.new}")
+            title = f"move {number} of {len(moves)}: group {move.group}"
+            title = title if len(groups) > 1 else "moving the replica"
+            self.announce(f"{title} from {move.old} to {move.new}")
             group = groups[move.group]
             for name in move.members_to_put_last(group.view, k, sites):
                 update_view(self.client, "last", name, group.group)
@@ -137,7 +137,7 @@ class Balancer:
             if all(one.has_heard(name, within_s=waited_s) for one in groups):
                 return True
             if waited_s >= SILENCE_S:
-                risk = "" if all(map(_has_serving_replica, groups)) else _NO_COPY
+                risk = "" if all(map(_has_serving_replica, groups)) else _DATA_RISK
                 self.announce(f"{name} does not answer, so it hands nothing over{risk}")
                 return False
             self.sleep(POLL_S)
@@ -162,7 +162,7 @@ class Balancer:
         while True:
             statuses, now = self._read_status(), self.now()
             groups = [one for one in statuses if isinstance(one, NodeStatus)]
-            obstacle, lagging = _obstacle(statuses), _lagging(groups, leaving)
+            obstacle, lagging = _obstacle(statuses), _describe_lag(groups, leaving)
             is_ready = groups == statuses and not lagging
             if leaving and is_ready and _is_idle(groups, leaving):
                 # Nothing has to move, so a silent member does not matter.
@@ -171,12 +171,12 @@ class Balancer:
                 if now - unblocked_at >= SILENCE_S:
                     raise NotMoved(obstacle)
             elif lagging:
-                unblocked_at, waiting = now, f"{lagging} after {now - began:.0f} s"
+                unblocked_at, message = now, f"{lagging} after {now - began:.0f} s"
                 if now - began >= COPY_S:
-                    raise NotMoved(f"{waiting}; see its log")
+                    raise NotMoved(f"{message}; see its log")
                 if now - printed_at >= PROGRESS_S:
                     printed_at = now
-                    self.announce(waiting)
+                    self.announce(message)
             else:
                 return groups
             self.sleep(POLL_S)
@@ -189,16 +189,16 @@ def _obstacle(groups: Sequence[NodeStatus | SilentGroup]) -> str | None:
     :raises BadRequest: if the machine that answers is no member.
     """
     configurations = []
-    for one in groups:
-        if isinstance(one, SilentGroup):
-            return f"the status of group {one.group} is unknown: {one.error}"
-        _check_member([one])
-        for name in one.view:
-            if count := one.other_group_counts.get(name):
+    for group in groups:
+        if isinstance(group, SilentGroup):
+            return f"the status of group {group.group} is unknown: {group.error}"
+        _check_member([group])
+        for name in group.view:
+            if count := group.other_group_counts.get(name):
                 return f"{name} has KVS_GROUPS={count}, not {len(groups)}; change that"
-            if name not in one.alive:
+            if name not in group.alive:
                 return f"the member {name} does not answer; start it, or remove it"
-        configurations.append(({*one.view}, one.replica_count))
+        configurations.append(({*group.view}, group.replica_count))
     for members, k in configurations:
         first_members, first_k = configurations[0]
         if differing := members ^ first_members:
@@ -213,9 +213,9 @@ def _obstacle(groups: Sequence[NodeStatus | SilentGroup]) -> str | None:
 
 
 def _check_member(groups: Sequence[NodeStatus]) -> None:
-    for one in groups:
-        if one.removed or one.joining:
-            raise BadRequest(f"{one.name} is not a member; ask one with --node")
+    for group in groups:
+        if group.removed or group.joining:
+            raise BadRequest(f"{group.name} is not a member; ask one with --node")
 
 
 def _plan(groups: Sequence[NodeStatus], leaving: str | None) -> list[ReplicaMove]:
@@ -230,24 +230,24 @@ def _is_idle(groups: Sequence[NodeStatus], name: str) -> bool:
     Whether a member is a replica of no group, all groups have the same members, and no
     move is planned.
     """
-    holds = any(name in one.replicas for one in groups)
-    same_members = all({*one.view} == {*groups[0].view} for one in groups)
-    return same_members and not holds and not _plan(groups, name)
+    is_replica = any(name in one.replicas for one in groups)
+    has_same_members = all({*one.view} == {*groups[0].view} for one in groups)
+    return has_same_members and not is_replica and not _plan(groups, name)
 
 
 def _has_serving_replica(group: NodeStatus) -> bool:
     return any(group.standing_of(name) == "serving" for name in group.replicas)
 
 
-def _lagging(groups: Sequence[NodeStatus], leaving: str | None) -> str | None:
+def _describe_lag(groups: Sequence[NodeStatus], leaving: str | None) -> str | None:
     """
     Return a message that names a replica that has not caught up, or None.
 
     The ``leaving`` machine is ignored, since it may never catch up.
     """
-    for one in groups:
-        for name in one.replicas:
-            if name != leaving and one.standing_of(name) != "serving":
-                group = "" if one.group is None else f" with group {one.group}"
+    for status in groups:
+        for name in status.replicas:
+            if name != leaving and status.standing_of(name) != "serving":
+                group = "" if status.group is None else f" with group {status.group}"
                 return f"{name} has not caught up{group}"
     return None

@@ -27,7 +27,7 @@ from twisted_kvs.text import repaired_pem
 CA_LIFE = timedelta(days=3650)
 NODE_LIFE = timedelta(days=730)
 """The validity of a node's certificate; Apple's systems refuse more than 825 days."""
-BACKDATED = timedelta(days=1)
+BACKDATING = timedelta(days=1)
 """How far back a certificate's validity begins, since some clocks are behind."""
 
 Key: TypeAlias = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
@@ -75,8 +75,8 @@ class Authority:
         """
         :param certificates: the CA's certificates as PEM, one of them for ``key``;
             there are two while an operator replaces the CA.
-        :raises BadConfiguration: if none matches the key, or the matching one has
-            expired.
+        :raises BadConfiguration: if no certificate matches the key, or the matching
+            certificate has expired.
         """
         try:
             parsed = x509.load_pem_x509_certificates(
@@ -117,7 +117,7 @@ class Authority:
 
         An operator's own CA may be limited to some names or uses.
         """
-        key = make_key()  # A throwaway key: OpenSSL reads a key only from a file.
+        key = make_key()  # Use a throwaway key, since it must go into a file.
         server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         with NamedTemporaryFile(buffering=0) as file:
             file.write(key + self.certify(load_key(key), hosts))
@@ -134,7 +134,8 @@ class Authority:
 
     def _identifier(self) -> x509.AuthorityKeyIdentifier:
         """
-        Return the CA's own key identifier, if any: there are many ways to derive it.
+        Return the key identifier in the CA's certificate.  Derive one only if it has
+        none, since there are many ways to do so.
         """
         try:
             extensions = self._ca_cert.extensions
@@ -163,7 +164,7 @@ def _builder(subject: x509.Name, key: Key, now: datetime) -> x509.CertificateBui
         .subject_name(subject)
         .public_key(public)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(now - BACKDATED)
+        .not_valid_before(now - BACKDATING)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), False)
     )
 

@@ -5,12 +5,13 @@ Invariants:
 
 * A file is only ever created.  So a second call completes an interrupted call, and a
   file that the operator has deleted is made anew.  Only ``update_copies`` and
-  ``start_over`` replace files, apart from those marked as ``GENERATED``, the seeds of
-  the founders, and the key patterns of added libraries.
+  ``start_over`` replace files, apart from those marked as ``GENERATED``, the seeds
+  (``KVS_JOIN``) of the founding nodes, and the key patterns of added libraries.
 * Once ``cluster.json`` exists, only ``start_over`` makes a new secret, and no new CA is
   made: a node with a new secret or CA could not talk to the others.
 * Nothing is written before all files are made, so bad input leaves nothing behind.
-* The directory of a node has all that it needs, and neither the CA's key nor a token.
+* The directory of a node has all that it needs, and neither the CA's key nor an access
+  token.
 """
 
 from __future__ import annotations
@@ -89,11 +90,12 @@ PRIVATE = frozenset({SECRET, AUTH, CA_KEY, NODE_KEY, CLIENT_ENV})
 COPIED = SECRET, AUTH, CA_CERT
 """The cluster-wide files of which each node's directory gets a copy."""
 OPERATOR = "# operator"
-"""The comment in the auth file above the secret that signs the token of client.env."""
+"""A comment in the auth file.  The secret below it signs the access token in
+client.env."""
 LOCAL_HOSTS = "localhost", "127.0.0.1"
 """Host names in every node's certificate, if the CA allows them, for local clients."""
 MEMBERS_MAX = 16
-"""The guarantees cover no more members."""
+"""The largest cluster for which the guarantees hold."""
 NAME_BYTES_MAX = 255
 """The longest name of a directory in common file systems."""
 
@@ -109,11 +111,11 @@ class ClusterFiles:
         self._directory = directory
         self._now = now
         self._new: dict[Path, bytes] = {}
-        self._replaced: set[Path] = set()
+        self._replaced_paths: set[Path] = set()
         self.with_new_seeds: list[Path] = []
-        """The existing settings of founders to which ``add`` gives new seeds."""
+        """The existing ``node.env`` files whose ``KVS_JOIN`` ``add`` has changed."""
         self.with_new_patterns: list[Path] = []
-        """The existing settings to which ``add_patterns`` has added."""
+        """The existing ``node.env`` files that ``add_patterns`` has changed."""
 
     def read_plan(self) -> ClusterPlan | None:
         """
@@ -168,7 +170,7 @@ class ClusterFiles:
                 self._make(top / CA_KEY, make_key)
                 self._new[top / CA_CERT] = make_ca(self._key(top / CA_KEY), self._now)
             self._new[top / PLAN] = plan.encode()
-        # A founding node may still run although its directory is deleted.
+        # Reserve ports for all founders: one may still run without its directory.
         reserved = dict(redis_ports)
         for node in dict.fromkeys([*plan.view, *nodes]):
             if node not in reserved:
@@ -194,7 +196,7 @@ class ClusterFiles:
             if site:
                 settings = partial(self._site_settings, site, ports)
                 self._make(self.client_file(site), settings)
-            # With groups, Redis clients find the primaries themselves.
+            # No HAProxy with groups: Redis clients then find the primaries themselves.
             if plan.groups == 1 and (served := {n: p for n, p in ports.items() if p}):
                 name = f"haproxy-{site}.cfg" if site else "haproxy.cfg"
                 self._generate(top / name, haproxy_config(served))
@@ -231,7 +233,7 @@ class ClusterFiles:
 
     def _replace(self, path: Path, content: bytes) -> None:
         self._new[path] = content
-        self._replaced.add(path)
+        self._replaced_paths.add(path)
 
     def _generate(self, path: Path, content: bytes) -> None:
         """Write a file, unless it is current or the operator has taken it over."""
@@ -252,11 +254,11 @@ class ClusterFiles:
         if not sites:
             raise BadConfiguration(f"{top} has no directory of a node; name the nodes")
         nodes = dict.fromkeys(node for node in (*plan.view, *sites) if node in sites)
-        # The operator may have changed K since the cluster was founded.
-        given = [
+        # Read K from the nodes' settings: the operator may have changed it there.
+        k_texts = [
             unquoted(read_env_file(str(self.path_of(n))).get("K", "")) for n in nodes
         ]
-        replicas = max(map(int, filter(str.isdecimal, given)), default=plan.replicas)
+        replicas = max(map(int, filter(str.isdecimal, k_texts)), default=plan.replicas)
         plan = msgspec.structs.replace(
             plan, view=round_robin(nodes, sites), replicas=replicas
         )
@@ -274,9 +276,9 @@ class ClusterFiles:
 
     def balancers(self) -> list[Path]:
         """Return the HAProxy files that Redis clients need; empty if they need none."""
-        issued = [path.read_bytes() for path in self.copies_of(NODE_CERT)]
-        # An operator's own CA may be unable to certify the balancer's address.
-        if len(issued) > 1 and all(names_host(one, BALANCER_HOST) for one in issued):
+        pems = [path.read_bytes() for path in self.copies_of(NODE_CERT)]
+        # Check the certificates: an operator's own CA may exclude HAProxy's address.
+        if len(pems) > 1 and all(names_host(one, BALANCER_HOST) for one in pems):
             return sorted(self._directory.glob("haproxy*.cfg"))
         return []
 
@@ -320,9 +322,9 @@ class ClusterFiles:
             self._replace(copy, self._original(copy.name))
 
     def has_revoked_token(self) -> bool:
-        """Whether the nodes would refuse the token in ``client.env``."""
-        # The operator may have turned client.env into another script, or may keep
-        # ``auth`` elsewhere.
+        """Whether the nodes would refuse the access token in ``client.env``."""
+        # Ignore unreadable files: the operator may have turned client.env into another
+        # script, or may keep ``auth`` elsewhere.
         with suppress(BadConfiguration, KeyError):
             token = read_env_file(str(self._directory / CLIENT_ENV))["KVS_TOKEN"]
             auth = parse_auth_file(decode(self._original(AUTH)))
@@ -362,7 +364,7 @@ class ClusterFiles:
         """Save the prepared files to disk, and return their paths."""
         self._directory.mkdir(0o700, parents=True, exist_ok=True)
         if self._directory / GITIGNORE in self._new:
-            # The directory may be a volume that belongs to another user.
+            # Ignore a refusal: the directory may be a volume of another user.
             with suppress(PermissionError):
                 self._directory.chmod(0o700)
                 for path in self._directory.iterdir():
@@ -371,12 +373,13 @@ class ClusterFiles:
         for path, content in self._new.items():
             path.parent.mkdir(0o755, exist_ok=True)
             mode = 0o600 if path.name in PRIVATE else 0o644
-            if path in self._replaced:
+            if path in self._replaced_paths:
                 # Replace the file atomically, since a node may be reading it.
                 temporary = path.with_name(f"{path.name}.new")
                 temporary.unlink(missing_ok=True)
                 _create(temporary, content, mode)
-                # The file may be new, and only root can give one to another user.
+                # Keep the old mode and owner if possible: the file may be new, and only
+                # root can give a file to another user.
                 with suppress(FileNotFoundError, PermissionError):
                     old = path.stat()
                     temporary.chmod(old.st_mode & mode)
@@ -466,7 +469,9 @@ class ClusterFiles:
         return content
 
     def issue(self, name: str, rights: Sequence[str]) -> tuple[AccessToken, str]:
-        """Return a token that lasts as long as a new certificate, and its text."""
+        """
+        Return an access token that lasts as long as a new certificate, and its text.
+        """
         text = decode(self._original(AUTH))
         auth = parse_auth_file(text)
         if not (signing := auth.signing):
@@ -476,9 +481,9 @@ class ClusterFiles:
             )
         line = _operator_line(text, signing) if "admin" in rights else signing[0]
         names = (f"{name}-{number}" if number > 1 else name for number in count(1))
-        free = next(one for one in names if one not in auth.revoked)
+        free_name = next(one for one in names if one not in auth.revoked)
         expires_s = int((self._now + NODE_LIFE).timestamp())
-        token = AccessToken(free, frozenset(rights), "", expires_s)
+        token = AccessToken(free_name, frozenset(rights), "", expires_s)
         return token, auth.sign(token, line)
 
     def _client_settings(self, nodes: Sequence[Name]) -> bytes:
@@ -643,7 +648,8 @@ def _choose_redis_port(
         or {split_name(other)[0], host} <= {*LOCAL_HOSTS}
         for port in (*plan.http_ports(other), *plan.redis_ports(chosen.get(other, 0)))
     }
-    # An added loopback node runs on this machine, perhaps beside one that it replaces.
+    # Skip ports in use for an added loopback node: it runs on this machine, perhaps
+    # beside the node that it replaces.
     is_added_here = is_loopback(node) and node not in plan.view
     port = next(
         n

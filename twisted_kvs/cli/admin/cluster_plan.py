@@ -58,8 +58,8 @@ class ClusterPlan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     def seeds_of(self, founder: Name, nodes: Sequence[Name]) -> list[Name]:
         """
-        Return the nodes that a founder asks after the loss of its disk (R37); none as
-        long as ``VIEW`` names all.
+        Return a founder's seeds, the nodes that it asks after the loss of its disk
+        (R37).  It needs no seeds as long as ``VIEW`` names all nodes.
         """
         has_grown = not {*nodes} <= {*self.view}
         return [node for node in nodes if has_grown and node != founder]
@@ -110,7 +110,8 @@ def node_settings(
     """
     Return the content of a node's ``node.env``.
 
-    Docker keeps quotes, so only key patterns have them: systemd would drop backslashes.
+    Values have no quotes, since Docker would keep them.  Only key patterns are quoted,
+    or systemd would drop their backslashes.
     """
     # Announce the host name to Redis clients: the certificate lacks the IP address.
     announce = f"KVS_REDIS_ANNOUNCE={split_name(node)[0]}:{redis_port}"

@@ -3,8 +3,8 @@ The HAProxy configuration that leads Redis clients with one URL to the primary.
 
 ``deploy/haproxy.cfg`` and the chart's file repeat the public blocks of this module.
 
-Invariant: health checks only choose the node for a new connection.  They never refuse
-one.  They never close one either, because its client would repeat a command.
+Invariant: health checks only choose the node for a new connection.  They never refuse a
+connection.  Nor do they close any, because the client would repeat a command.
 """
 
 from __future__ import annotations
@@ -117,7 +117,7 @@ def _lines(redis_ports: Mapping[Name, int]) -> Iterator[str]:
         family = "" if ip_version(node) else "ipv4@"
         dup = " resolve-opts allow-dup-ip" if family else ""
         checked.append(f"{number} {family}{host}:{redis_port} port {port}{dup}")
-        # Without the family, so that a name with only an IPv6 address is reached, too.
+        # Omit the family, so that a name with only an IPv6 address is reached, too.
         unchecked.append(f"{number} {host}:{redis_port}{dup}")
         if family:
             named.append(checked[-1])

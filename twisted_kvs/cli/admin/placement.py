@@ -2,8 +2,8 @@
 Plans replica moves, so that all machines hold about equally many groups (G9).
 
 A group's replicas are the first K members of its view, and a view is changed only by
-putting one member last.  A site that has none of those K has an extra replica: its
-first member.  A move to that member only drops the old replica.
+putting one member last.  A site without any of the first K members has an extra
+replica: its first member.  A move to that member only drops the old replica.
 
 Invariants: no I/O.  A move replaces one replica of one group by one proxy.  A plan for
 several groups depends on which machines are replicas, not on the order of the proxies,
@@ -132,16 +132,16 @@ def plan_with_sites(
         replicas, choices = [replicas_of(view, k, sites) for view in views], []
         for group, (view, current) in enumerate(zip(views, replicas, strict=True)):
             others = replica_counts(replicas[:group] + replicas[group + 1 :], view)
-            now = cost(current, others)
+            old_cost = cost(current, others)
             for old, new in product(current, view[k:]):
-                move, wanted = ReplicaMove(group, old, new), current - {old} | {new}
-                then = cost(wanted, others)
+                move, goal = ReplicaMove(group, old, new), current - {old} | {new}
+                new_cost = cost(goal, others)
                 if (
-                    then < now
-                    and replicas_of(move.after(view, k, sites), k, sites) == wanted
+                    new_cost < old_cost
+                    and replicas_of(move.after(view, k, sites), k, sites) == goal
                 ):
-                    # Of equal moves, take one that keeps the oldest replicas.
-                    change = tuple(map(sub, then, now))
+                    # Of equally good moves, prefer to keep the oldest replicas.
+                    change = tuple(map(sub, new_cost, old_cost))
                     choices.append((change, -view.index(old), move))
         if not choices:
             return

@@ -74,16 +74,16 @@ def members(
 ) -> None:
     """Print the members of the set KEY, or add and remove some."""
     if not (add or remove):
-        found = sorted(client.members(key), key=os.fsencode)
-        if not found:
+        names = sorted(client.members(key), key=os.fsencode)
+        if not names:
             raise NoValue(f"no value for {key!r}")
-        _show(found, as_json=as_json)
+        _show(names, as_json=as_json)
         return
     changes = {"removed": ("SREM", remove), "added": ("SADD", add)}
     given = {done: change for done, change in changes.items() if change[1]}
     commands = [
-        [os.fsencode(word) for word in (name, key, *some)]
-        for name, some in given.values()
+        [os.fsencode(word) for word in (name, key, *words)]
+        for name, words in given.values()
     ]
     done = dict(zip(given, client.run(*commands), strict=True))
     echo(to_json(done) if as_json else ", ".join(f"{w} {n}" for w, n in done.items()))
@@ -106,19 +106,19 @@ def field(
     as_json: bool,
 ) -> None:
     """Print FIELD of the hash KEY, or write VALUE there.  "get" prints all fields."""
-    name, found = os.fsencode(field), None
+    name, result = os.fsencode(field), None
     if value is not None:
         if delete:
             raise click.UsageError("VALUE and --delete exclude each other")
         created = client.set_fields(key, {name: os.fsencode(value)})
-        found = "created" if created else "replaced"
+        result = "created" if created else "replaced"
     elif not delete:
-        found = client.get_field(key, name)
+        result = client.get_field(key, name)
     elif client.delete_fields(key, name):
-        found = "deleted"
-    if found is None:
+        result = "deleted"
+    if result is None:
         raise NoValue(f"no field {field!r} in {key!r}")
-    _show(found, as_json=as_json)
+    _show(result, as_json=as_json)
 
 
 @click.command(context_settings=_HYPHENS)
@@ -142,8 +142,8 @@ def _show(result: Value, *, as_json: bool) -> None:
     if as_json:
         echo(to_json(_for_json(result)))
     elif isinstance(result, list):
-        for one in result:
-            _show(one, as_json=False)
+        for item in result:
+            _show(item, as_json=False)
     elif result is None:
         echo("")
     else:

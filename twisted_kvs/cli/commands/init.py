@@ -38,9 +38,9 @@ PORT_DEFAULT = 8080
 _JOIN = "join the items of a list with commas, without spaces"
 
 
-def _check_not_cut(texts: Sequence[str]) -> None:
+def _check_not_split(texts: Sequence[str]) -> None:
     """
-    Refuse a list that the shell has cut at a space: later items would become nodes.
+    Refuse a list that the shell has split at a space: later items would become nodes.
     """
     for text in texts:
         if re.sub(r"\\.", "_", text).rstrip().endswith(","):
@@ -48,11 +48,11 @@ def _check_not_cut(texts: Sequence[str]) -> None:
 
 
 def _patterns(_: object, __: object, texts: Sequence[str]) -> tuple[str, ...]:
-    _check_not_cut(texts)
+    _check_not_split(texts)
     try:
         # Parse each text alone first: a backslash at its end would escape the comma.
-        each = [pattern for text in texts for pattern in parse_patterns(text)]
-        patterns = parse_patterns(",".join(each))
+        parts = [pattern for text in texts for pattern in parse_patterns(text)]
+        patterns = parse_patterns(",".join(parts))
     except BadConfiguration as error:
         raise click.BadParameter(str(error)) from None
     for doubt in doubts(patterns):
@@ -63,7 +63,7 @@ def _patterns(_: object, __: object, texts: Sequence[str]) -> tuple[str, ...]:
 def _libraries(_: object, __: object, texts: Sequence[str]) -> PatternSettings | None:
     if not texts:
         return None
-    _check_not_cut(texts)
+    _check_not_split(texts)
     try:
         return patterns_for(" ".join(texts).replace(",", " ").split() or [""])
     except BadConfiguration as error:
@@ -180,7 +180,7 @@ def init(
     from twisted_kvs.cli.admin.cluster_files import ClusterFiles
 
     with one_line_errors():
-        # An empty --dir most often comes from a shell variable that is not set.
+        # Refuse an empty --dir: it most often comes from an unset shell variable.
         if not directory:
             raise BadConfiguration("--dir is empty; leave it out or name a directory")
         named, sites = _parse_sites(nodes) if nodes else ((), {})
@@ -208,7 +208,7 @@ def init(
     new = [node for node in named if files.path_of(node) in {*written} - {*edited}]
     if new:
         lines = _about_nodes(
-            files, plan, new, site_of, founds=start_over or not earlier
+            files, plan, new, site_of, is_first=start_over or not earlier
         )
         clients = list(map(files.client_file, dict.fromkeys(site_of.values())))
         echo("\n".join([*lines, *for_redis, *_next_steps(directory, clients)]))
@@ -340,9 +340,9 @@ def _about_nodes(
     new: Sequence[Name],
     sites: Mapping[str, str],
     *,
-    founds: bool,
+    is_first: bool,
 ) -> Iterator[str]:
-    if founds:
+    if is_first:
         yield from _roles(plan.view, plan.replicas, sites)
     else:
         view = ", ".join(plan.view)
@@ -406,7 +406,7 @@ def _parse_nodes(given: Sequence[str]) -> tuple[Name, ...]:
     return nodes
 
 
-def _next_steps(directory: str, of_sites: Sequence[Path]) -> Iterator[str]:
+def _next_steps(directory: str, site_files: Sequence[Path]) -> Iterator[str]:
     from twisted_kvs.cli.admin.cluster_plan import AUTH, CLIENT_ENV
 
     def quoted(name: str) -> str:
@@ -417,6 +417,6 @@ def _next_steps(directory: str, of_sites: Sequence[Path]) -> Iterator[str]:
     yield f"  . {quoted(CLIENT_ENV)}"
     yield f"  {kvs} status"
     yield f"  {kvs} token --auth-file {quoted(AUTH)} --name shop --rights read,write"
-    if of_sites:
+    if site_files:
         yield "\nGive each application only the nodes of its site. They are in:"
-        yield from (f"  {path}" for path in of_sites)
+        yield from (f"  {path}" for path in site_files)

@@ -135,7 +135,7 @@ def put(
 def delete(client: Client, key: str, recursive: bool, as_json: bool) -> None:
     """Delete KEY, whatever its value."""
     if recursive and not key:
-        # An empty KEY may come from a shell variable that is not set.
+        # Refuse it: an empty KEY may come from an unset shell variable.
         raise BadInput("got an empty KEY, which would delete all keys; name a folder")
     if recursive:
         count = _delete_all(client, key)
@@ -154,7 +154,7 @@ def delete(client: Client, key: str, recursive: bool, as_json: bool) -> None:
 def _delete_one(client: Client, key: str) -> Written | None:
     """Delete a key; return the write's metadata, or None if there was no value."""
     try:
-        # Client.delete does not return the write.
+        # Use a batch, since Client.delete does not return the write.
         with client.batch() as batch:
             batch.delete(key)
     except KVSError as error:
@@ -172,7 +172,7 @@ def _delete_all(client: Client, prefix: str) -> int:
                     batch.delete(key)
             count += len(batch.written) - batch.written.count(None)
         except BadRequest:
-            # In a sharded cluster, only a bulk load may have keys of several slots.  If
+            # Try a bulk load: in a sharded cluster, a batch needs keys of one slot.  If
             # the batch had another fault, the bulk load is refused, too.
             lines = [name_fields(client, key) | {"deleted": True} for key in chunk]
             text = "".join(f"{json.dumps(line)}\n" for line in lines)
@@ -213,10 +213,10 @@ def ls(
     if not (recursive or conflicts):
         query += "&delimiter=/"
     conflict_filter = ConflictFilter(client, prefix) if conflicts else None
-    after: str | None = ""
-    while after is not None:
-        page = client.ask("GET", f"{query}&after={quote(after)}")
-        after = page["next"]
+    cursor: str | None = ""
+    while cursor is not None:
+        page = client.ask("GET", f"{query}&after={quote(cursor)}")
+        cursor = page["next"]
         if conflict_filter:
             conflict_filter.apply(page)
         if as_json:

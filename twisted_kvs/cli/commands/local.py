@@ -91,7 +91,7 @@ def demo(
         nodes=count,
         replicas=replicas,
         port=port or DEMO_PORT,
-        # A data directory belongs to nodes with certain ports, so these must stay.
+        # Keep the ports with a data directory: its nodes are named by them.
         may_move=port is None and data_dir is None,
         directory=data_dir,
         has_sites=sites,
@@ -211,7 +211,7 @@ def simulate(
         runs=1000 if runs is None and minutes is None else runs,
         seconds=None if minutes is None else 60 * minutes,
         jobs=jobs,
-        faults=_allowed(options),
+        faults=_enabled_faults(options),
         modes=tuple(name for name in (*MODES, *_KINDS) if options[name]),
         keeps_going=bool(options["keep_going"]),
     )
@@ -257,7 +257,7 @@ def _write(path: Path, text: str) -> None:
         ) from None
 
 
-def _allowed(options: dict[str, object]) -> tuple[str, ...]:
+def _enabled_faults(options: dict[str, object]) -> tuple[str, ...]:
     """Return the simulator's faults that ``--only`` and ``--without`` leave enabled."""
     only = cast("tuple[str, ...]", options["only"]) or tuple(FAULTS)
     without = cast("tuple[str, ...]", options["without"])

@@ -130,8 +130,8 @@ def token(
                 f"--line: got {line}, but {auth_file} has {len(secrets)} secrets, in "
                 f"line {', '.join(map(str, secrets))}"
             )
-        issued = AccessToken(name, rights, prefix, expires_s)
-        text = auth.sign(issued, line)
+        new_token = AccessToken(name, rights, prefix, expires_s)
+        text = auth.sign(new_token, line)
         url = _redis_url(auth_file, text) if as_url else ""
     allowed = " and ".join(right for right in RIGHTS if right in rights)
     until = _utc_text(expires_s)
@@ -141,7 +141,7 @@ def token(
         signer += f" (line {in_editor} in an editor, which counts blank lines)"
     echo(f"{name}: {allowed}, {keys}, until {until}; signed by {signer}", err=True)
     echo(url or text)
-    # Only on a terminal: the standard error of a script often goes into a log.
+    # Add the URL only on a terminal: a script's standard error often goes into a log.
     if not as_url and is_terminal(sys.stdout):
         with suppress(BadConfiguration, OSError):
             echo(
@@ -165,7 +165,7 @@ def revoke(which: str, auth_file: str) -> None:
 
     path, done, faults = Path(auth_file), [], []
     with one_line_errors():
-        entry, what = _identify(which, _parse(read_text(auth_file), auth_file))
+        entry, description = _identify(which, _parse(read_text(auth_file), auth_file))
         if (parent := path.absolute().parent.parent).joinpath(PLAN).exists():
             path = parent / path.name  # The given file is a node's copy.
         paths = [path]
@@ -174,12 +174,12 @@ def revoke(which: str, auth_file: str) -> None:
             paths += filter(Path.exists, (copy.with_name(path.name) for copy in nodes))
     for copy in paths:
         try:
-            _add_revocation(copy, entry, what)
+            _add_revocation(copy, entry, description)
             done.append(f"  {copy}")
         except (BadConfiguration, OSError) as error:
             faults.append(f"{copy}: {error}")
     if done:
-        echo("\n".join([f"revoked {what}, in:", *done]))
+        echo("\n".join([f"revoked {description}, in:", *done]))
         echo("A node on another machine accepts it until you copy the file there.")
     if entry == which:
         warn("check the spelling: there is no list of issued names")
@@ -196,8 +196,8 @@ def _parse(content: str, path: str) -> AuthSecrets:
 
 def _identify(given: str, auth: AuthSecrets) -> tuple[str, str]:
     """Return the word that revokes a token or a name, and a description."""
-    if found := _TOKEN.search(given):
-        text = found[0].encode()
+    if match := _TOKEN.search(given):
+        text = match[0].encode()
         with suppress(Unauthorized):
             # Do not verify a link's token: its renewals outlive its secret.
             link = decode_link_token(text, None)
@@ -205,12 +205,12 @@ def _identify(given: str, auth: AuthSecrets) -> tuple[str, str]:
                 warn("no secret of this auth file has signed it; is it the right file?")
             return link.id, f"the link of {link.sub} from {_utc_text(link.iat)}"
         try:
-            issued = decode_token(text, auth.secrets)
+            claims = decode_token(text, auth.secrets)
         except Unauthorized:
             raise BadConfiguration(
                 "no secret of this auth file has signed the token; is it complete?"
             ) from None
-        name, end = issued.name, _utc_text(issued.expires_s)
+        name, end = claims.name, _utc_text(claims.expires_s)
         return token_id(name, text), f"the token of {name} that expires at {end}"
     check_name(given)
     return given, f"every token with the name {given}"
@@ -224,7 +224,7 @@ def _add_revocation(path: Path, entry: str, comment: str) -> None:
         fcntl.flock(file, fcntl.LOCK_EX)
         old = read_bytes(str(path))
         auth = parse_auth_file(decode(old))
-        # Add the line despite a mistyped revocation (``slips``): that revokes nothing
+        # Add the line despite a mistyped revocation: such a line revokes nothing
         # at an older node, and the operator is to delete it.
         if entry in auth.revoked and not auth.mistyped_lines:
             return
@@ -253,6 +253,6 @@ def _redis_url(auth_file: str, text: str) -> str:
 
 
 def _utc_text(seconds: float) -> str:
-    # Another program may have issued a token that practically never expires.
+    # Clamp the time: another program may have issued a token that never expires.
     seconds = min(max(seconds, 0), 1e11)
     return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%d %H:%M} UTC"

@@ -68,10 +68,10 @@ def watch(
             elif is_abandoned(sys.stdout):
                 return
     except KeyboardInterrupt:
-        # The usual end.
+        # Ctrl-C is the usual end.
         return
     except BrokenPipeError:
-        # Another usual end.  Discard the remaining output, which Python cannot write.
+        # The reader has gone.  Discard the remaining output, which Python cannot write.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 

@@ -18,7 +18,8 @@ from twisted.internet.protocol import ProcessProtocol
 from twisted.python.failure import Failure
 
 DISTANT = "DEMO_DISTANT_PEERS"
-"""The variable that tells a node the peers of the other site, to delay its messages."""
+"""The environment variable that lists the peers at the other site.  A node delays its
+messages to them."""
 ROUND_TRIP_S = 0.08
 """The simulated round trip between the two sites."""
 _SET_BY_DEMO = (
@@ -73,7 +74,7 @@ def spawn_with(reactor: object, environ: Mapping[str, str]) -> Spawn:
 
     def spawn(protocol: ProcessProtocol, node: NodePlan) -> IProcessTransport:
         with open(node.log, "ab") as log:
-            # A file, not a pipe: a node must not die because the demo stops reading.
+            # Log to a file, not a pipe: a node must not die if the demo stops reading.
             return reactor.spawnProcess(  # type: ignore[attr-defined, no-any-return] # IReactorProcess
                 protocol,
                 arguments[0],
@@ -88,8 +89,8 @@ def spawn_with(reactor: object, environ: Mapping[str, str]) -> Spawn:
 class Child(ProcessProtocol):
     """The child process of one demo node, which can be killed or partitioned."""
 
-    def __init__(self, node: NodePlan, ended: Callable[[Child], object]) -> None:
-        """:param ended: called once, when the node's process has ended."""
+    def __init__(self, node: NodePlan, on_exit: Callable[[Child], object]) -> None:
+        """:param on_exit: called once, when the node's process has ended."""
         self.node = node
         self.alive = True
         self.is_killed = False
@@ -98,7 +99,7 @@ class Child(ProcessProtocol):
         """A message that says how the node's process has ended; empty until then."""
         self.gone: Deferred[None] = Deferred()
         """Fires when the process has ended."""
-        self._ended = ended
+        self._on_exit = on_exit
 
     def processEnded(self, reason: Failure) -> None:
         self.alive = False
@@ -108,7 +109,7 @@ class Child(ProcessProtocol):
         else:
             how = f"ended with status {getattr(reason.value, 'exitCode', 'unknown')}"
         self.end = f"node {self.node.number} is gone: {how}"
-        self._ended(self)
+        self._on_exit(self)
         self.gone.callback(None)
 
     def signal(self, name: str) -> None:
@@ -124,6 +125,6 @@ class Child(ProcessProtocol):
     def cut_off(self, peers: Iterable[str]) -> None:
         """Partition the node from exactly these peers; an empty list heals it."""
         if self.transport is not None:
-            # The node's standard input may be closed a moment before its end is known.
+            # Ignore a closed pipe: it may close just before the exit is reported.
             with suppress(KeyError):
                 self.transport.writeToChild(0, f"{' '.join(peers)}\n".encode())

@@ -69,7 +69,8 @@ class Demo:
     welcome: str
     """The instructions that the demo prints once all nodes answer."""
     on_cut: Callable[[Collection[int]], object] = lambda _: None
-    """Called with the nodes on one side of each partition; with none when it ends."""
+    """Called with the nodes on one side of each partition; with no node when the
+    partition ends."""
 
     def __post_init__(self) -> None:
         self._children: list[Child] = []
@@ -97,7 +98,7 @@ class Demo:
 
     @property
     def state(self) -> dict[str, list[int]]:
-        """The numbers of the nodes that are partitioned off, and of those that run."""
+        """The numbers of the nodes that are partitioned off, and of running nodes."""
         shops = [node.number for node in self.nodes if node.shop]
         running = [child.node.number for child in self._children if child.alive]
         state = {"cut": sorted(self._isolated), "running": running}
@@ -179,9 +180,9 @@ class Demo:
             self._send_partition(child)
 
     def _send_partition(self, child: Child) -> None:
-        here = child.node.number in self._isolated
+        is_isolated = child.node.number in self._isolated
         child.cut_off(
-            n.name for n in self.nodes if (n.number in self._isolated) != here
+            n.name for n in self.nodes if (n.number in self._isolated) != is_isolated
         )
 
     def stop(self) -> Deferred[None]:
@@ -193,10 +194,10 @@ class Demo:
 
     async def _stop(self) -> None:
         self.echo("stopping ...")
-        gone = DeferredList([child.gone for child in self._children])
+        all_gone = DeferredList([child.gone for child in self._children])
         kill_timer = self.reactor.callLater(STOP_S, self._signal_all, "KILL")
         self._signal_all("TERM")
-        await gone
+        await all_gone
         if kill_timer.active():
             kill_timer.cancel()
         self._stopped.callback(None)
@@ -206,7 +207,7 @@ class Demo:
             child.signal(name)
 
     async def _all_answer(self) -> bool:
-        """Poll until all nodes answer; False if one exits, on a stop or a timeout."""
+        """Poll until all nodes answer; return False on an exit, a stop or a timeout."""
         deadline = self.reactor.seconds() + READY_S
         waiting = list(self._children)
         while waiting:
@@ -300,12 +301,12 @@ def _run(plan: DemoPlan, directory: Path, echo: Echo, *, is_default: bool) -> in
             echo(text)
 
     # Nodes inherit the variables that turn TLS on, as they do all others.
-    secured = os.environ.get("KVS_TLS_CERT")
-    ca = find_path(os.environ.get("KVS_TLS_CA") or secured) if secured else None
+    cert = os.environ.get("KVS_TLS_CERT")
+    ca = find_path(os.environ.get("KVS_TLS_CA") or cert) if cert else None
 
     async def main(reactor: Any) -> None:
         async def ask(name: str) -> object:
-            # KVS_TOKEN and KVS_CA may be those of another cluster.
+            # Ignore KVS_TOKEN and KVS_CA: they may belong to another cluster.
             client = TwistedClient(name, reactor=reactor, token="", ca=ca or "")
             async with client:
                 return await client.ask("GET", "/health/live")  # Needs no token.

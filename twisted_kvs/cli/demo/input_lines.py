@@ -23,7 +23,7 @@ def read_lines() -> Iterator[str]:
     """
     if sys.stdin is None:
         return
-    # Without a buffer, nothing is lost between two calls, and no lock is held when the
+    # Use no buffer: then no input is dropped between calls, and no lock is held if the
     # process ends while this waits.
     with open(0, "rb", buffering=0, closefd=False) as file:
         while True:
@@ -45,8 +45,7 @@ def follow_lines(
     at_end: Callable[[], object] = lambda: None,
 ) -> None:
     """
-    Call ``on_line`` with each line of standard input, and ``at_end`` after the last
-    one.
+    Call ``on_line`` with each line of standard input, then call ``at_end``.
 
     A thread reads the input.  The reactor would need a non-blocking terminal, which may
     also refuse output.

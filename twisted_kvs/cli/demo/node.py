@@ -77,19 +77,19 @@ class CuttableTransport:
     """
 
     def __init__(
-        self, transport: PeerTransport, *, clock: IReactorTime, lost: Collection[str]
+        self, transport: PeerTransport, *, clock: IReactorTime, cut_off: Collection[str]
     ) -> None:
-        """:param lost: the peers that cannot be reached."""
+        """:param cut_off: the peers that cannot be reached."""
         self._transport = transport
         self._clock = clock
-        self._lost = frozenset(lost)
+        self._cut_off = frozenset(cut_off)
         self._in_flight: dict[Deferred[Reply], Name] = {}
 
-    def lose(self, peers: Collection[str]) -> None:
+    def cut_off(self, peers: Collection[str]) -> None:
         """Drop messages to exactly these peers from now on, also those in flight."""
-        self._lost = frozenset(peers)
+        self._cut_off = frozenset(peers)
         for asked, peer in list(self._in_flight.items()):
-            if peer in self._lost:
+            if peer in self._cut_off:
                 asked.cancel()
 
     def ask(
@@ -101,8 +101,8 @@ class CuttableTransport:
         total_s: float,
         version: int = PROTOCOL_VERSION,
     ) -> Deferred[Reply]:
-        """Send a request to a peer; if that is cut off, fail after the timeout."""
-        if peer in self._lost:
+        """Send a request to a peer; if the peer is cut off, fail after the timeout."""
+        if peer in self._cut_off:
             limit_s = min(connect_s, total_s)
             return self._silence(limit_s, PeerUnreachable("cut off by the demo"))
         give_up_at = self._clock.seconds() + total_s
@@ -113,7 +113,7 @@ class CuttableTransport:
 
         def ended(result: Reply | Failure) -> Any:
             del self._in_flight[asked]
-            if peer not in self._lost:
+            if peer not in self._cut_off:
                 return result
             limit_s = give_up_at - self._clock.seconds()
             return self._silence(limit_s, PeerTimedOut("cut off by the demo"))
@@ -145,13 +145,13 @@ def main() -> None:
     running: Any = reactor
 
     def wrap(transport: PeerTransport) -> PeerTransport:
-        lost = next(read_lines(), "").split()
+        cut_off = next(read_lines(), "").split()
         distant = os.environ.get(DISTANT, "").split()
         transport = DistantTransport(transport, clock=running, distant=distant)
-        cuttable = CuttableTransport(transport, clock=running, lost=lost)
+        cuttable = CuttableTransport(transport, clock=running, cut_off=cut_off)
         follow_lines(
             running,
-            lambda line: cuttable.lose(line.split()),
+            lambda line: cuttable.cut_off(line.split()),
             at_end=lambda: os.kill(os.getpid(), signal.SIGTERM),
         )
         return cuttable

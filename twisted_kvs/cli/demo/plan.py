@@ -98,23 +98,23 @@ def find_ports(plan: DemoPlan, *, is_free: Callable[[int], bool]) -> DemoPlan:
 
     :raises BadConfiguration: if a port is in use.
     """
-    shifted = plan
-    while used := used_port(shifted, is_free=is_free):
-        shifted = replace(shifted, port=used + 1)
-        if not plan.may_move or shifted.port > plan.port + PORT_SHIFT_MAX:
+    new_plan = plan
+    while used := used_port(new_plan, is_free=is_free):
+        new_plan = replace(new_plan, port=used + 1)
+        if not plan.may_move or new_plan.port > plan.port + PORT_SHIFT_MAX:
             raise BadConfiguration(
                 f"another program listens on {HOST}:{used}; choose another first port "
                 "with --port"
             )
-    above = range(shifted.page_port + 1, PORT_MAX + 1)[:PORT_SHIFT_MAX]
-    below = range(shifted.port - 1, 0, -1)[:PORT_SHIFT_MAX]
+    above = range(new_plan.page_port + 1, PORT_MAX + 1)[:PORT_SHIFT_MAX]
+    below = range(new_plan.port - 1, 0, -1)[:PORT_SHIFT_MAX]
     free = tuple(islice(filter(is_free, chain(above, below)), plan.nodes))
     if len(free) < plan.nodes:
         raise BadConfiguration(
-            f"no ports near {shifted.port} are free for Redis clients; choose another "
+            f"no ports near {new_plan.port} are free for Redis clients; choose another "
             "first port with --port"
         )
-    return replace(shifted, redis_ports=free)
+    return replace(new_plan, redis_ports=free)
 
 
 def is_default_cluster(plan: DemoPlan, *, is_free: Callable[[int], bool]) -> bool:

@@ -44,7 +44,7 @@ _HOP_BY_HOP_HEADERS = (
     "transfer-encoding",
     "upgrade",
 )
-"""These headers are not forwarded."""
+"""The headers that the proxy does not forward."""
 
 
 class Orders(Protocol):
@@ -112,7 +112,7 @@ class _OrderResource(Resource):
     """
     ``/order``: GET returns the demo's state, and PUT runs an order such as kill.
 
-    Orders use PUT because a page of another site cannot send that.
+    Orders use PUT because a page of another web site cannot send a PUT.
     """
 
     def __init__(self, orders: Orders) -> None:
@@ -157,14 +157,14 @@ class _NodesResource(Resource):
         headers = request.requestHeaders.copy()
         for name in _HOP_BY_HOP_HEADERS:
             headers.removeHeader(name)
-        asked = self._agent.request(
+        pending = self._agent.request(
             request.method,
             self._urls[int(match[1])] + match[2],
             headers,
             # Copy the body: the node may answer early, and then the original is closed.
             FileBodyProducer(BytesIO(request.content.read())),
         ).addTimeout(ANSWER_S, self._reactor)
-        _Answer(request).follow(asked)
+        _Answer(request).follow(pending)
         return NOT_DONE_YET
 
 
@@ -174,10 +174,10 @@ class _Answer(Receiver):
     def __init__(self, request: Request) -> None:
         self._request = request
 
-    def follow(self, asked: Deferred[IResponse]) -> None:
+    def follow(self, pending: Deferred[IResponse]) -> None:
         """Wait for the node's response; cancel the request if the browser leaves."""
-        self._request.notifyFinish().addErrback(lambda _: asked.cancel())
-        asked.addCallbacks(self._begin, self._fail)
+        self._request.notifyFinish().addErrback(lambda _: pending.cancel())
+        pending.addCallbacks(self._begin, self._fail)
 
     def _begin(self, response: IResponse) -> None:
         self._request.setResponseCode(response.code, response.phrase)
@@ -201,7 +201,7 @@ class _Answer(Receiver):
         if reason.check(ResponseDone):
             self._request.finish()
         else:
-            # Without a proper end, the browser knows that a part is missing.
+            # Close without a proper end, so the browser knows that a part is missing.
             self._request.loseConnection()
 
 
@@ -223,9 +223,9 @@ class _Endpoints:
         if self._ca is None:
             return endpoint
         # Imported here because only nodes with TLS need it.
-        from twisted_kvs.client.connections.twisted_tls import trust
+        from twisted_kvs.client.connections.twisted_tls import tls_options
 
-        return wrapClientTLS(trust(self._ca, host), endpoint)
+        return wrapClientTLS(tls_options(self._ca, host), endpoint)
 
 
 def _has_left(request: Request) -> bool:

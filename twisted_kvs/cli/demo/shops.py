@@ -1,4 +1,4 @@
-"""The lines of ``kvs demo --shops``: each shop dials head office through a relay."""
+"""The network of ``kvs demo --shops``: each shop dials head office through a relay."""
 
 from __future__ import annotations
 

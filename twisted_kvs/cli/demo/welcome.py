@@ -19,10 +19,10 @@ def things_to_try(nodes: Sequence[NodePlan], kvs: str, ca: str | None = None) ->
     :param ca: the CA file for the nodes' certificates, if they use TLS.
     """
     first, second, last = nodes[0], nodes[min(1, len(nodes) - 1)], nodes[-1]
-    scheme, option, secured = "http", "", ""
+    scheme, curl_tls, redis_tls = "http", "", ""
     if ca:
-        secured = f"--tls --cacert {shlex.quote(ca)} "
-        scheme, option = "https", f"--cacert {shlex.quote(ca)} "
+        redis_tls = f"--tls --cacert {shlex.quote(ca)} "
+        scheme, curl_tls = "https", f"--cacert {shlex.quote(ca)} "
         kvs = f"KVS_CA={shlex.quote(ca)} {kvs}"
     return "\n".join(
         (
@@ -30,8 +30,8 @@ def things_to_try(nodes: Sequence[NodePlan], kvs: str, ca: str | None = None) ->
             f"  {kvs} get --node {last.name} greeting",
             f"  {kvs} incr --node {first.name} visits",
             f"  {kvs} incr --node {nodes[min(2, len(nodes) - 1)].name} visits",
-            f"  curl {option}{scheme}://{second.name}/kv-store/greeting",
-            f"  redis-cli {secured}-p {first.redis_port} get greeting",
+            f"  curl {curl_tls}{scheme}://{second.name}/kv-store/greeting",
+            f"  redis-cli {redis_tls}-p {first.redis_port} get greeting",
         )
     )
 

@@ -1,4 +1,4 @@
-"""Reads the libraries of functions from a Redis, and compares those of two stores."""
+"""Reads the libraries of functions from a Redis, and compares them with a copy."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from .stores import Store
 _HAS_FUNCTIONS = re.compile(
     r"^redis_version:(?![0-6]\.)|^server_name:twisted-kvs", re.M
 )
-_LACKS_THEM = re.compile("is not supported(?!: functions need)|unknown .*command")
+_NO_FUNCTIONS = re.compile("is not supported(?!: functions need)|unknown .*command")
 """Matches the refusals of servers that offer no functions, but not the refusal of a
 cluster in a rolling update, which may have libraries."""
 
@@ -26,31 +26,31 @@ def read_libraries(redis: RedisSocket, info: str) -> Iterator[Library | LeftOut]
     [reply] = redis.pipeline([[b"FUNCTION", b"LIST", b"WITHCODE"]])
     if not isinstance(reply, list):
         why = reply.message if isinstance(reply, Refusal) else "its reply is no list"
-        if "number_of_libraries" in info or not _LACKS_THEM.search(why):
+        if "number_of_libraries" in info or not _NO_FUNCTIONS.search(why):
             yield LeftOut(
                 "the functions", f"the server refuses FUNCTION LIST: {why}", 0
             )
         return
-    for one in map(as_dict, reply):
-        functions = map(as_dict, one[b"functions"])
-        found = [(x[b"name"], x[b"description"], x[b"flags"]) for x in functions]
-        yield Library.of(one[b"library_name"], one[b"library_code"], found)
+    for entry in map(as_dict, reply):
+        functions = map(as_dict, entry[b"functions"])
+        specs = [(x[b"name"], x[b"description"], x[b"flags"]) for x in functions]
+        yield Library.of(entry[b"library_name"], entry[b"library_code"], specs)
 
 
 def library_changes(
     source: Store, target: Store, database: int | None
 ) -> list[Library]:
     """
-    Return the libraries to load into a target, and, without code, those to delete.
+    Return the libraries to load into a target or delete; the latter have no code.
 
     :param database: the only database that is copied.  The target then keeps its other
         libraries, since they may belong to other applications.
     """
-    wanted, existing = source.libraries(), target.libraries() or []
-    if wanted is None:
+    originals, existing = source.libraries(), target.libraries() or []
+    if originals is None:
         return []  # ``Store.catch_up`` reports the refusal.
     obsolete = {library.name for library in existing} - {
-        library.name for library in wanted
+        library.name for library in originals
     }
     deleted = [Library(name, None) for name in sorted(obsolete) if database is None]
-    return deleted + [library for library in wanted if library not in existing]
+    return deleted + [library for library in originals if library not in existing]

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 SILENT_S = 5.0
 """The socket timeout: the time after which Redis reports a running script as busy."""
 REPLY_BYTES_MAX = 32 * 2**20
-"""A larger reply is read and discarded."""
+"""Limit for one reply; a larger reply is read and discarded."""
 _ITEM_BYTES = 50
 """The estimated overhead of one item of a reply; counts towards ``REPLY_BYTES_MAX``."""
 _LINE_BYTES_MAX = _PIECE_BYTES = 2**16
@@ -127,16 +127,16 @@ class RedisTls(NamedTuple):
 
         :raises BadRequest: if a certificate or key file cannot be used.
         """
-        from twisted_kvs.client.connections.tls import trust
+        from twisted_kvs.client.connections.tls import tls_context
 
         try:
-            context = trust(self.ca, shared=False)
+            context = tls_context(self.ca, shared=False)
         except OSError as error:
             raise BadRequest(f"--redis-ca: {error}") from None
         context.check_hostname = not self.any_name
         try:
             if self.cert:
-                # Without a password, OpenSSL would ask for one on the terminal.
+                # Pass an empty password, or OpenSSL would ask on the terminal.
                 context.load_cert_chain(self.cert, self.key, password="")
         except OSError:
             raise BadRequest(
@@ -183,7 +183,7 @@ class RedisSocket:
         self.url = url
         self.received = 0
         """About how much memory all replies so far have taken, in bytes."""
-        self._answered = False
+        self._has_reply = False
         self._bytes_left = 0
         """How many more bytes of the current reply are kept; the rest is discarded."""
         with self._translating_errors():
@@ -221,7 +221,7 @@ class RedisSocket:
 
     def refused(self, command: bytes, refusal: Refusal) -> BadRequest:
         """Return the error for a command that the server has refused."""
-        # An error about an unknown command repeats its arguments.
+        # Cut off the arguments, which an error about an unknown command repeats.
         message = refusal.message.partition(", with args")[0]
         if message.startswith("NOAUTH"):
             message = "it needs a password, in the URL or in REDISCLI_AUTH"
@@ -232,7 +232,7 @@ class RedisSocket:
         self._bytes_left = REPLY_BYTES_MAX
         with self._translating_errors():
             reply = self._read(0)
-        self._answered = True
+        self._has_reply = True
         self.received += REPLY_BYTES_MAX - self._bytes_left
         if self._bytes_left < 0:
             return TooLarge(f"the value has more than {REPLY_BYTES_MAX} bytes")
@@ -296,7 +296,7 @@ class RedisSocket:
         except ValueError:
             raise Unanswered(f"{self.url} answers, but is no Redis") from None
 
-    def _error(self, what: str) -> Unanswered:
+    def _error(self, event: str) -> Unanswered:
         other = "a client certificate, or redis://" if self.url.tls else "rediss://"
-        hint = "" if self._answered else f"; is it a Redis, or does it need {other}?"
-        return Unanswered(f"Redis at {self.url} {what}{hint}")
+        hint = "" if self._has_reply else f"; is it a Redis, or does it need {other}?"
+        return Unanswered(f"Redis at {self.url} {event}{hint}")

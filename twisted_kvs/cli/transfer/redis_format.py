@@ -133,7 +133,7 @@ class _Stream:
             yield from creation(name)
         for entry_id, (_, fields) in zip(part.ids, part.entries(), strict=True):
             yield from self._placeholders_before(entry_id)
-            # Both sides of a partition may have used an id; Redis takes it only once.
+            # Renumber duplicates: both sides of a partition may have used an id.
             self._last_id = max(entry_id, self._last_id + 1)
             if self._last_id != entry_id:
                 self._new_ids.setdefault(entry_id, []).append(self._last_id)
@@ -157,16 +157,16 @@ class _Stream:
         name = self._name
         if group not in self._groups:
             self._groups.add(group)
-            # Redis 6.2 does not know ENTRIESREAD.
+            # Omit ENTRIESREAD, which Redis 6.2 does not know.
             yield [b"XGROUP", b"CREATE", name, group, id_text(id_at(copy.last))]
         for consumer in copy.consumers:
             yield [b"XGROUP", b"CREATECONSUMER", name, group, consumer.name]
-        for at, one in copy.pending.items():
+        for at, entry in copy.pending.items():
             ids = map(id_text, [id_at(at), *self._new_ids.get(id_at(at), ())])
             yield [
-                *(b"XCLAIM", name, group, one.consumer, b"0", *ids),
-                *(b"FORCE", b"JUSTID", b"TIME", b"%d" % one.delivered_ms),
-                *(b"RETRYCOUNT", b"%d" % one.deliveries),
+                *(b"XCLAIM", name, group, entry.consumer, b"0", *ids),
+                *(b"FORCE", b"JUSTID", b"TIME", b"%d" % entry.delivered_ms),
+                *(b"RETRYCOUNT", b"%d" % entry.deliveries),
             ]
 
 

@@ -1,7 +1,7 @@
 """
 ``Store``: a Redis or a cluster, as the source or the target of ``--follow``.
 
-Both take Redis commands, so one comparison serves both directions.
+Both take Redis commands, so one comparison works in both directions.
 """
 
 from __future__ import annotations
@@ -62,7 +62,9 @@ class Store(Protocol):
         """
 
     def scan(self, db: int, cursor: str) -> tuple[list[bytes], str]:
-        """Return some keys and the next cursor; it is empty at the start and end."""
+        """
+        Return some keys and the next cursor; the first and last cursors are empty.
+        """
 
     def delivered(self, key: Key, group: bytes, last: int) -> int:
         """Return the id up to which a consumer group has got all entries."""
@@ -88,7 +90,7 @@ class Store(Protocol):
 
     def catch_up(self) -> list[LeftOut]:
         """
-        Let the next ``poll`` cover all acknowledged writes.  Return the data that a
+        Let the next ``poll`` include all acknowledged writes.  Return the data that a
         copy of the keys will lack.
         """
 

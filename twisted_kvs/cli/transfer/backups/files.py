@@ -124,7 +124,7 @@ class BackupChain:
             self.gap, self.is_complete, self._last_checkpoint = "", False, ""
         checkpoint, live = _checkpoint(line) if b'"live"' in line else ("", False)
         if not checkpoint:
-            # A watch may end between the lines of one value.
+            # Wait for the next checkpoint: a watch may end in the middle of a value.
             self.is_complete &= not line.startswith(_KEY_LINES)
             return
         if b'"incremental"' in line:
@@ -174,7 +174,7 @@ def _examine(path: str) -> Backup:
     chain = BackupChain()
     try:
         for count, line in enumerate(_lines(path), start=1):
-            # Editors leave empty lines at the end.
+            # Skip empty lines, which editors leave at the end.
             last = last if line.isspace() else line
             first = first or last
             if len(line) < 100 and _RESET.fullmatch(line):
@@ -266,8 +266,8 @@ def _open(path: str) -> BufferedReader | gzip.GzipFile:
     with open(path, "rb") as file:
         if not file.seekable():
             raise BadRequest(f"{path} is a pipe, but it is read twice; save it first")
-        packed = file.read(2) == b"\x1f\x8b"
-    return gzip.open(path) if packed else open(path, "rb")
+        is_gzip = file.read(2) == b"\x1f\x8b"
+    return gzip.open(path) if is_gzip else open(path, "rb")
 
 
 def _checkpoint(line: bytes) -> tuple[str, bool]:
@@ -282,7 +282,7 @@ def _checkpoint(line: bytes) -> tuple[str, bool]:
 
 def choose_backups(backups: Sequence[Backup]) -> Sequence[Backup]:
     """
-    Return the backups to restore: the last full one, and the incremental ones after it.
+    Return the backups to restore: the last full one, and the incremental ones since.
 
     :raises BadRequest: if their prefixes differ, or they are out of order or have a
         gap.
@@ -295,9 +295,9 @@ def choose_backups(backups: Sequence[Backup]) -> Sequence[Backup]:
             )
     first = max([0, *(n for n, backup in enumerate(backups) if backup.lines_before)])
     chosen = backups[first:]
-    ends = {backup.checkpoint for backup in chosen}
+    end_checkpoints = {backup.checkpoint for backup in chosen}
     for backup in backups[:first]:
-        if backup.follows in ends and backup.follows != backup.checkpoint:
+        if backup.follows in end_checkpoints and backup.follows != backup.checkpoint:
             raise BadRequest(
                 f"{backup.path} is newer than {chosen[0].path}; name the backups from "
                 "the oldest to the newest"
@@ -313,7 +313,7 @@ def choose_backups(backups: Sequence[Backup]) -> Sequence[Backup]:
 
 def pieces_of(backups: Sequence[Backup]) -> Iterator[bytes]:
     """
-    Yield the lines to restore in chunks: of each backup, those after its last reset.
+    Yield the lines to restore in chunks: what follows each backup's last reset.
     """
     for backup in backups:
         yield from in_pieces(islice(_lines(backup.path), backup.lines_before, None))
@@ -335,9 +335,9 @@ def locate_line(backups: Sequence[Backup], at: int) -> tuple[str, int]:
     if not backups:
         return "standard input", at
     for backup in backups:
-        sent = backup.lines - backup.lines_before
+        sent_count = backup.lines - backup.lines_before
         # Stop at the last backup: the node may fail after the very last line.
-        if at <= sent or backup is backups[-1]:
+        if at <= sent_count or backup is backups[-1]:
             break
-        at -= sent
+        at -= sent_count
     return backup.path, backup.lines_before + at

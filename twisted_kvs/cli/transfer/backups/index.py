@@ -26,7 +26,7 @@ from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.web.bulk.lines import check_line_nesting, parse_line
 
 CACHE_KIB = 32 * 1024
-"""A larger index goes to a temporary file."""
+"""The memory for an index; a larger index goes to a temporary file."""
 SKIPPED = b'{"type":"checkpoint"}\n'
 """A line that nodes skip.  It keeps the numbers of the other lines, for errors."""
 DISK_ERRORS = apsw.FullError, apsw.IOError, apsw.CantOpenError
@@ -61,7 +61,7 @@ _decode = msgspec.json.Decoder(_IndexedLine).decode
 @contextmanager
 def indexed(pieces: Iterable[bytes]) -> Iterator[BackupIndex]:
     """Yield the index of chunks of whole lines."""
-    # Without a name, SQLite uses a private file that no crash leaves behind.
+    # Give no name: SQLite then uses a private file that no crash leaves behind.
     with closing(apsw.Connection("")) as connection:
         yield BackupIndex(connection, pieces)
 
@@ -77,7 +77,7 @@ class BackupIndex:
         self._add("last", pieces)
         self._execute("CREATE INDEX firsts ON last (first)")
         self.stored_bytes: float = self._execute("SELECT total(size) FROM last").get
-        """A generous estimate of what the last values count for a cap."""
+        """A generous estimate of the bytes that the last values count towards a cap."""
         self.end: int = self._execute("SELECT max(final) FROM last").get or 0
         """The number of the last indexed line."""
 
@@ -93,7 +93,7 @@ class BackupIndex:
             _rows(pieces),
         )
 
-    def covering(self, prefix: str) -> str:
+    def common_prefix(self, prefix: str) -> str:
         """Shorten a prefix until all keys have it: a backup may have been edited."""
         names = self._execute("SELECT min(name), max(name) FROM last").get
         texts = [one.decode(errors="replace") for one in names if one is not None]

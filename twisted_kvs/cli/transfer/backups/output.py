@@ -24,7 +24,7 @@ _OPEN_FILES = "/proc/self/fd"
 
 def replace_file(path: str, pieces: Iterable[bytes]) -> None:
     """
-    Write a file atomically: it replaces an existing one only after the last chunk.
+    Write a file atomically: it replaces the old file only after the last chunk.
 
     :raises BadRequest: before the first chunk is read, if no file can be made there.
     :raises OSError: if writing fails.
@@ -65,7 +65,7 @@ def replace_file(path: str, pieces: Iterable[bytes]) -> None:
 def _create(name: str, directory: int) -> int:
     """Open the temporary file for a backup; without a name (O_TMPFILE), if possible."""
     if hasattr(os, "O_TMPFILE") and os.path.isdir(_OPEN_FILES):
-        # Even SIGKILL leaves nothing of such a file.  NFS, for example, lacks it.
+        # Even SIGKILL leaves nothing of such a file.  Fall back on NFS, for example.
         with suppress(OSError):
             return os.open(".", os.O_WRONLY | os.O_TMPFILE, _MODE, dir_fd=directory)
     return os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, _MODE, dir_fd=directory)

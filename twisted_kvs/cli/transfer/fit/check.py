@@ -43,7 +43,7 @@ from twisted_kvs.resp.commands.table import COMMANDS
 from . import node_rates
 
 KEYS_MAX, SCAN_S = 200_000, 30.0
-"""The keys and the time for the databases of one server together."""
+"""The limits for the scan of one server, in all its databases together."""
 RATE_S = 2.0
 """The least time over which the present rates are measured."""
 LARGE_ITEMS = 100_000
@@ -87,11 +87,11 @@ class Fit:
     writes_per_s: float = 0.0
     commands_per_s: float = 0.0
     mean_commands_per_s: float = 0.0
-    """Since the start of the server."""
+    """The mean rate since the start of the server."""
     has_statistics: bool = False
     """Whether the commands in use are known."""
     syncs_each_write: set[bool | None] = field(default_factory=set)
-    """The answers of the running servers; None for a server that does not tell."""
+    """Whether each running server syncs before it answers; None if that is unknown."""
     kinds: Counter[str] = field(default_factory=Counter)
     missing: Counter[str] = field(default_factory=Counter)
     """The calls of each command that this store lacks."""
@@ -113,12 +113,12 @@ class Fit:
         is_fast = self.writes_per_s > node_rates.WRITES_PER_S or (
             max(self.commands_per_s, self.mean_commands_per_s) > node_rates.READS_PER_S
         )
-        found = {
+        reasons = {
             "it uses commands that are missing here": self.missing,
             "some data cannot be imported": self.left_out,
             "its load is above what one group of nodes takes": is_fast,
         }
-        return [why for why, holds in found.items() if holds]
+        return [why for why, applies in reasons.items() if applies]
 
     @property
     def settings(self) -> list[str]:
@@ -135,15 +135,15 @@ class Fit:
         """The line for early answers, if it is known that no server waits for syncs."""
         return ["KVS_REDIS_COMMIT_MS=50"] if self.syncs_each_write == {False} else []
 
-    def leave_out(self, one: LeftOut) -> None:
-        self.left_out_counts[one.why] += one.keys
-        if len(named := self.left_out.setdefault(one.why, [])) < NAMED_MAX:
-            named.append(one.what)
+    def leave_out(self, item: LeftOut) -> None:
+        self.left_out_counts[item.why] += item.keys
+        if len(names := self.left_out.setdefault(item.why, [])) < NAMED_MAX:
+            names.append(item.what)
 
 
 def check(url: RedisUrl, tls: RedisTls, *, is_live: bool = True) -> Fit:
     """
-    Look at a server, or at all masters of a cluster.
+    Examine a server, or at all masters of a cluster.
 
     :param is_live: False if the server only holds a file, so that it has no clients.
     """
@@ -173,9 +173,9 @@ def _check_server(fit: Fit, redis: RedisSocket, info: str, *, is_live: bool) -> 
             fit.functions.add(library.name)
     found = list(databases_in(redis.url, info))
     databases = [one for one in found if isinstance(one, int)]
-    for one in found:
-        if isinstance(one, LeftOut):
-            fit.leave_out(one)
+    for entry in found:
+        if isinstance(entry, LeftOut):
+            fit.leave_out(entry)
     for db in databases:
         counts = re.findall("^keys=([0-9]+)", fields.get(f"db{db}", ""))
         fit.keys += sum(map(int, counts))
@@ -201,13 +201,13 @@ def _measure(fit: Fit, redis: RedisSocket, fields: dict[str, str]) -> None:
         if command is None or name in _REFUSED_SUBCOMMANDS:
             if not any(map(_OPERATOR_COMMANDS.fullmatch, (first, name))):
                 fit.missing[name.upper().replace("|", " ")] += count
-        # The commands of a script are counted themselves.
+        # Skip scripts: Redis also counts the commands in them.
         elif command.writes and not first.startswith(("eval", "fcall")):
             fit.writes_per_s += rate
 
 
 def _syncs_each_write(redis: RedisSocket, fields: dict[str, str]) -> bool | None:
-    # The settings of a replica say nothing about the server that answers the writes.
+    # Ignore a replica: its settings say nothing about its master.
     if fields.get("role") != "master":
         return None
     if fields.get("aof_enabled") == "0":
@@ -254,16 +254,16 @@ def _check_keys(fit: Fit, redis: RedisSocket, db: int, names: Sequence[bytes]) -
             _recognize(fit, name.decode(errors="replace"))
         elif kind != b"none":
             fit.leave_out(LeftOut.key(db, name, f"it is a {str(kind, 'latin-1')}"))
-    lengths = list(redis.pipeline([[of.measure, name] for name, of in typed]))
-    for (name, of), length in zip(typed, lengths, strict=True):
+    lengths = list(redis.pipeline([[spec.measure, name] for name, spec in typed]))
+    for (name, spec), length in zip(typed, lengths, strict=True):
         if not isinstance(length, int):
             continue
-        if of.kind is ValueKind.STRING and length > VALUE_BYTES_MAX:
+        if spec.kind is ValueKind.STRING and length > VALUE_BYTES_MAX:
             why = f"the value has more than {VALUE_BYTES_MAX // MIB} MiB"
             fit.leave_out(LeftOut.key(db, name, why))
-        elif of.kind is not ValueKind.STRING and length > LARGE_ITEMS:
+        elif spec.kind is not ValueKind.STRING and length > LARGE_ITEMS:
             fit.large += [LeftOut.key(db, name, "").what][: NAMED_MAX - len(fit.large)]
-        if of.kind is ValueKind.STREAM and not _has_few_groups(redis, name):
+        if spec.kind is ValueKind.STREAM and not _has_few_groups(redis, name):
             fit.leave_out(LeftOut.key(db, name, "it has too many groups or consumers"))
 
 

@@ -1,8 +1,9 @@
 """
 Compares each key again that has changed in the target of ``--follow``.
 
-That finds a flush, the writes of other clients, and a repair that has gone wrong.  The
-audit writes nothing: the other client may be an application that has switched early.
+This audit finds a flush, the writes of other clients, and a repair that has gone wrong.
+The audit writes nothing: the other client may be an application that has switched
+early.
 
 Invariant: an enqueued key stays here until it was seen equal, or is copied anew.
 """
@@ -18,7 +19,7 @@ from twisted_kvs.core.errors import KVSError
 from .comparison import BATCH_KEYS, SLICE_S, Comparison, Large, cooldown_s
 
 KEPT_MAX = 200_000
-"""Limit for the keys that differ, and the large values that wait, together."""
+"""Limit for the number of differing keys plus waiting large values."""
 
 
 class Audit:
@@ -63,9 +64,9 @@ class Audit:
         for key in [k for k in self._large if is_last or k not in self._cooldowns]:
             if (at := self._now()) - began > SLICE_S and not is_last:
                 return True
-            how = self._comparison.difference(key, Large(), self._poll)
-            if self._large.pop(key, None) is not None and how:
-                self.different[key] = how
+            difference = self._comparison.difference(key, Large(), self._poll)
+            if self._large.pop(key, None) is not None and difference:
+                self.different[key] = difference
             self._cooldowns[key] = self._now() + cooldown_s(self._now() - at)
         return False
 

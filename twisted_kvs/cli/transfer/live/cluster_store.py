@@ -66,12 +66,12 @@ class ClusterStore:
             except (BadRequest, TooLarge) as error:
                 if type(error) is not TooLarge and error.at is None:
                     raise
-                # A transaction that fails has written nothing.
+                # Retry in halves: a transaction that fails has written nothing.
                 if half := len(request) // 2:
                     pending += request[half:], request[:half]
                 else:
                     why = str(error).removeprefix("commands[0]: ")
-                    # A read of fewer elements may succeed.
+                    # Report a limit as TooLarge, so the caller reads fewer elements.
                     is_long = not writes and _LIMIT_ERROR.search(why)
                     replies.append(TooLarge(why) if is_long else Refusal(why))
         return replies
@@ -96,8 +96,9 @@ class ClusterStore:
         return [name for name in names if not name.startswith(_LINK_RECORDS)], cursor
 
     def delivered(self, key: Key, group: bytes, last: int) -> int:
-        # An entry of another site may have arrived behind the last delivered id (R50).
-        # This cursor names the group, and a point behind its pending entries.
+        # Ask the node: an entry of another site may have arrived late, with an id below
+        # the last delivered id (R50).  This cursor names the group, and a point behind
+        # its pending entries.
         end = b"p" + b"\xff" * ID_BYTES
         cursor = b":".join([id_text(last), *[x.hex().encode() for x in (group, end)]])
         command = [b"KVS.ELEMENTS", key[1], b"groups", cursor]

@@ -1,12 +1,13 @@
 """
 Compares keys in two stores, and returns the commands that make the target's equal.
 
-Small values are compared many at a time, and replaced whole.  A large value is compared
-alone, page by page, and only its differences are written.
+A repair is such a command.  Small values are compared many at a time, and replaced
+whole.  A large value is compared alone, page by page, and only its differences are
+written.
 
 Invariant: the repairs are right if the source's key has not changed meanwhile.  If the
-key has changed, the source names it again, and the next comparison starts from whatever
-the target has then.  So nothing is remembered between two comparisons.
+key has changed, the source reports it again, and the next comparison starts from
+whatever the target has then.  So nothing is remembered between two comparisons.
 """
 
 from __future__ import annotations
@@ -91,7 +92,7 @@ def groups_hash(store: Store, key: Key, poll: Callable[[], None]) -> int:
     total = 0
     try:
         for part in group_state(KeyReader(store, key)):
-            # Sums of the hashes of tuples often collide if two swap a member.
+            # Hash twice: sums of tuple hashes often collide if tuples swap a member.
             total += hash(str(hash(part)))
             poll()
     except (KeyChanged, KeyRefused):
@@ -131,7 +132,7 @@ class Comparison:
                     verdicts[name] = [[b"DEL", name]] if exists else []
                     continue
                 checked(old[name])
-                metas[name] = _supported(new[name])
+                metas[name] = _check_type(new[name])
             except (KeyChanged, KeyRefused) as error:
                 verdicts[name] = error
         measures = {n: [TYPES[x.type].measure, n] for n, x in metas.items()}
@@ -156,7 +157,7 @@ class Comparison:
             for name, reply in target_replies.items()
             if metas[name].type == b"hash" and isinstance(reply, list)
         }
-        for name in _expiring(self.target, db, hashes):
+        for name in _with_field_ttls(self.target, db, hashes):
             del target_replies[name]
         verdicts: dict[bytes, Verdict] = {}
         for name, reply in _ask_each(self.source, db, reads).items():
@@ -182,13 +183,14 @@ class Comparison:
         """
         Yield the repairs of a value of any size.
 
-        :raises KeyChanged, KeyRefused: as their classes say.
+        :raises KeyChanged, KeyRefused: if the key changes meanwhile, or cannot be
+            copied.
         """
         source, target = KeyReader(self.source, key), KeyReader(self.target, key)
         name, new = source.name, _metadata_of(source)
         if new.type == _NONE:
             raise KeyChanged
-        kind = TYPES[_supported(new).type].kind
+        kind = TYPES[_check_type(new).type].kind
         old = _metadata_of(target)
         if kind is ValueKind.STRING:
             if (size := source.ask(b"STRLEN", name)) > VALUE_BYTES_MAX:
@@ -214,7 +216,7 @@ class Comparison:
         """Yield the repairs of the consumer groups of a stream, as ``large`` does."""
         source, target = KeyReader(self.source, key), KeyReader(self.target, key)
         if last_id(source) != last_id(target):
-            # XSETID, too, does not name its key.
+            # Compare the whole stream: Redis does not report the key of an XSETID.
             raise KeyChanged
         if not (yield from group_repairs(source, target)):
             raise KeyChanged
@@ -248,7 +250,7 @@ class Comparison:
         """Read a key of the source whole; ``poll`` is as for ``difference``."""
         meta, total, last = _Metadata(_NONE, 0), 0, None
         try:
-            meta = _supported(_metadata_of(source := KeyReader(self.source, key)))
+            meta = _check_type(_metadata_of(source := KeyReader(self.source, key)))
             for last in _state(source, TYPES[meta.type].kind):
                 total += hash(last)
                 poll()
@@ -279,7 +281,9 @@ class KeyScan:
         return not self._remaining
 
     def next(self) -> list[Key]:
-        """Return some keys, or none; after an error, the cursor has not moved."""
+        """
+        Return the next keys, perhaps none; after an error, the cursor has not moved.
+        """
         store, db = self._remaining[0]
         names, cursor = store.scan(db, self._cursor)
         if store is self._source:
@@ -328,7 +332,7 @@ def _metadata_of(reader: KeyReader) -> _Metadata:
     return cast(_Metadata, checked(_read_metadata(reader.store, db, [name])[name]))
 
 
-def _expiring(
+def _with_field_ttls(
     store: Store, db: int, hashes: Mapping[bytes, list[bytes]]
 ) -> list[bytes]:
     """Return the hashes in which one of the given fields has a TTL."""
@@ -355,7 +359,7 @@ def _state(reader: KeyReader, kind: ValueKind) -> Iterator[object]:
             yield from items.items()
 
 
-def _supported(meta: _Metadata) -> _Metadata:
+def _check_type(meta: _Metadata) -> _Metadata:
     if meta.type not in TYPES:
         raise KeyRefused(f"it is a {str(meta.type, 'latin-1')}")
     return meta
@@ -374,11 +378,11 @@ def _content(meta: _Metadata, reply: Any) -> Any:
     return items_of(kind, reply) if kind.is_collection else reply
 
 
-def _same(one: Any, other: Any) -> bool:
-    if all(isinstance(x, bytes) and x.startswith(_HYPERLOGLOGS) for x in (one, other)):
-        # PFCOUNT caches its estimate in these bytes.
-        return bool(one[:8] == other[:8] and one[16:] == other[16:])
-    return bool(one == other)
+def _same(a: Any, b: Any) -> bool:
+    if all(isinstance(x, bytes) and x.startswith(_HYPERLOGLOGS) for x in (a, b)):
+        # Ignore bytes 8 to 15, in which PFCOUNT caches its estimate.
+        return bool(a[:8] == b[:8] and a[16:] == b[16:])
+    return bool(a == b)
 
 
 def _expire(name: bytes, meta: _Metadata) -> Words:
@@ -408,20 +412,20 @@ def addition_command(name: bytes, kind: ValueKind, items: Any) -> Words:
     return [b"ZADD", name, *chain(*map(reversed, items.items()))]
 
 
-def _collection_repairs(source: KeyReader, target: KeyReader, of: bytes) -> Repairs:
-    name, kind, count = source.name, TYPES[of].kind, TYPES[of].measure
+def _collection_repairs(source: KeyReader, target: KeyReader, type_: bytes) -> Repairs:
+    name, kind, count = source.name, TYPES[type_].kind, TYPES[type_].measure
     for items in _chunks(source, kind):
-        found = _look_up(target, kind, list(items))
-        hashes = {name: list(found)} if kind is ValueKind.HASH else {}
-        if _expiring(target.store, target.key[0], hashes):
-            found = {}  # HSET ends the TTL of a field.
-        different = {item: x for item, x in items.items() if found.get(item) != x}
+        existing = _look_up(target, kind, list(items))
+        hashes = {name: list(existing)} if kind is ValueKind.HASH else {}
+        if _with_field_ttls(target.store, target.key[0], hashes):
+            existing = {}  # HSET ends the TTL of a field.
+        different = {item: x for item, x in items.items() if existing.get(item) != x}
         yield [addition_command(name, kind, different)] if different else []
     if source.ask(count, name) == target.ask(count, name):
         return
     for items in _chunks(target, kind):
-        found = _look_up(source, kind, list(items))
-        surplus = [item for item in items if item not in found]
+        existing = _look_up(source, kind, list(items))
+        surplus = [item for item in items if item not in existing]
         yield [[_ITEM_COMMANDS[kind][1], name, *surplus]] if surplus else []
 
 

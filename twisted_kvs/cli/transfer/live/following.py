@@ -1,13 +1,14 @@
 """
 Keeps a target equal to a source that its clients go on changing.
 
-The source names changed keys before a scan of all keys begins.  Each named key is
-compared after it was named, so the last comparison of a key sees its last change.  If
-names may be missing, as after a lost connection, the scan begins again.
+The source names a key by reporting that it has changed.  That begins before a scan of
+all keys.  Each named key is compared after it was named, so the last comparison of a
+key sees its last change.  If names may be missing, as after a lost connection, the scan
+begins again.
 
-Invariant: a key leaves its queue only when its comparison begins, and returns if that
-fails.  So the copy is exact when the scan has ended, the queues are empty, and the
-``Audit`` finds that the target still has what was written.
+Invariant: a key leaves its queue only when its comparison begins, and returns if the
+comparison fails.  So the copy is exact when the scan has ended, the queues are empty,
+and the ``Audit`` finds that the target still has what was written.
 """
 
 from __future__ import annotations
@@ -48,10 +49,11 @@ READY_S = 1.0
 """Clients can switch once the scan has ended, and small values lag by less than
 this."""
 QUIET_S, FINISH_S = 0.25, 5.0
-"""At the end, the source must be quiet for so long, and within so many seconds."""
+"""At the end, the source must be quiet for ``QUIET_S``, at the latest after
+``FINISH_S``."""
 GROUPS_S, STREAM_S = 1.0, 0.05
-"""Consumer groups are compared at this interval, plus this time per stream, even if the
-source names no change: a node of 0.5.0 names none for a new consumer."""
+"""Consumer groups are compared every ``GROUPS_S``, plus ``STREAM_S`` per stream, even
+if the source names no change: a node of 0.5.0 names none for a new consumer."""
 LIBRARIES_S = 5.0
 """No store names a change of its functions, so they are compared at this interval."""
 RETRY_S, GIVE_UP_S = 1.0, 600.0
@@ -86,7 +88,7 @@ class Follower:
     _database: int | None
     """The only database to copy; None copies all."""
     _progress: Progress
-    _move: Migration
+    _migration: Migration
     """Names the keys that are left out."""
     _now: Callable[[], float] = clock.seconds
     _sleep: Callable[[float], object] = time.sleep
@@ -100,13 +102,14 @@ class Follower:
         self._copied_at: float | None = None
         """When all keys of the scan were copied."""
         self._audit = Audit(self._comparison, self._now, self._poll_if_due)
-        self._watches_target = True
+        self._is_target_watched = True
         self._failed_at: float | None = None
         self._changed: dict[Key, float] = {}
         """The keys to compare, oldest first, each with the time when it was named."""
         self._changed_bytes = 0
         self._large: dict[Key, tuple[float, bool]] = {}
-        """The same for large values; True if only consumer groups may differ."""
+        """The large values to compare, each with the time when it was named, and
+        whether only its consumer groups may differ."""
         self._cooldowns: dict[Key, float] = {}
         self._streams: dict[Key, int | None] = {}
         """For each stream, the ``groups_hash`` of the target after its last copy."""
@@ -129,7 +132,7 @@ class Follower:
         try:
             self._target.watch(is_source=False)
         except BadRequest as error:
-            self._watches_target = False
+            self._is_target_watched = False
             self._progress.warn(f"writes of other clients may go unnoticed: {error}")
         for db in () if replaces else self._databases:
             if _first_names(self._target, db):
@@ -145,7 +148,7 @@ class Follower:
                 f"{self._target} is not empty: it has the library {min(overwritten)}; "
                 "with --replace that is overwritten or deleted"
             )
-        # Raises for a replica that has never reached its master, and so has no keys.
+        # This raises for a replica that never reached its master, and so has no keys.
         self._source.catch_up()
         self._source.watch()
         self._target.poll()
@@ -233,7 +236,7 @@ class Follower:
             has_backlog = self._changed or not all(x for _, x in self._large.values())
             is_quiet = self.written == written and self._is_current
             if not is_quiet:
-                # A claim that was slow to arrive has left a wrong idle time.
+                # Compare consumer groups again: a slow XCLAIM leaves a wrong idle time.
                 quiet_since, self._groups_due_at = self._now(), 0.0
             elif began - quiet_since >= QUIET_S and not has_backlog:
                 break
@@ -242,8 +245,8 @@ class Follower:
                 return [f"{self._source} still changes; stop all its clients first"]
             self._sleep(QUIET_S / 5)
         self._copy_libraries()
-        for one in missing_data:
-            self._move.leave_out(one)
+        for item in missing_data:
+            self._migration.leave_out(item)
         flaws = [f"it lacks {one.what}" for one in missing_data]
         flaws += [f"the library {x.name} differs" for x in self._library_changes()]
         flaws += [f"keys left out: {len(self.left_out)}"] if self.left_out else []
@@ -253,7 +256,7 @@ class Follower:
 
     def _end_audit(self) -> list[str]:
         """Return a sentence if keys differ although the source is quiet."""
-        for db in () if self._watches_target else self._databases:
+        for db in () if self._is_target_watched else self._databases:
             self._audit_later((db, name) for name in _first_names(self._source, db))
         self._target.catch_up()
         until = self._now() + FINISH_S
@@ -263,7 +266,7 @@ class Follower:
         is_current = self._is_current
         different = self._audit_all()
         if different:
-            # A key may expire a moment earlier in one store.
+            # Wait, and compare again: a key may expire a moment earlier in one store.
             self._sleep(TTL_TOLERANCE_MS / 1000)
             different = self._audit_all()
         for key, how in islice(different.items(), NAMED_MAX):
@@ -315,7 +318,7 @@ class Follower:
     def _poll_if_due(self) -> None:
         if self._is_ending and not self._was_ready:
             raise _Interrupted(_INTERRUPTED)
-        # Redis closes the connection of a subscriber that reads nothing.
+        # Keep polling: Redis closes the connection of a subscriber that reads nothing.
         if self._now() - self._polled_at > READY_S:
             self._poll()
 
@@ -367,7 +370,7 @@ class Follower:
             if error.status in (503, 504):
                 raise
             self._refused_libraries = self._library_changes()
-            self._move.leave_out(LeftOut("functions", str(error), 0))
+            self._migration.leave_out(LeftOut("functions", str(error), 0))
         self._libraries_due_at = self._now() + LIBRARIES_S
 
     def _copy_small(self) -> None:
@@ -428,7 +431,8 @@ class Follower:
             except KeyChanged:
                 self._enqueue([key])
             except KVSError:
-                # Consumer groups are compared again anyway.
+                # Queue the key again, unless only its consumer groups were due: these
+                # are compared regularly anyway.
                 self._enqueue([] if only_groups else [key])
                 raise
             cooldowns[key] = self._now() + cooldown_s(self._now() - at)
@@ -443,7 +447,7 @@ class Follower:
                 key, (comparison.groups if only_groups else comparison.large)(key)
             )
         except KeyRefused:
-            # The target may refuse an edit of a value, and yet take the value anew.
+            # Delete the key and write it anew: the target may refuse only the edit.
             try:
                 self._target.ask(key[0], [[b"DEL", key[1]]], writes=True)
                 self._repair(key, comparison.large(key))
@@ -456,12 +460,12 @@ class Follower:
 
     def _consumer_groups_lag(self, key: Key) -> bool:
         """Whether consumer groups differ; audit them if only the target has changed."""
-        poll, copied = self._poll_if_due, self._streams.get(key)
+        poll, copy_hash = self._poll_if_due, self._streams.get(key)
         if not self._comparison.difference(key, Large(only_groups=True), poll):
             return False
         if (
-            groups_hash(self._source, key, poll) == copied
-            and groups_hash(self._target, key, poll) != copied
+            groups_hash(self._source, key, poll) == copy_hash
+            and groups_hash(self._target, key, poll) != copy_hash
         ):
             self._audit_later([key])
             return False
@@ -485,10 +489,10 @@ class Follower:
         self._target.ask(key[0], [[b"DEL", key[1]]], writes=True)
         self._audit.forget(key)
         if key not in self.left_out:
-            self._move.leave_out(LeftOut.key(*key, why))
+            self._migration.leave_out(LeftOut.key(*key, why))
             self._track(self.left_out, key, "keys that cannot be copied")
 
-    def _track(self, keys: dict[Key, Any], key: Key, what: str) -> None:
+    def _track(self, keys: dict[Key, Any], key: Key, noun: str) -> None:
         keys[key] = None
         if len(keys) > TRACKED_MAX:
-            raise BadRequest(f"{self._source} has more than {TRACKED_MAX} {what}")
+            raise BadRequest(f"{self._source} has more than {TRACKED_MAX} {noun}")

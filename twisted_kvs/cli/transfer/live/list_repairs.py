@@ -19,7 +19,7 @@ from .key_reader import PAGE_BYTES, PAGE_ITEMS, KeyReader, Pager, Repairs
 from .list_edits import MATCH_MIN, Edit, edits
 
 MEMORY_BYTES = 16 * 2**20
-"""A longer list goes to the temporary file."""
+"""The memory for the source's elements; more go to the temporary file."""
 
 
 class _Elements:

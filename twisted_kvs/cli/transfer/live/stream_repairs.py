@@ -37,7 +37,7 @@ PLACEHOLDER = b"", b""
 IDLE_SLACK_S = 2.0
 """The idle times of pending entries count as equal if they differ by less."""
 CLAIMS_MAX = 100
-"""Limit for the claims of a batch: the batch's duration is lost from idle times."""
+"""Limit for the claims of a batch: idle times become too short by its duration."""
 _Records = Iterator[tuple[int, Any]]
 """Entries or pending entries, each with its id, in the order of the ids."""
 _Attempt = Generator[Sequence[Words], None, bool]
@@ -107,7 +107,10 @@ def group_state(reader: KeyReader) -> Iterator[object]:
 
 
 def stream_state(reader: KeyReader) -> Iterator[object]:
-    """Yield all that is compared, and then the latest delivery: hashes omit times."""
+    """
+    Yield all that is compared.  The latest delivery comes last, since the hash of a
+    delivery omits its time.
+    """
     yield (end := last_id(reader))
     yield from ((at, *fields) for at, fields in _range(reader, end))
     newest = _Delivery(b"", 0, -1e18, -1e18)
@@ -123,7 +126,7 @@ def stream_state(reader: KeyReader) -> Iterator[object]:
 def _with_placeholders(source: KeyReader, end: int, after: int) -> _Records:
     """
     Yield the entries up to ``end``, and placeholders for the deleted pending entries
-    after ``after``.
+    with an id above ``after``.
     """
     groups = _groups(source) if after < end else {}
     pending = [_pending(source, group, id_text(after + 1)) for group in groups]
@@ -176,12 +179,12 @@ def group_repairs(source: KeyReader, target: KeyReader) -> _Attempt:
             yield [[b"XGROUP", verb, name, group, id_text(delivered_id)]]
         expected, existing = _consumers(source, group), _consumers(target, group)
         yield [
-            [b"XGROUP", verb, name, group, one]
+            [b"XGROUP", verb, name, group, consumer]
             for verb, names in (
                 (b"DELCONSUMER", existing - expected),
                 (b"CREATECONSUMER", expected - existing),
             )
-            for one in sorted(names)
+            for consumer in sorted(names)
         ]
         is_done &= yield from _pending_repairs(source, target, group)
     return is_done
@@ -208,11 +211,11 @@ def _claim(name: bytes, group: bytes, at: int, new: _Delivery) -> Words:
     ]
 
 
-def _has_pending(target: KeyReader, group: bytes, wanted: dict[int, _Delivery]) -> bool:
+def _has_pending(target: KeyReader, group: bytes, claims: dict[int, _Delivery]) -> bool:
     """Whether the target has these pending entries, whatever their idle times."""
-    # Later ids have come after the entries were compared.
+    # Skip later ids: their entries were added after the entries were compared.
     end = last_id(target)
-    by_id = {id_text(at): delivery for at, delivery in wanted.items() if at <= end}
+    by_id = {id_text(at): delivery for at, delivery in claims.items() if at <= end}
     reads = [[b"XPENDING", target.name, group, at, at, b"1"] for at in by_id]
     return all(
         [(consumer, count) for _, consumer, _, count in checked(reply)]
@@ -286,13 +289,13 @@ def _pending(reader: KeyReader, group: bytes, first: bytes = b"-") -> _Records:
 
 
 def _groups(reader: KeyReader) -> dict[bytes, int]:
-    listed = map(as_dict, reader.ask(b"XINFO", b"GROUPS", reader.name))
-    return {one[b"name"]: parse_id(one[b"last-delivered-id"]) for one in listed}
+    reply = map(as_dict, reader.ask(b"XINFO", b"GROUPS", reader.name))
+    return {one[b"name"]: parse_id(one[b"last-delivered-id"]) for one in reply}
 
 
 def _consumers(reader: KeyReader, group: bytes) -> set[bytes]:
-    listed = reader.ask(b"XINFO", b"CONSUMERS", reader.name, group)
-    return {as_dict(one)[b"name"] for one in listed}
+    reply = reader.ask(b"XINFO", b"CONSUMERS", reader.name, group)
+    return {as_dict(one)[b"name"] for one in reply}
 
 
 def last_id(reader: KeyReader) -> int:

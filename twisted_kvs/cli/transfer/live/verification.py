@@ -3,9 +3,9 @@ Compares all keys of a source and its copy, also while the copy follows the sour
 
 A key that differs is compared again for some seconds, since the copy may only lag.  If
 it still differs, it counts as different unless the source has changed it meanwhile.
-The source's ``RecentChanges`` only hint at a change: Redis names no database, and no
-stream whose consumer groups have changed.  So the key must also have been seen in two
-states.
+The source's ``RecentChanges`` only hint at a change: Redis reports neither the database
+of a key, nor the stream whose consumer groups have changed.  So the key must also have
+been seen in two states.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ class Verification:
         self._streams: set[Key] = set()
         self._changing: set[Key] = set()
         self._named: set[Key] = set()
-        """The keys that differ, and that the source has named as changed."""
+        """The keys that differ, and that the source has reported as changed."""
         self._states: dict[Key, Fingerprint | int] = {}
         """The source's state of each key that differs; for a small value, the hash of
         its repairs."""

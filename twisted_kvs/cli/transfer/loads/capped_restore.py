@@ -45,7 +45,8 @@ KEYS_GONE = (
     "keys are gone: clients have deleted them meanwhile, or a cap has evicted them"
 )
 EXPIRY_MARGIN_S = 5.0
-"""A value that expires this soon is not missed: a node's clock may be ahead."""
+"""A value that expires this soon does not count as missing: a node's clock may be
+ahead."""
 
 
 @dataclass
@@ -74,8 +75,8 @@ class CappedRestore:
         try:
             with indexed(read()) as index:
                 room = self.status.room_for(index.stored_bytes)
-                prefix = index.covering(prefix)
-                # Ignore failed reads: the token may lack the right to read.
+                prefix = index.common_prefix(prefix)
+                # Ignore failed reads: the access token may lack the right to read.
                 if room.is_exceeded and not self.only_new:
                     with suppress(KVSError):
                         index.compare(
@@ -95,7 +96,7 @@ class CappedRestore:
     def pipe(self, pieces: Iterable[bytes]) -> Loaded:
         """Restore the backups at the start of a pipe, and then lines as they arrive."""
         pipe, total = _Pipe(pieces), Loaded(0, 0, 0)
-        while line := pipe.peek(waits=True):
+        while line := pipe.peek(should_wait=True):
             is_full = is_reset(line) and not total.lines
             if not (is_full or is_increment_header(line)):
                 return self._stream(total, pipe.remaining())
@@ -158,25 +159,27 @@ class _Pipe:
         self._pieces, self._splitter = iter(pieces), LineSplitter()
         self._lines = deque[bytes]()
 
-    def peek(self, *, waits: bool) -> bytes:
-        """Return the next line; empty at the end, and at a pause unless it waits."""
+    def peek(self, *, should_wait: bool) -> bytes:
+        """
+        Return the next line; empty at the end, and at a pause unless ``should_wait``.
+        """
         while not self._lines:
             piece = next(self._pieces, None)
-            # The node refuses such a long line, and so ends the import.
+            # Stop at an overlong line: the node refuses it, and so ends the import.
             if piece is None or self._splitter.begun_bytes > 2 * LINE_BYTES_MAX:
                 self._lines.extend(self._splitter.end())
                 self._pieces, self._splitter = iter(()), LineSplitter()
                 break
             if piece:
                 self._lines.extend(self._splitter.feed(piece))
-            elif not waits:
+            elif not should_wait:
                 break
         return self._lines[0] + b"\n" if self._lines else b""
 
     def save_backups(self, spool: _Spool) -> str:
         """Spool backups while they follow at once; return their key prefix."""
         backups = BackupChain()
-        while line := self.peek(waits=not backups.is_complete):
+        while line := self.peek(should_wait=not backups.is_complete):
             if backups.is_complete and line.strip() and not is_increment_header(line):
                 break
             spool.write(line)
@@ -191,7 +194,9 @@ class _Pipe:
 
 
 class _Spool:
-    """Buffers lines in memory, and many in a file.  A full disk loses no line."""
+    """
+    Buffers lines in memory, and the overflow in a file.  A full disk loses no line.
+    """
 
     def __init__(self) -> None:
         self._file: IO[bytes] = BytesIO()

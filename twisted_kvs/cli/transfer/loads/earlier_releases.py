@@ -25,10 +25,11 @@ from .migration import LeftOut
 RELEASES = {3: "0.1.0", 4: "0.2.0", 5: "0.3.0", 6: "0.4.0"}
 """The releases that cannot hold all keys, by their protocol version."""
 _CRDTS, _SEQUENCES = 5, 6
-"""The first protocol versions with CRDTs, databases and hidden versions, and with
-lists."""
+"""``_CRDTS`` is the first protocol version with CRDTs, databases and hidden versions;
+``_SEQUENCES`` is the first with lists."""
 _LINE_BYTES = {4: 2**24 + 128 * 1024}
-"""The longest line that a release takes, if that is less than a value needs."""
+"""The longest line that a release takes, by protocol version, if a value may need
+more."""
 _STORED_BYTES, _FIRST_STORED_BYTES = 2**24, 2**20 + 2
 """Limits for a value with its quotes or media type: up to 0.4.0, and in 0.1.0."""
 _COLLECTIONS = "hash", "set", "zset"
@@ -94,7 +95,7 @@ class Downgrade:
         return self._drop(buffered, why)
 
     def _drop(self, line: _Line, why: str) -> bytes:
-        """Name a key, and delete it: an earlier backup may have an older value."""
+        """Report a key, and delete it: an earlier backup may have an older value."""
         self._leave_out(LeftOut.key(line.db, line.name, why))
         if not self._supports_name(line):
             return _SKIPPED
@@ -167,8 +168,8 @@ def _parse(text: bytes) -> _Line | None:
         db, offset = (int(bytes(fields.get(one, b"0"))) for one in ("db", "offset"))
         stored_key(db, name)
         hidden = fields.get("hidden", b"[]")
-        for one in msgspec.json.decode(hidden, type=list[msgspec.Raw]):
-            _kind(_decode(one))
+        for raw in msgspec.json.decode(hidden, type=list[msgspec.Raw]):
+            _kind(_decode(raw))
         return _Line(fields, db, name, _kind(fields), offset, len(text))
     except (msgspec.MsgspecError, KVSError, KeyError, ValueError, RecursionError):
         return None

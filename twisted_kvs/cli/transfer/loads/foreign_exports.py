@@ -87,7 +87,7 @@ def read_export(
     else:
         keys = _decode(name, "Consul", text, list[_ConsulKey])
     values = _consul_values(name, keys)
-    # Scripts that write such files for Consul leave the flags out.
+    # Without flags the format is uncertain; scripts for Consul leave them out.
     if keys and all(one.flags is None for one in keys):
         if not any(values):
             raise BadRequest(f"{name} is no export of Consul: it has no values")
@@ -104,28 +104,28 @@ def _decode(name: str, store: str, text: str, form: type[_T]) -> _T:
 
 def _consul_values(name: str, keys: Sequence[_ConsulKey]) -> list[bytes]:
     values = []
-    for one in keys:
+    for key in keys:
         try:
-            # The program base64 breaks its lines, and Consul reads that.
-            text = re.sub("[\r\n]", "", one.value or "")
+            # Remove line breaks: the program base64 adds them, and Consul accepts them.
+            text = re.sub("[\r\n]", "", key.value or "")
             values.append(b64decode(text, validate=True))
         except ValueError:
             raise BadRequest(
-                f"{name} is no export of Consul: the value of {one.key[:200]!r} is not "
+                f"{name} is no export of Consul: the value of {key.key[:200]!r} is not "
                 f"base64; {EXPECTED}"
             ) from None
     return values
 
 
 def _consul_keys(keys: Sequence[_ConsulKey], values: list[bytes]) -> Iterator[Outcome]:
-    for one, value in zip(keys, values, strict=True):
-        name = one.key.encode()
-        if {one.namespace, one.partition} - {"", "default"}:
+    for entry, value in zip(keys, values, strict=True):
+        name = entry.key.encode()
+        if {entry.namespace, entry.partition} - {"", "default"}:
             yield LeftOut.key(0, name, "it is in a namespace or partition of its own")
             continue
-        if one.flags:
-            yield LeftOut(f"the flags of {one.key!r}", f"they are {one.flags}", 0)
-        yield _moved(name, value)
+        if entry.flags:
+            yield LeftOut(f"the flags of {entry.key!r}", f"they are {entry.flags}", 0)
+        yield _to_outcome(name, value)
 
 
 def _etcd_keys(name: str, answer: _EtcdAnswer) -> Iterator[Outcome]:
@@ -134,14 +134,14 @@ def _etcd_keys(name: str, answer: _EtcdAnswer) -> Iterator[Outcome]:
     if answer.kvs and all(one.value is None for one in answer.kvs):
         raise BadRequest(f"{name} has no values; export again without --keys-only")
     return (
-        LeftOut.key(0, one.key, "it has a lease, whose end the export does not say")
-        if one.lease
-        else _moved(one.key, one.value)
-        for one in answer.kvs
+        LeftOut.key(0, entry.key, "it has a lease, whose end the export does not say")
+        if entry.lease
+        else _to_outcome(entry.key, entry.value)
+        for entry in answer.kvs
     )
 
 
-def _moved(name: bytes, content: bytes | None) -> Outcome:
+def _to_outcome(name: bytes, content: bytes | None) -> Outcome:
     try:
         return ImportedKey(0, name, to_stored(content or b"", VALUE_BYTES_MAX))
     except TooLarge as error:

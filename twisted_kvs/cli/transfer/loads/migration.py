@@ -167,7 +167,7 @@ class Migration:
     def leave_out(self, outcome: LeftOut) -> None:
         """Count skipped data, and name it unless its reason was named often."""
         self._source_has_data = True
-        # Values that are too large have one reason, whatever their sizes.
+        # Drop the numbers, so that all values that are too large share one reason.
         why = re.sub("(?<=has )[0-9]+|(?<=they are )[0-9]+", "N", outcome.why)
         self._reasons[why] += 1
         if self._names_all or self._reasons[why] <= NAMED_MAX:

@@ -2,8 +2,8 @@
 Sends a bulk load again if its node stalls, restarts or drops the connection.
 
 The lines are split into several bulk loads, and each load is buffered until its answer.
-Sending a load twice does no harm: it has all lines of each of its values, and the first
-line replaces the key.
+Sending a load twice does no harm: it has all lines of each of its values, and a value's
+first line replaces the key.
 """
 
 from __future__ import annotations
@@ -45,8 +45,8 @@ def load_with_retries(
     """
     splitter, total = _LoadSplitter(pieces), Loaded(0, 0, 0)
     while not splitter.has_ended:
-        with SpooledTemporaryFile(2 * LOAD_BYTES) as sent:
-            replayable = _ReplayableLoad(splitter.next(), sent)
+        with SpooledTemporaryFile(2 * LOAD_BYTES) as file:
+            replayable = _ReplayableLoad(splitter.next(), file)
             total = add_load(total, partial(_send, load, replayable, only_new, warn))
     return total
 
@@ -97,14 +97,15 @@ class _LoadSplitter:
 class _ReplayableLoad:
     """Chunks that can be read again from the first."""
 
-    def __init__(self, pieces: Iterator[bytes], sent: IO[bytes]) -> None:
-        self._pieces, self._sent = pieces, sent
+    def __init__(self, pieces: Iterator[bytes], file: IO[bytes]) -> None:
+        self._pieces, self._file = pieces, file
         self.has_parts = self.has_failed = False
-        """Whether a value may have several lines; whether the input has raised."""
+        """``has_parts``: a value may have several lines.  ``has_failed``: reading the
+        input has raised an error."""
 
     def __iter__(self) -> Iterator[bytes]:
-        self._sent.seek(0)
-        return chain(iter(partial(self._sent.read, PIECE_BYTES), b""), self._new())
+        self._file.seek(0)
+        return chain(iter(partial(self._file.read, PIECE_BYTES), b""), self._new())
 
     def _new(self) -> Iterator[bytes]:
         tail = b""
@@ -114,7 +115,7 @@ class _ReplayableLoad:
             self.has_failed = False
             if piece is None:
                 return
-            self._sent.write(piece)
+            self._file.write(piece)
             self.has_parts |= b'"kind"' in tail + piece
             tail = (tail + piece)[-8:]
             yield piece

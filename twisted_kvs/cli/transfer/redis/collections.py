@@ -21,8 +21,8 @@ from twisted_kvs.core.pages.paths import path_of
 from .sequences import FIRST_COUNT
 
 SORTED_ITEMS, SORTED_BYTES = 200_000, 16 * 2**20
-"""This many items or bytes are sorted by page at a time.  In the order of Redis, each
-item would make the node write another page."""
+"""How many items, or bytes, are sorted at a time by the page that will store them.  In
+the order of Redis, each item would make the node write another page."""
 _SCANS = {ValueKind.HASH: b"HSCAN", ValueKind.SET: b"SSCAN", ValueKind.ZSET: b"ZSCAN"}
 
 
@@ -34,7 +34,7 @@ def items_of(kind: ValueKind, words: list[bytes]) -> Items:
         return dict.fromkeys(words, b"")
     contents = words[1::2]
     if kind is ValueKind.ZSET:
-        # The sum turns -0 into 0, as a node does.
+        # Add 0.0 to turn -0 into 0, as a node does.
         contents = [spell_score(float(score) + 0.0) for score in contents]
     return dict(zip(words[::2], contents, strict=True))
 

@@ -63,7 +63,7 @@ class SourceGroups:
         for group in groups[:GROUPS_MAX]:
             last = parse_id(group[b"last-delivered-id"])
             if end < last <= newest:
-                last = end  # The copy may give these ids to other entries.
+                last = end  # Go back: the copy may give later ids to other entries.
             name, read = group[b"name"], group.get(b"entries-read")
             for consumers, pending in self._consumers_and_pending(name, end):
                 yield name, FlatGroup(last.to_bytes(ID_BYTES), read, consumers, pending)
@@ -93,7 +93,7 @@ class SourceGroups:
             yield consumers, pending
             if len(page) < PART_MAX:
                 return
-            # Redis 5 has no exclusive ranges.
+            # Add 1 to the id, since Redis 5 has no exclusive ranges.
             consumers, first = [], parse_id(page[-1][0]) + 1
 
     def _consumers(self, group: bytes) -> tuple[list[Consumer], set[bytes]]:
@@ -101,12 +101,12 @@ class SourceGroups:
         listed = [*map(as_dict, self._list(b"XINFO", b"CONSUMERS", self._name, group))]
         listed.sort(key=lambda one: (not one[b"pending"], one[b"idle"]))
         fitting: list[Consumer] = []
-        for one in listed:
+        for info in listed:
             # Before 7.2, Redis has one time for both.
-            name, inactive_ms = one[b"name"], one.get(b"inactive", one[b"idle"])
+            name, inactive_ms = info[b"name"], info.get(b"inactive", info[b"idle"])
             if len(fitting) < CONSUMERS_MAX and len(name) <= NAME_BYTES_MAX:
                 active_ms = -1 if inactive_ms < 0 else _ago(inactive_ms)
-                fitting.append(Consumer(name, _ago(one[b"idle"]), active_ms))
+                fitting.append(Consumer(name, _ago(info[b"idle"]), active_ms))
         surplus = {one[b"name"] for one in listed} - {one.name for one in fitting}
         if surplus:
             self._flaws[

@@ -32,20 +32,21 @@ from .source import logged_in
 
 PROGRAMS = "valkey-server", "redis-server"
 START_S, BYTES_PER_S = 60.0, 2**20
-"""A server gets this time to read the file, and a second more for so many bytes."""
+"""A server gets ``START_S`` to read the file, plus a second per ``BYTES_PER_S``."""
 _POLL_S = 0.05
 _OPTIONS = (
     *("--port", "0", "--unixsocket", "socket", "--unixsocketperm", "700"),
     *("--save", "", "--appendonly", "no", "--dbfilename", "dump.rdb"),
-    # A server refuses a file with a database that it lacks.
+    # Allow many databases: a server refuses a file with a database that it lacks.
     *("--databases", "1024", "--logfile", "log"),
 )
 _RELAXED = "--rdb-version-check", "relaxed"
-"""Valkey then reads an unknown format, and fails only at a type that it lacks."""
+"""With this option Valkey reads an unknown format, and fails only at a type that it
+lacks."""
 _AOF_BASE = b"\xfa\x08aof-base\xc0\x01"
 """The field by which a snapshot says that append-only files continue it."""
 _END_AND_COMMAND = re.compile(rb"\xff.{8}(#TS:\d+\r\n)?\*\d+\r\n\$", re.DOTALL)
-"""A snapshot ends with this byte and a checksum."""
+"""Matches the end of a snapshot (0xff and a checksum) if a command follows it."""
 _FAULT = re.compile(
     r"^\d+:\w .*? # (.*(?:RDB|[Ss]hort read|checksum|signature|module|FATAL).*)", re.M
 )
@@ -75,13 +76,13 @@ def serving(path: str, warn: Callable[[str], object]) -> Iterator[RedisUrl]:
             name = Path(program).name
             if options and "format version" not in faults[name]:
                 continue
-            with _started(program, folder, options) as server:
+            with _running_server(program, folder, options) as server:
                 if _has_loaded(server, url, (folder / "dump.rdb").stat().st_size):
                     yield url
                     return
-            # A server that lacks an option logs nothing.
-            ended = faults.get(name, f"exit status {server.returncode}")
-            faults[name] = _fault(folder / "log") or ended
+            # Keep the earlier fault: a server that lacks an option logs nothing.
+            fallback = faults.get(name, f"exit status {server.returncode}")
+            faults[name] = _fault(folder / "log") or fallback
     raise BadRequest(
         f"{path} is damaged, or needs a newer server or a module; nothing was imported "
         f"({'; '.join(map(': '.join, faults.items()))})"
@@ -98,8 +99,8 @@ def _check_later_writes(path: Path, dump: Path, warn: Callable[[str], object]) -
         # A value may have such bytes too, so the end of the file decides first.
         is_snapshot = content[-9:-8] == b"\xff" and content[-2:] != b"\r\n"
         has_more = not is_snapshot and bool(_END_AND_COMMAND.search(content))
-    named = re.match(r"(.+)\.[0-9]+\.base\.rdb", path.name)
-    logs = [*path.parent.glob(f"{glob.escape(named[1])}.*.incr.aof*")] if named else []
+    match = re.match(r"(.+)\.[0-9]+\.base\.rdb", path.name)
+    logs = [*path.parent.glob(f"{glob.escape(match[1])}.*.incr.aof*")] if match else []
     # Do not replay the commands: a file could run any command, such as CONFIG SET.
     if has_more or any(one.stat().st_size for one in logs):
         where = "its commands" if has_more else "the *.incr.aof beside it"
@@ -108,25 +109,25 @@ def _check_later_writes(path: Path, dump: Path, warn: Callable[[str], object]) -
             f"writes in {where}; start a Redis with it and --appendonly yes, and run: "
             "kvs import redis://HOST"
         )
-    if not logs and (named or is_base):
+    if not logs and (match or is_base):
         warn(
             f"{path} is only the base of an append-only file, and lacks the later "
             "writes in its *.incr.aof"
         )
 
 
-def _copy_or_link(path: str, folder: Path) -> None:
+def _copy_or_link(path: str, target: Path) -> None:
     with open(path, "rb") as file:
         is_packed = file.read(2) == gzip.compress(b"")[:2]
     if is_packed:
-        with folder.open("wb") as unpacked:
+        with target.open("wb") as unpacked:
             unpacked.writelines(content_of(path))
     else:
-        folder.symlink_to(Path(path).resolve())
+        target.symlink_to(Path(path).resolve())
 
 
 @contextmanager
-def _started(
+def _running_server(
     program: str, folder: Path, options: Sequence[str]
 ) -> Iterator[subprocess.Popen[bytes]]:
     (folder / "log").write_bytes(b"")

@@ -125,7 +125,7 @@ def masters(url: RedisUrl, tls: RedisTls) -> Iterator[tuple[RedisSocket, str]]:
     for master in dict.fromkeys(master for _, _, master in slots):
         with logged_in(master, tls) as (redis, info):
             yield redis, info
-            # Keys may have gone to a master that was read before.
+            # Fail if slots have moved: keys may have gone to a master already read.
             if _slots(redis) != slots:
                 raise Unanswered(
                     f"the slots of the cluster of {url} have moved; import again"
@@ -171,7 +171,7 @@ def _slots(redis: RedisSocket) -> list[tuple[int, int, RedisUrl]]:
     reply: Any = redis.ask(b"CLUSTER", b"SLOTS")
     slots = []
     for first, last, (host, port, *_), *_ in reply:
-        # A node that does not know its own address names none.
+        # Fall back on the URL's host: a node may not know its own address.
         name = str(host or b"", "ascii") or redis.url.host
         slots.append((first, last, redis.url._replace(host=name, port=int(port))))
     if unserved := SLOTS - sum(last - first + 1 for first, last, _ in slots):
@@ -199,7 +199,7 @@ def databases_in(url: RedisUrl, info: str) -> Iterator[int | LeftOut]:
     yield from _check_master(url, info)
     listed = _DATABASE.findall(info)
     if "server_name:twisted-kvs" in info:
-        # This store counts its keys in the background, so INFO may lack some.
+        # Read all databases: a node counts keys in the background, so INFO may lag.
         listed = [(number, 0, "") for number in range(DATABASES)]
     for number, keys, more in listed:
         database = int(number)
@@ -210,8 +210,8 @@ def databases_in(url: RedisUrl, info: str) -> Iterator[int | LeftOut]:
             yield LeftOut(f"database {database}", why, int(keys))
             continue
         if found := FIELDS_EXPIRE.search(more):
-            what = f"the times to live of single fields in database {database}"
-            yield LeftOut(what, f"they do not expire here (hashes: {found[1]})", 0)
+            subject = f"the times to live of single fields in database {database}"
+            yield LeftOut(subject, f"they do not expire here (hashes: {found[1]})", 0)
         yield database
 
 
@@ -244,14 +244,14 @@ def ask_about_keys(redis: RedisSocket, commands: Sequence[Words]) -> Iterator[An
 def _read_keys(
     redis: RedisSocket, database: int, names: list[bytes]
 ) -> Iterator[Outcome]:
-    """Yield some keys; start again with those whose type changes before the read."""
+    """Yield some keys; read a key again if its type changes before the read."""
     for _ in range(_REREADS):
         changed = set()
-        for one in _fetch(redis, database, names):
-            if isinstance(one, LeftOut) and one.keys and one.why == _OTHER_TYPE:
-                changed.add(one)
+        for item in _fetch(redis, database, names):
+            if isinstance(item, LeftOut) and item.keys and item.why == _OTHER_TYPE:
+                changed.add(item)
             else:
-                yield one
+                yield item
         if not changed:
             return
         names = [n for n in names if LeftOut.key(database, n, _OTHER_TYPE) in changed]
@@ -271,18 +271,18 @@ def _fetch(redis: RedisSocket, database: int, names: list[bytes]) -> Iterator[Ou
     counts = list(ask_about_keys(redis, [[t.measure, n] for n, t in typed]))
     batch: list[tuple[bytes, RedisType]] = []
     size = 0
-    for (name, of), count in zip(typed, counts, strict=True):
+    for (name, spec), count in zip(typed, counts, strict=True):
         # After a refusal, reading the value reports the error.
         length = 0 if isinstance(count, Refusal) else count
-        if of.kind.is_sequence or (of.kind.is_collection and length > ITEMS_MAX):
-            yield from _in_parts(redis, database, name, of)
+        if spec.kind.is_sequence or (spec.kind.is_collection and length > ITEMS_MAX):
+            yield from _in_parts(redis, database, name, spec)
             continue
         if length > VALUE_BYTES_MAX:
             why = f"the value has {length} bytes; the limit is {VALUE_BYTES_MAX}"
             yield LeftOut.key(database, name, why)
             continue
-        size += length if of is _STRING else length * _ITEM_BYTES
-        batch.append((name, of))
+        size += length if spec is _STRING else length * _ITEM_BYTES
+        batch.append((name, spec))
         if size >= PIPELINE_BYTES:
             yield from _values(redis, database, batch)
             batch, size = [], 0
@@ -290,20 +290,20 @@ def _fetch(redis: RedisSocket, database: int, names: list[bytes]) -> Iterator[Ou
 
 
 def _in_parts(
-    redis: RedisSocket, database: int, name: bytes, of: RedisType
+    redis: RedisSocket, database: int, name: bytes, spec: RedisType
 ) -> Iterator[Outcome]:
     """Yield the parts of a value, and then what the copy lacks."""
     ask, now_us = partial(ask_about_keys, redis), time.time_ns() // 1000
-    length, ttl_ms = ask([[of.measure, name], [b"PTTL", name]])
+    length, ttl_ms = ask([[spec.measure, name], [b"PTTL", name]])
     if refusals := [one for one in (length, ttl_ms) if isinstance(one, Refusal)]:
         yield LeftOut.key(database, name, refusals[0].message)
     elif ttl_ms != _GONE:
         source: SourceSequence | SourceCollection
-        if of.kind.is_collection:
-            source = SourceCollection(ask, name, of.kind)
+        if spec.kind.is_collection:
+            source = SourceCollection(ask, name, spec.kind)
         else:
-            source = SourceSequence(ask, name, of.kind, length)
-            if of.kind is ValueKind.STREAM:
+            source = SourceSequence(ask, name, spec.kind, length)
+            if spec.kind is ValueKind.STREAM:
                 source.inspect(redis.pipeline)
         for part in source.parts():
             has_more, group = part.after > 0, None
@@ -325,38 +325,38 @@ def _values(
     redis: RedisSocket, database: int, batch: list[tuple[bytes, RedisType]]
 ) -> Iterator[Outcome]:
     commands: list[Words] = []
-    for name, of in batch:
-        # In this order, a key that expires in between is not kept for ever.
-        commands += [of.read, name, *of.arguments], [b"PTTL", name]
+    for name, spec in batch:
+        # Read the TTL last, so that a key that expires in between is not kept for ever.
+        commands += [spec.read, name, *spec.arguments], [b"PTTL", name]
     # Take the time before the server answers, so that no TTL becomes longer here.
     now_us = time.time_ns() // 1000
     replies, large = ask_about_keys(redis, commands), []
-    for (name, of), reply, ttl_ms in zip(batch, replies, replies, strict=True):
+    for (name, spec), reply, ttl_ms in zip(batch, replies, replies, strict=True):
         if refusals := [one for one in (reply, ttl_ms) if isinstance(one, Refusal)]:
             yield LeftOut.key(database, name, refusals[0].message)
         elif reply not in (None, []) and ttl_ms != _GONE:
             try:
                 yield ImportedKey(
-                    database, name, _stored(of, reply), _expiry(now_us, ttl_ms)
+                    database, name, _to_value(spec, reply), _expiry(now_us, ttl_ms)
                 )
             except TooLarge as error:
-                if of is _STRING:
+                if spec is _STRING:
                     yield LeftOut.key(database, name, str(error))
                 else:
-                    large.append((name, of))
-    # Only now is the connection free for other commands.
-    for name, of in large:
-        yield from _in_parts(redis, database, name, of)
+                    large.append((name, spec))
+    # Read large values last: only now is the connection free for other commands.
+    for name, spec in large:
+        yield from _in_parts(redis, database, name, spec)
 
 
-def _stored(of: RedisType, reply: Any) -> bytes:
+def _to_value(spec: RedisType, reply: Any) -> bytes:
     """Convert a Redis reply to this store's encoding; raise ``TooLarge`` if too big."""
     if isinstance(reply, TooLarge):
         raise reply
-    if of is _STRING:
+    if spec is _STRING:
         return to_stored(reply, VALUE_BYTES_MAX)
-    items = items_of(of.kind, reply)
+    items = items_of(spec.kind, reply)
     size = sum(map(len, items)) + sum(map(len, items.values()))
     if size > BYTES_MAX or len(items) > ITEMS_MAX:
         raise TooLarge("the value does not fit into one line")
-    return pack_content(Content(of.kind, items))
+    return pack_content(Content(spec.kind, items))

@@ -57,7 +57,7 @@ class RedisStore:
         self._connection: RedisSocket | None = None
         self._listener: RedisSocket | None = None
         self._is_watched = self._is_source = self._has_field_ttls = False
-        self._selected = 0
+        self._db = 0
         self._used_dbs: set[int] = set()
         """The databases in which a changed name is looked up."""
         self._run_id = self._why_reset = ""
@@ -95,13 +95,13 @@ class RedisStore:
         return replies
 
     def scan(self, db: int, cursor: str) -> tuple[list[bytes], str]:
-        # A server may have fewer databases.
+        # Skip an empty database: the server may have fewer, and refuse SELECT.
         if not cursor and f"\ndb{db}:" not in self._info(b"keyspace"):
             return [], ""
         with self._connected(db) as redis:
             page = _ask(redis, b"SCAN", (cursor or "0").encode(), b"COUNT", SCAN_COUNT)
-            following, names = page
-            return names, "" if following == b"0" else following.decode()
+            new_cursor, names = page
+            return names, "" if new_cursor == b"0" else new_cursor.decode()
 
     def delivered(self, key: Key, group: bytes, last: int) -> int:
         return last
@@ -119,7 +119,7 @@ class RedisStore:
         with self._connected() as redis:
             # Delete first, since a function may have moved to another library.
             list(redis.pipeline([Library(x.name, None).command() for x in libraries]))
-            # Of two libraries with the same function, the later one must get it.
+            # Load in reverse: of two libraries with one function, the later wins.
             loads = [one.command() for one in reversed(libraries) if one.code]
             replies = list(redis.pipeline(loads))
         for reply in replies:
@@ -176,9 +176,9 @@ class RedisStore:
         """Yield the connection for commands; on an error, close all connections."""
         try:
             redis = self._connection or self._connect()
-            if db not in (None, self._selected):
+            if db not in (None, self._db):
                 _ask(redis, b"SELECT", b"%d" % (db or 0))
-                self._selected = db or 0
+                self._db = db or 0
             yield redis
         except (TypeError, ValueError):
             self.close()
@@ -189,7 +189,7 @@ class RedisStore:
 
     def _connect(self) -> RedisSocket:
         redis, info = self._log_in()
-        self._connection, self._selected = redis, 0
+        self._connection, self._db = redis, 0
         run_id = fields_of(info).get("run_id", "")
         if self._run_id not in ("", run_id):
             self._why_reset = f"{self} has restarted, or another server has its address"
@@ -222,15 +222,16 @@ class RedisStore:
         names: dict[bytes, None] = {}
         if (redis := self._listener) is None:
             return names, True
-        # Redis sends names at the end of a turn of its event loop, maybe after the
-        # reply to a PING of the same turn.  The second PING is of a later turn.
+        # PING twice.  Redis sends names at the end of a turn of its event loop, maybe
+        # after the reply to a PING of the same turn.  The second PING is of a later
+        # turn.
         for _ in range(2):
             mark = b"%d" % redis.received
             redis.send([[b"PING", mark]])
             while (message := redis.receive()) != [b"pong", mark]:
                 match message:
-                    case [b"message", _, list() as some]:
-                        names.update(dict.fromkeys(map(bytes, some)))
+                    case [b"message", _, list() as batch]:
+                        names.update(dict.fromkeys(map(bytes, batch)))
                     case [b"message", _, None]:
                         self._why_reset = (
                             f"{self} was flushed, or has swapped databases"
@@ -245,7 +246,7 @@ class RedisStore:
 
     def _info(self, *sections: bytes) -> str:
         with self._connected() as redis:
-            # Before 7.0, INFO takes one section.
+            # Ask for each section alone: before 7.0, INFO takes only one.
             texts = [_ask(redis, b"INFO", one) for one in sections]
             info = b"".join(texts).decode(errors="replace")
         if "# Keyspace" in info:
