@@ -195,13 +195,13 @@ class MemoryClient(Client):
         super().__init__(nodes, **options)
 
     def _connect(self, node: NodeAddress, timeout_s: float) -> Any:
-        if (node.address, node.port) in self._world.dropped:
+        if (node.ip, node.port) in self._world.dropped:
             self._world.wait(lambda: False, timeout_s)
             raise TimeoutError
-        if not self._world.is_listening(node.address, node.port):
+        if not self._world.is_listening(node.ip, node.port):
             raise ConnectionRefusedError("Connection refused")
         end = MemorySocket(self._world)
-        self._world.connect(node.address, node.port, end)
+        self._world.connect(node.ip, node.port, end)
         return end
 
     def _resolve(self, action: Resolve) -> list[str]:

@@ -23,7 +23,7 @@ class ParseTests(SynchronousTestCase):
             ("http://10.0.0.1", "http://10.0.0.1:80", "10.0.0.1"),
         ):
             [node] = parse_nodes(text, tls=False)
-            self.assertEqual((node.url, node.address), (url, address))
+            self.assertEqual((node.url, node.ip), (url, address))
         names = [node.url for node in parse_nodes("a:1, http://b:2", tls=True)]
         self.assertEqual(names, ["https://a:1", "http://b:2"])
 
@@ -85,4 +85,4 @@ class OrderTests(SynchronousTestCase):
             first = nodes.set_addresses(name, ["10.0.0.1", "10.0.0.2"])
         self.assertEqual(len(nodes), 3)
         nodes.failed(first)
-        self.assertEqual(nodes.first.address, "10.0.0.2")
+        self.assertEqual(nodes.first.ip, "10.0.0.2")

@@ -19,7 +19,10 @@ class TrustTests(SynchronousTestCase):
     def test_the_file_changes(self) -> None:
         """The file is read again only when it has changed."""
         path = Path(self.mktemp())
-        for trust in (tls.trust, partial(twisted_tls.trust, host="kvs.example")):
+        for trust in (
+            tls.tls_context,
+            partial(twisted_tls.tls_options, host="kvs.example"),
+        ):
             made = []
             for second in (1, 2):
                 path.write_bytes(trustme.CA().cert_pem.bytes())
@@ -32,4 +35,6 @@ class TrustTests(SynchronousTestCase):
         """The clients trust such authorities with each version of Python."""
         path = Path(self.mktemp())
         path.write_bytes(trustme.CA().cert_pem.bytes())
-        self.assertFalse(tls.trust(str(path)).verify_flags & ssl.VERIFY_X509_STRICT)
+        self.assertFalse(
+            tls.tls_context(str(path)).verify_flags & ssl.VERIFY_X509_STRICT
+        )

@@ -43,7 +43,7 @@ class GroupClientTests(RealMachinesCase):
                 self.assertEqual(kind.wait(kvs.get(key)), value)
             name = kvs.node.removeprefix("http://")
             own = {f"http://{own_port(name, group)}" for group in (0, 1)}
-            ports = kvs._session.nodes.own_ports[kvs.node]
+            ports = kvs._session.nodes.group_ports[kvs.node]
             idle = [node for node, some in kvs._pool._idle.items() if some]
             used = {node.url for node in idle if ports.is_reached(node.port)}
             return name in among and own <= used

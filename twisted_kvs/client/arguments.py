@@ -69,7 +69,7 @@ def whole_number(name: str, given: Any) -> int:
         raise wrong_type(name, given, "int") from None
 
 
-def variable(name: str) -> str:
+def env_variable(name: str) -> str:
     """Return an environment variable without spaces or quotes around it; or empty."""
     return os.environ.get(name, "").strip(" \t\r\n'\"")
 

@@ -13,7 +13,7 @@ from .asynchronous.methods import ActionsMethod, _AsyncMethods
 from .connections.http1 import Response
 from .connections.nodes import NodeAddress
 from .connections.pool import addresses
-from .connections.tls import trust
+from .connections.tls import tls_context
 from .mirror import Mirror
 from .protocol import listing
 from .protocol.session import (
@@ -65,8 +65,8 @@ class AsyncClient(
     async def _run(self, actions: Actions[_T]) -> _T:
         loop = asyncio.get_running_loop()
         if self._loop is not loop:
-            # A semaphore works in one event loop only; ``asyncio.run`` makes a new
-            # loop.
+            # Make a new semaphore: each works in one event loop only, and
+            # ``asyncio.run`` makes a new loop.
             self._loop, self._calls = loop, asyncio.Semaphore(CALLS_MAX)
         return await run(actions, self._perform, self._calls)
 
@@ -96,9 +96,9 @@ class AsyncClient(
         loop = asyncio.get_running_loop()
         _, connection = await loop.create_connection(
             protocol,
-            node.address,
+            node.ip,
             node.port,
-            ssl=trust(self._ca) if node.tls else None,
+            ssl=tls_context(self._ca) if node.tls else None,
             server_hostname=node.host if node.tls else None,
         )
         return connection
@@ -111,31 +111,31 @@ class AsyncioConnection(asyncio.Protocol):
         self._loop = loop
         self._transport: asyncio.Transport
         self._pending: PendingResponse | None = None
-        self._open = True
+        self._is_open = True
 
     async def exchange(self, action: Send) -> Response | NoResponse:
         """
         Send an HTTP request to the node; return its response, or why there is none.
         """
-        answered: asyncio.Future[Response | NoResponse] = self._loop.create_future()
+        future: asyncio.Future[Response | NoResponse] = self._loop.create_future()
 
         def done(outcome: Response | NoResponse) -> None:
-            if not answered.cancelled():
-                answered.set_result(outcome)
+            if not future.cancelled():
+                future.set_result(outcome)
 
         self._pending = PendingResponse(
             action, now=self._loop.time, later=self._loop.call_later, done=done
         )
         try:
             self._transport.write(action.request)
-            return await answered
+            return await future
         finally:
             self._pending.cancel()
             self._pending = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Keep the transport of the new connection."""
-        # The transport of uvloop is not a subclass.
+        # Cast instead of checking: the transport of uvloop is not a subclass.
         self._transport = cast(asyncio.Transport, transport)
 
     def data_received(self, data: bytes) -> None:
@@ -147,13 +147,13 @@ class AsyncioConnection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Mark the connection as closed, and end the pending request."""
-        self._open = False
+        self._is_open = False
         if self._pending is not None:
             self._pending.closed()
 
     def is_open(self) -> bool:
         """Whether the connection is open and belongs to the running event loop."""
-        return self._open and self._loop is asyncio.get_running_loop()
+        return self._is_open and self._loop is asyncio.get_running_loop()
 
     def close(self) -> None:
         """Abort the connection, unless its event loop is closed."""

@@ -9,7 +9,7 @@ from typing import Generic, Self, TypeVar
 
 from twisted_kvs import clock
 
-from .arguments import Duration, seconds, variable, whole_number
+from .arguments import Duration, env_variable, seconds, whole_number
 from .connections.nodes import Nodes, parse_nodes
 from .connections.pool import Idle, Pool
 from .protocol.session import CALLS_MAX, TIMEOUT_S, Session
@@ -57,9 +57,9 @@ class _BaseClient(Generic[_Connection, _Semaphore]):
             bytes; in a ``str``, lone surrogates stand for those that are no UTF-8.
         """
         if token is None:
-            token = variable("KVS_TOKEN")
+            token = env_variable("KVS_TOKEN")
         if ca is None:
-            ca = os.path.expanduser(variable("KVS_CA"))
+            ca = os.path.expanduser(env_variable("KVS_CA"))
         given = parse_nodes(nodes, tls=bool(ca))
         self._ca = ca or None
         self._session = Session(

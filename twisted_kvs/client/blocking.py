@@ -331,9 +331,9 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
         self.close()
 
     def _pages(self, read: Callable[[str], listing.Pages[_T]]) -> Iterator[_T]:
-        after: str | None = ""
-        while after is not None:
-            page, after = self._run(read(after))
+        cursor: str | None = ""
+        while cursor is not None:
+            page, cursor = self._run(read(cursor))
             yield from page
 
     def _run(self, actions: Actions[_T]) -> _T:
@@ -385,16 +385,16 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
         return BlockingConnection(self._connect(node, timeout_s), self._now)
 
     def _connect(self, node: NodeAddress, timeout_s: float) -> socket.socket:
-        plain = socket.create_connection((node.address, node.port), timeout_s)
+        plain = socket.create_connection((node.ip, node.port), timeout_s)
         # Disable Nagle's algorithm, or the second part of a long request waits for an
         # acknowledgement.
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if not node.tls:
             return plain
-        from .connections.tls import trust
+        from .connections.tls import tls_context
 
         try:
-            return trust(self._ca).wrap_socket(plain, server_hostname=node.host)
+            return tls_context(self._ca).wrap_socket(plain, server_hostname=node.host)
         except BaseException:
             plain.close()
             raise
@@ -408,15 +408,15 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
                 results = self._look_up(action.host, action.port, **options)
                 resolved.extend(addresses(results))
 
-        # The system's resolver has no time limit, and cannot be stopped.  As a daemon,
-        # the thread does not keep the program from ending.
+        # Use a thread: the resolver has no time limit, and cannot be stopped.  As a
+        # daemon, the thread does not keep the program from ending.
         thread = Thread(target=look_up, daemon=True)
         thread.start()
         thread.join(action.limit_s)
         return resolved.copy()
 
     def _in_background(self, work: Callable[[], None]) -> None:
-        # As a daemon, it does not keep the program from ending.
+        # Use a daemon thread, which does not keep the program from ending.
         Thread(target=work, name="kvs mirror", daemon=True).start()
 
     def _pause(self, seconds: float) -> None:
@@ -426,8 +426,8 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
 class BlockingConnection:
     """A connection to a node; it carries one request at a time."""
 
-    def __init__(self, connected: socket.socket, now: Callable[[], float]) -> None:
-        self._socket = connected
+    def __init__(self, sock: socket.socket, now: Callable[[], float]) -> None:
+        self._socket = sock
         self._now = now
         self._pid = os.getpid()
         self._early_bytes = b""
@@ -476,10 +476,10 @@ class BlockingConnection:
         Whether this process opened the connection, and no input or EOF waits.
         """
         if self._pid != os.getpid():
-            # A child has the same connection; together they would mix up answers.
+            # Do not reuse it after a fork: parent and child would mix up answers.
             return False
         if not hasattr(select, "poll"):
-            # Windows and eventlet.  Elsewhere, select fails for descriptors above 1023.
+            # Only Windows and eventlet use select, which fails above descriptor 1023.
             return not select.select([self._socket], [], [], 0)[0]
         ready = select.poll()
         ready.register(self._socket, select.POLLIN)
@@ -520,7 +520,7 @@ class WatchStream:
         self._perform_other = perform
         self._connect = connect
         self._connection: BlockingConnection | None = None
-        self._stopped = False
+        self._is_stopped = False
 
     def run(self, actions: StreamActions[_T]) -> _T:
         """
@@ -532,7 +532,7 @@ class WatchStream:
 
     def stop(self) -> None:
         """Make ``run``, in another thread, raise ``Stopped`` within 10 s."""
-        self._stopped = True
+        self._is_stopped = True
 
     def close(self) -> None:
         """Close the connection, if there is one."""
@@ -541,7 +541,7 @@ class WatchStream:
             self._connection = None
 
     def _perform(self, action: StreamAction) -> StreamOutcome:
-        if self._stopped:
+        if self._is_stopped:
             raise Stopped
         if not isinstance(action, Listen | Receive):
             return self._perform_other(action)

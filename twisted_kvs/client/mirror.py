@@ -115,7 +115,7 @@ class Mirror(Mapping[str, Value]):
 
         :raises KVSError: if the nodes refuse, and the mirror has no content yet.
         """
-        # Between live checkpoints, the state of the store is incomplete.
+        # Collect changes up to a live checkpoint: before it, the state is incomplete.
         reset, live = False, False
         keys: dict[str, Found | None] = {}
         while not live:
@@ -126,7 +126,7 @@ class Mirror(Mapping[str, Value]):
                     raise
                 self.error = error
                 if isinstance(error, BadCheckpoint):
-                    # The checkpoint is from a cluster that no longer exists.
+                    # Start over: the checkpoint is from a cluster that is gone.
                     self._feed = self._new_feed()
                 yield Pause(PAUSE_MAX_S)
                 continue
@@ -150,7 +150,7 @@ class Mirror(Mapping[str, Value]):
             self._confirmed_at = self._now()
 
     def _is_unexpired(self, found: Found) -> bool:
-        # The feed reports the deletion of an expired value much later.
+        # Check the expiry here: the feed reports an expired value much later.
         return found.expires is None or float(found.expires) > self._wall()
 
     def _new_feed(self) -> ChangeFeed:

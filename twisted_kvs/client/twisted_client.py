@@ -150,7 +150,7 @@ class TwistedClient(
         """Connect, with TLS if the URL asks for it; raise ``OSError`` if this fails."""
         connecting = ensureDeferred(self._connect_endpoint(node, protocol))
         try:
-            # An endpoint that is cancelled does not fail with ``CancelledError``.
+            # Raise the timeout here: a cancelled endpoint gives no ``CancelledError``.
             return await connecting.addTimeout(limit_s, self._reactor, raise_timeout)
         except ConnectError as error:
             raise ConnectionError(reason(error)) from None
@@ -158,22 +158,22 @@ class TwistedClient(
     async def _connect_endpoint(
         self, node: NodeAddress, protocol: Callable[[], _C]
     ) -> _C:
-        kind = TCP6ClientEndpoint if ":" in node.address else TCP4ClientEndpoint
-        endpoint = kind(self._reactor, node.address, node.port)
+        kind = TCP6ClientEndpoint if ":" in node.ip else TCP4ClientEndpoint
+        endpoint = kind(self._reactor, node.ip, node.port)
         if not node.tls:
             return cast(_C, await endpoint.connect(_QuietFactory(protocol)))
-        # Imports pyOpenSSL.
+        # Imported late, since it loads pyOpenSSL.
         from .connections.twisted_tls import connect
 
-        secured = await connect(
+        wrapped = await connect(
             endpoint,
             _QuietFactory(protocol),
             ca=self._ca,
             host=node.host,
             clock=self._reactor,
         )
-        connection = cast(_C, secured)
-        await connection.secured()
+        connection = cast(_C, wrapped)
+        await connection.wait_for_tls()
         return connection
 
 
@@ -186,34 +186,34 @@ class TwistedConnection(Protocol):
     def __init__(self, reactor: Any) -> None:
         self._reactor = reactor
         self._pending: PendingResponse | None = None
-        self._secured: Deferred[None] | None = None
+        self._handshake: Deferred[None] | None = None
 
-    def secured(self) -> Deferred[None]:
+    def wait_for_tls(self) -> Deferred[None]:
         """Wait for TLS; fails with ``OSError`` if the certificate is not valid."""
-        self._secured = Deferred(lambda _: self.close())
-        return self._secured
+        self._handshake = Deferred(lambda _: self.close())
+        return self._handshake
 
     def handshakeCompleted(self) -> None:
-        """Fire the Deferred of ``secured``: the TLS handshake has succeeded."""
+        """Fire the Deferred of ``wait_for_tls``: the TLS handshake has succeeded."""
         # Twisted 24 calls this even when it has refused the name in the certificate.
         is_refused = getattr(self.transport, "disconnecting", False)
-        if self._secured is not None and not is_refused:
-            secured, self._secured = self._secured, None
-            secured.callback(None)
+        if self._handshake is not None and not is_refused:
+            handshake, self._handshake = self._handshake, None
+            handshake.callback(None)
 
     def exchange(self, action: Send) -> Deferred[Response | NoResponse]:
         """Send a request; fires with the response, or why there is none."""
-        answered: Deferred[Response | NoResponse] = Deferred(lambda _: self.close())
+        result: Deferred[Response | NoResponse] = Deferred(lambda _: self.close())
 
         def done(outcome: Response | NoResponse) -> None:
             self._pending = None
-            answered.callback(outcome)
+            result.callback(outcome)
 
         self._pending = PendingResponse(
             action, now=self._reactor.seconds, later=self._reactor.callLater, done=done
         )
         self.transport.write(action.request)
-        return answered
+        return result
 
     def connectionMade(self) -> None:
         """Turn off Nagle's algorithm, so that each request leaves at once."""
@@ -230,11 +230,11 @@ class TwistedConnection(Protocol):
         """End the pending TLS handshake or request: the connection has closed."""
         # Twisted sets ``connected``, but never clears it.
         self.connected = 0
-        if self._secured is not None:
+        if self._handshake is not None:
             from .connections.twisted_tls import explain
 
-            secured, self._secured = self._secured, None
-            secured.errback(ConnectionError(explain(reason.value)))
+            handshake, self._handshake = self._handshake, None
+            handshake.errback(ConnectionError(explain(reason.value)))
         if self._pending is not None:
             self._pending.closed()
 
@@ -244,7 +244,7 @@ class TwistedConnection(Protocol):
 
     def close(self) -> None:
         """Abort the connection, and drop the pending request."""
-        self._secured = None
+        self._handshake = None
         if self._pending is not None:
             self._pending.cancel()
             self._pending = None
@@ -291,8 +291,8 @@ class TwistedStream(TwistedConnection):
 
     def _wake_receiver(self) -> None:
         if self._receiver is not None:
-            awaited, self._receiver = self._receiver, None
-            awaited.callback(None)
+            receiver, self._receiver = self._receiver, None
+            receiver.callback(None)
 
 
 def _start_task(work: Coroutine[Any, Any, None]) -> Deferred[None]:

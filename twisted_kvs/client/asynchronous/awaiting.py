@@ -73,11 +73,11 @@ async def all_pages(
     run_call: Callable[[Pages[_T]], Awaitable[tuple[list[_T], str | None]]],
 ) -> AsyncIterator[_T]:
     """Yield all items of a paginated listing, fetching one page after another."""
-    after: str | None = ""
-    while after is not None:
-        page, after = await run_call(read(after))
-        for one in page:
-            yield one
+    cursor: str | None = ""
+    while cursor is not None:
+        page, cursor = await run_call(read(cursor))
+        for item in page:
+            yield item
 
 
 class StreamConnection(Protocol):
@@ -207,12 +207,12 @@ class PendingResponse:
         self._later = later
         self._done = done
         self._until = now() + action.total_s
-        self._has_bytes = self._ended = False
+        self._has_bytes = self._has_ended = False
         self._timer: Timer = later(action.answer_s, self._time_out)
 
     def received(self, piece: bytes) -> None:
         """Parse more bytes; call ``done`` when the response is complete or invalid."""
-        if self._ended:
+        if self._has_ended:
             return
         try:
             if self._response.feed(piece):
@@ -228,13 +228,13 @@ class PendingResponse:
 
     def closed(self) -> None:
         """End the request: it fails, unless the close marks the end of the response."""
-        if not self._ended:
+        if not self._has_ended:
             self._end(self._response if self._response.end() else NoResponse(CLOSED))
 
     def cancel(self) -> None:
         """Stop waiting for the response, without calling ``done``."""
-        if not self._ended:
-            self._ended = True
+        if not self._has_ended:
+            self._has_ended = True
             self._timer.cancel()
 
     def _end(self, outcome: Response | NoResponse) -> None:
@@ -243,5 +243,5 @@ class PendingResponse:
 
     def _time_out(self) -> None:
         # Do not call ``cancel``: Twisted cannot cancel a timer while it fires.
-        self._ended = True
+        self._has_ended = True
         self._done(NoResponse(LATE))

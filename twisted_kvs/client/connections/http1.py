@@ -49,7 +49,7 @@ class Response:
         while not self._has_head:
             if not self._read_head():
                 return False
-            # 1xx only announces the response.
+            # Skip a 1xx head, which only announces the response.
             self._has_head = self.status >= 200
             del self._received[: self._offset]
             self._offset = 0
@@ -77,7 +77,7 @@ class Response:
 
     def take(self) -> bytes:
         """
-        Return what has arrived of a body without a length, and forget it.
+        Remove and return the bytes so far of a body that has no ``Content-Length``.
 
         If the response is complete, ``body`` has the rest.
         """

@@ -6,10 +6,10 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from twisted_kvs.client.arguments import variable
+from twisted_kvs.client.arguments import env_variable
 from twisted_kvs.core.errors import BadName
 
-from .own_ports import OwnPorts
+from .group_ports import GroupPorts
 
 _LABEL = "[A-Za-z0-9_-]{1,63}"
 _NODE = re.compile(
@@ -34,7 +34,7 @@ class NodeAddress(NamedTuple):
     """The URL of the node: scheme, host as the program gave it, and port."""
     host: str
     port: int
-    address: str
+    ip: str
     """IP address; empty if the name has not been looked up."""
 
     @property
@@ -45,7 +45,7 @@ class NodeAddress(NamedTuple):
     def at_port(self, port: int) -> NodeAddress:
         """Return this address with another port."""
         url = f"{self.url.rpartition(':')[0]}:{port}"
-        return NodeAddress(url, self.host, port, self.address)
+        return NodeAddress(url, self.host, port, self.ip)
 
 
 def parse_nodes(
@@ -57,10 +57,10 @@ def parse_nodes(
     :param given: ``host:port`` or URLs, as a list or separated by commas; None: the
         nodes in the variable ``KVS_NODE``, else ``NODES_DEFAULT``.
     :param tls: whether nodes without a scheme are asked over TLS.
-    :raises BadName: if there is none, or one of them is invalid.
+    :raises BadName: if there is no node, or a node is invalid.
     """
     if given is None:
-        given = variable("KVS_NODE") or NODES_DEFAULT
+        given = env_variable("KVS_NODE") or NODES_DEFAULT
     texts: object = given.split(",") if isinstance(given, str) else given
     if isinstance(texts, bytes) or not isinstance(texts, Iterable):
         texts = [texts]
@@ -75,7 +75,7 @@ def _parse_node(given: object, *, tls: bool) -> NodeAddress:
         raise BadName(f"got {type(given).__name__} as a node, expected a str: {_FORMS}")
     text = given.strip()
     if text.startswith(("redis:/", "rediss:/", "valkey:/", "valkeys:/")):
-        # Without the URL, which may contain a password.
+        # Leave the URL out of the message: it may contain a password.
         raise BadName(f"got a Redis URL as a node, expected its HTTP port: {_FORMS}")
     match = _NODE.fullmatch(text)
     if match and (match[1] or match[4]):
@@ -103,7 +103,7 @@ class Nodes:
         self.answered = False
         """Whether any node has ever answered this client."""
         self._timed_out_at: dict[NodeAddress, float] = {}
-        self.own_ports = {node.url: OwnPorts(node.url) for node in given}
+        self.group_ports = {node.url: GroupPorts(node.url) for node in given}
 
     @property
     def first(self) -> NodeAddress:
@@ -115,10 +115,10 @@ class Nodes:
 
     def set_addresses(self, node: NodeAddress, addresses: Iterable[str]) -> NodeAddress:
         """Replace a host name by its IP addresses, at the front; return the first."""
-        resolved = [node._replace(address=address) for address in addresses]
-        # Calls that begin together look up the same name, each for itself.
-        replaced = {node, *resolved}
-        others = [other for other in self._order if other not in replaced]
+        resolved = [node._replace(ip=ip) for ip in addresses]
+        # Also remove the resolved addresses: a concurrent call may have added them.
+        old_entries = {node, *resolved}
+        others = [other for other in self._order if other not in old_entries]
         self._order = (*resolved, *others)
         return resolved[0]
 
@@ -141,8 +141,9 @@ class Nodes:
 
     def look_up_again(self) -> None:
         """
-        Forget the IP addresses of host names, which may have changed if none answers.
+        Forget the resolved IP addresses; call it when no node answers, since they may
+        have changed.
         """
-        if any(not node.address for node in self._given):
+        if any(not node.ip for node in self._given):
             self._order = self._given
             self._timed_out_at = {}

@@ -88,6 +88,6 @@ def reason(error: BaseException) -> str:
         return NO_TLS
     text = getattr(error, "strerror", None) or str(error) or type(error).__name__
     if isinstance(error, ConnectionError) and error.errno:
-        # The message of asyncio does not say why.
+        # Use the system's text: the message of asyncio does not say why.
         text = os.strerror(error.errno)
     return str(text)

@@ -1,4 +1,4 @@
-"""TLS for the client for Twisted; imported only where a node needs it."""
+"""TLS for the client for Twisted; imported at the first use of TLS."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _CERTIFICATE = re.compile(
 )
 
 
-def trust(ca: str | None, host: str) -> IOpenSSLClientConnectionCreator:
+def tls_options(ca: str | None, host: str) -> IOpenSSLClientConnectionCreator:
     """
     Return TLS client options that verify the certificate of ``host``.
 
@@ -39,12 +39,12 @@ def trust(ca: str | None, host: str) -> IOpenSSLClientConnectionCreator:
     :raises OSError: if the file cannot be read, or has no certificate.
     """
     # This call raises the usual error if the file has no certificate.
-    tls.trust(ca)
-    return _trust(ca, host, tls.modified_ns(ca))
+    tls.tls_context(ca)
+    return _cached_options(ca, host, tls.modified_ns(ca))
 
 
 @lru_cache(maxsize=64)
-def _trust(
+def _cached_options(
     ca: str | None, host: str, _modified_ns: int
 ) -> IOpenSSLClientConnectionCreator:
     if ca is None:
@@ -59,7 +59,7 @@ def explain(error: object) -> str:
     """Say why a handshake has failed, in the words of the other clients."""
     if isinstance(error, VerificationError):
         return f"{VERIFY_FAILED}: {OTHER_NAME}"
-    # pyOpenSSL has only the texts of OpenSSL, which do not tell these two apart.
+    # Name both causes: pyOpenSSL has only OpenSSL's text, which is the same for both.
     if VERIFY_FAILED in str(error):
         return f"{VERIFY_FAILED}: {UNTRUSTED}, or it has expired"
     if re.search("wrong version number|record layer failure", str(error)):
@@ -80,7 +80,7 @@ async def connect(
 
     ``wrapClientTLS`` does the same, but always with the globally installed reactor.
     """
-    secured = TLSMemoryBIOFactory(trust(ca, host), True, factory, clock)
-    connected = await endpoint.connect(secured)
-    assert isinstance(connected, TLSMemoryBIOProtocol)
-    return connected.wrappedProtocol
+    tls_factory = TLSMemoryBIOFactory(tls_options(ca, host), True, factory, clock)
+    tls_protocol = await endpoint.connect(tls_factory)
+    assert isinstance(tls_protocol, TLSMemoryBIOProtocol)
+    return tls_protocol.wrappedProtocol

@@ -115,9 +115,10 @@ def write_batch(
     if not writes:
         return ()
     first = session.name("key", writes[0]["key"])
-    writes = [_converted(session, write) for write in writes]
+    writes = [_convert_types(session, write) for write in writes]
     acks = whole_number("acks", acks)
-    # The key is random, not a counter, because a process may be forked at any time.
+    # The Idempotency-Key is random, not a counter, because a process may be forked at
+    # any time.
     headers = (f"Idempotency-Key: {os.urandom(12).hex()}", f"KVS-Acks: {acks:d}")
     texts = b",".join([encode_fields(write) for write in writes])
     call = Call(
@@ -133,16 +134,16 @@ def write_batch(
     ack_count = int(answer.headers.get("kvs-acks", "1").partition("/")[0])
     return tuple(
         Written(
-            created=one["status"] == 201,
-            etag=one.get("etag", ""),
-            dot=one["dot"],
+            created=result["status"] == 201,
+            etag=result.get("etag", ""),
+            dot=result["dot"],
             timestamp=fields["timestamp"],
             node_id=fields["node_id"],
             acks=ack_count,
         )
-        if "dot" in one
+        if "dot" in result
         else None
-        for one in fields["writes"]
+        for result in fields["writes"]
     )
 
 
@@ -155,15 +156,15 @@ def versions(session: Session, key: Text, dot: str | None) -> Actions[Versions]:
     return Versions(
         versions=tuple(
             Version(
-                dot=one["dot"],
-                timestamp=one["timestamp"],
-                node_id=one["node_id"],
-                shown=one["shown"],
-                deleted=one.get("deleted", False),
-                value=decode_value(one),
-                kind=kind_of(one),
+                dot=entry["dot"],
+                timestamp=entry["timestamp"],
+                node_id=entry["node_id"],
+                shown=entry["shown"],
+                deleted=entry.get("deleted", False),
+                value=decode_value(entry),
+                kind=kind_of(entry),
             )
-            for one in fields["versions"]
+            for entry in fields["versions"]
         ),
         decided_by=fields["decided_by"],
         etag=fields.get("etag") or "",
@@ -187,7 +188,7 @@ def ask(
     return (yield from session.request(Call(method, path, body, plain=True))).fields
 
 
-def _converted(session: Session, write: Write) -> Write:
+def _convert_types(session: Session, write: Write) -> Write:
     """Return a write with the types that nodes expect."""
     others = {name: one for name, one in write.items() if name != "key"}
     fields = encode_key(session.name("key", write["key"]), session.db) | others

@@ -30,7 +30,7 @@ def names(session: Session, prefix: Text, delimiter: str, after: str) -> Pages[s
     """
     List keys and folders, in the order of their UTF-8 bytes.
 
-    :param after: where the previous page ended.
+    :param after: the cursor that the previous page returned.
     """
     query = {"delimiter": optional_text("delimiter", delimiter), "values": "false"}
     fields = yield from _page(session, prefix, after, query)
@@ -47,8 +47,8 @@ def get_many(session: Session, keys: Iterable[AnyStr]) -> Actions[dict[AnyStr, V
     """Return the values of these keys, and omit the keys without a value."""
     if isinstance(keys, str | bytes) or not isinstance(keys, Iterable):
         raise wrong_type("keys", keys, "a list of keys")
-    wanted = [(key, session.name("key", key)) for key in keys]
-    chunks = list(_split_keys(dict.fromkeys(name for _, name in wanted)))
+    pairs = [(key, session.name("key", key)) for key in keys]
+    chunks = list(_split_keys(dict.fromkeys(name for _, name in pairs)))
     found: dict[Text, Value] = {}
     while chunks:
         chunk = chunks.pop()
@@ -64,10 +64,10 @@ def get_many(session: Session, keys: Iterable[AnyStr]) -> Actions[dict[AnyStr, V
             # Halve the request: the values are too large together.
             half = len(chunk) // 2
             chunks += [chunk[:half], chunk[half:]]
-    # Under the keys as the caller wrote them: texts or bytes.
+    # Return each key in the type that the caller used: str or bytes.
     return {
         key if isinstance(key, str) else bytes(key): found[name]
-        for key, name in wanted
+        for key, name in pairs
         if name in found
     }
 
@@ -76,18 +76,18 @@ def _page(
     session: Session, prefix: Text, after: str, query: Mapping[str, str]
 ) -> Actions[Mapping[str, Value]]:
     prefix = session.prefix(prefix)
-    named: dict[str, Text] = {"prefix": prefix, "after": after, **query}
-    given = "".join(f"&{name}={quote(one)}" for name, one in named.items() if one)
+    params: dict[str, Text] = {"prefix": prefix, "after": after, **query}
+    text = "".join(f"&{name}={quote(one)}" for name, one in params.items() if one)
     call = Call(
-        "GET", f"/v1/keys?limit={PAGE_KEYS}{given}{session.in_db}", prefix=prefix
+        "GET", f"/v1/keys?limit={PAGE_KEYS}{text}{session.in_db}", prefix=prefix
     )
     return (yield from session.request(call)).fields
 
 
 def _values(fields: Mapping[str, Value]) -> Iterator[tuple[str, Value]]:
-    for state in fields["keys"]:
-        if "deleted" not in state:
-            yield decode_key(state), decode_value(state)
+    for entry in fields["keys"]:
+        if "deleted" not in entry:
+            yield decode_key(entry), decode_value(entry)
 
 
 def _split_keys(keys: Iterable[Text]) -> Iterator[list[Text]]:

@@ -39,9 +39,10 @@ Words: TypeAlias = Sequence[Word]
 """A command of Redis with its arguments."""
 
 _POPS = {"LPOP", "RPOP", "LMPOP", "BLPOP", "BRPOP", "BLMPOP"}
-"""These are safe to retry: if a reply is lost, the elements return to the list."""
+"""The commands that are safe to retry: if a reply is lost, the elements return to the
+list."""
 _ATOMIC_MAX = 10_000
-"""A set or sorted set with up to this many members is read at one moment."""
+"""A set or sorted set with up to this many members is read atomically."""
 
 
 def run(
@@ -57,7 +58,7 @@ def run(
     for command in commands:
         if isinstance(command, str | bytes) or not isinstance(command, Sequence):
             raise wrong_type("command", command, "a list of words")
-    sent = [[_word(word) for word in command] for command in commands]
+    encoded = [[_word(word) for word in command] for command in commands]
     headers: tuple[str, ...] = ()
     if acks is not None:
         # The id is for retries of pops, and for gateways that repeat requests.
@@ -66,11 +67,11 @@ def run(
     key = commands[0][1] if len(commands[0]) > 1 else ""
     in_db = {} if session.db is None else {"db": session.db}
     is_name = isinstance(key, Text if in_db else str)
-    only_pops = all(words and str(words[0]).upper() in _POPS for words in sent)
+    only_pops = all(words and str(words[0]).upper() in _POPS for words in encoded)
     call = Call(
         "POST",
         "/v1/commands",
-        members=encode_fields({"commands": sent, **in_db})[1:-1],
+        members=encode_fields({"commands": encoded, **in_db})[1:-1],
         headers=headers,
         prefix=cast(Text, key) if is_name else "",
         key=key if isinstance(key, Text) else "",
@@ -199,7 +200,7 @@ def _word(word: object) -> str | dict[str, str]:
         return {"base64": to_base64(word)}
     if isinstance(word, bool) or not isinstance(word, str | int | float):
         raise wrong_type("an argument", word, "str, bytes or a number")
-    # As text: JSON has no infinite score.
+    # Send a number as text: JSON has no infinite score.
     return text("an argument", word) if isinstance(word, str) else f"{word + 0}"
 
 

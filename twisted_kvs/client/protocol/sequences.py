@@ -84,10 +84,10 @@ def to_value(elements: list[Value], kind: str) -> Value:
     """
     value: Value = elements
     if kind in {"hash", "zset"}:
-        value = {_decoded(name): content for name, content in elements}
-    value = map_items(value, kind, _decoded)
+        value = {_decode_word(name): content for name, content in elements}
+    value = map_items(value, kind, _decode_word)
     if bytes in map(type, words_of(value, kind)):
-        value = map_items(value, kind, _encoded)
+        value = map_items(value, kind, _to_bytes)
     if kind == "zset":
         return by_score({name: float(score) for name, score in value.items()})
     return sorted(set(value)) if kind == "set" else value
@@ -95,12 +95,12 @@ def to_value(elements: list[Value], kind: str) -> Value:
 
 def by_score(scores: dict[Value, float]) -> dict[Value, float]:
     """Return a sorted set in its order: by score, then by the bytes of the members."""
-    return dict(sorted(scores.items(), key=lambda one: (one[1], _encoded(one[0]))))
+    return dict(sorted(scores.items(), key=lambda one: (one[1], _to_bytes(one[0]))))
 
 
-def _decoded(word: Value) -> Value:
+def _decode_word(word: Value) -> Value:
     return decode_value(word) if isinstance(word, dict) else word
 
 
-def _encoded(word: str | bytes) -> bytes:
+def _to_bytes(word: str | bytes) -> bytes:
     return word.encode() if isinstance(word, str) else word

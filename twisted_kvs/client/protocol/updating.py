@@ -1,7 +1,7 @@
 """
 Read, modify and write a key with optimistic retries (``update``), without I/O.
 
-Invariant: the write comes after the versions that the function got, and after no other
+Invariant: the write replaces the versions that the function got, and no other
 version of the key.  So it keeps the writes that another client makes meanwhile, or has
 made on the other side of a partition.
 """
@@ -45,7 +45,7 @@ def update(
                 f"the calls for a {kind}, or put"
             )
         value = function([one.value for one in found.versions if not one.deleted])
-        # A node that may lack writes checks no condition.
+        # Send no condition after a stale read: such a node checks no condition.
         is_conditional = not scoped.stale
         etag = found.etag if is_conditional and found.etag else None
         write = writes.put(key, value, etag, is_conditional and not etag, ttl_s)

@@ -94,7 +94,7 @@ class ChangeFeed:
         extra_query: Mapping[str, str] | None = None,
     ) -> None:
         """
-        Connect when the first changes are wanted.
+        Prepare a feed; it connects at the first call of ``next``.
 
         :param since: a checkpoint, or ``now``; None: begin with all keys.
         :param values: whether values are transferred, too.
@@ -115,7 +115,7 @@ class ChangeFeed:
         self._has_checkpoint = False
         """Whether the feed has ever delivered a checkpoint.  From then on, failed
         connections are retried without a time limit."""
-        self._failures = 0
+        self._failure_count = 0
         """How many tries to connect failed since the last checkpoint; decides the
         backoff."""
         self._node: NodeAddress | None = None
@@ -152,15 +152,15 @@ class ChangeFeed:
                 self._node = None
                 failures[node.url] = str(error)
                 nodes.failed(node)
-                self._failures += 1
-                if self._failures % len(nodes) == 0:
+                self._failure_count += 1
+                if self._failure_count % len(nodes) == 0:
                     may_retry = nodes.answered and now() < until
                     if not (self._has_checkpoint or may_retry):
                         raise NoNodeReached(
                             f"no node answers: {describe_failures(failures)}"
                         ) from None
                     nodes.look_up_again()
-                yield Pause(pause_s(self._failures // len(nodes)))
+                yield Pause(pause_s(self._failure_count // len(nodes)))
             except KVSError:
                 # Drop the stream, or the next call would miss its unread lines.
                 self._node = None
@@ -172,7 +172,7 @@ class ChangeFeed:
 
     def _listen(self, node: NodeAddress) -> StreamActions[None]:
         """Begin a stream after the last checkpoint."""
-        if not node.address:
+        if not node.ip:
             raise NoNodeReached("unknown host, or no answer from the name server")
         session = self._session
         payload = yield from session.join(self._prefix)
@@ -187,10 +187,10 @@ class ChangeFeed:
             raise NoNodeReached(outcome.reason)
         self._response = response = Response()
         self._partial_line, self._keys, self._reset, self._payload = b"", {}, False, ""
-        complete = False
-        while not (response.status == 200 or complete):
-            complete = yield from self._receive(START_TIMEOUT_S)
-        if complete:
+        is_complete = False
+        while not (response.status == 200 or is_complete):
+            is_complete = yield from self._receive(START_TIMEOUT_S)
+        if is_complete:
             answer = session.decode(call, node, response, tuple(payload.split(",")))
             if isinstance(answer, KVSError):
                 raise answer
@@ -206,14 +206,14 @@ class ChangeFeed:
         if isinstance(piece, NoResponse):
             raise BadResponse(piece.reason)
         assert isinstance(piece, bytes)
-        complete = response.feed(piece) if piece else response.end()
-        if not (piece or complete):
+        is_complete = response.feed(piece) if piece else response.end()
+        if not (piece or is_complete):
             raise BadResponse(CLOSED)
         if response.status == 200:
-            self._read(response.body if complete else response.take())
-            if complete:
+            self._read(response.body if is_complete else response.take())
+            if is_complete:
                 raise BadResponse("the node has ended the stream")
-        return complete
+        return is_complete
 
     def _read(self, text: bytes) -> None:
         *lines, self._partial_line = (self._partial_line + text).split(b"\n")
@@ -246,7 +246,7 @@ class ChangeFeed:
         changes = Changes(keys, self._reset, fields["live"], self._since, stale)
         self._ready_batches.append((changes, fields.get("causal_payload", "")))
         self._keys, self._reset = {}, False
-        self._has_checkpoint, self._failures = True, 0
+        self._has_checkpoint, self._failure_count = True, 0
 
 
 def pause_s(rounds: int) -> float:

@@ -11,7 +11,7 @@ from tests.startup import configured
 from tests.web.fakes import gate_of
 from twisted_kvs.client import BadRequest, KVSClient, Unanswered
 from twisted_kvs.client.backup import export, load
-from twisted_kvs.client.connections.own_ports import AVOID_S, PROBE_S, OwnPorts
+from twisted_kvs.client.connections.group_ports import AVOID_S, PROBE_S, GroupPorts
 from twisted_kvs.client.protocol.session import ANSWER_S, PAYLOAD_HEADER_BYTES_MAX
 from twisted_kvs.core.causality import Actor
 from twisted_kvs.core.payload import Payload, PayloadCodec
@@ -231,7 +231,7 @@ class MappedPortTests(GroupsCase):
     def test_names_without_ports_above(self) -> None:
         """No header leads to a port that does not exist."""
         for name in ("host", "host:80/path", "host:65534"):
-            ports = OwnPorts(f"http://{name}")
+            ports = GroupPorts(f"http://{name}")
             ports.learn(response(200, {}, f"KVS-Groups: 2; {name}"))
             self.assertIsNone(ports.port_of(KEY))
 

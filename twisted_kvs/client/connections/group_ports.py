@@ -1,7 +1,8 @@
 """
 Route a request straight to the port of its key's group; no I/O (G2).
 
-Every port answers for all keys, so a wrong choice only costs time.
+Each group has its own port, but every port answers for all keys, so a wrong choice only
+costs time.
 
 Invariant: the separate port of a group gets a request of the program, or an access
 token, only if the client knows the machine by its name, and the port has answered a
@@ -27,7 +28,7 @@ _GROUPS = {str(count): count for count in COUNTS}
 _PORT_MAX = 65535
 
 
-class OwnPorts:
+class GroupPorts:
     """
     What a client knows of one machine's groups, and which ports it reaches.
 
