@@ -1,8 +1,11 @@
 """
 What a link asks of its two ends, and their answers.
 
-These are also the JSON bodies of ``POST /v1/link``.  The two ends may run different
-releases: add only fields with defaults, and change none.  Unknown fields are ignored.
+A rule is one mirrored prefix or moved list.  A held rule waits for an operator.
+
+Calls and answers are also the JSON bodies of ``POST /v1/link``.  The two ends may run
+different releases: add only fields with defaults, and change none.  Unknown fields are
+ignored.
 """
 
 from __future__ import annotations
@@ -37,7 +40,7 @@ class Change(Message, frozen=True):
     write: Raw = Raw()
     """The value's fields, as in a line of a bulk load; empty for a deleted key."""
     is_large: bool = False
-    """Whether ``write`` lacks the items, which ``ReadPart`` then returns."""
+    """Whether ``write`` lacks the items; fetch them with ``ReadPart``."""
 
 
 class Page(Message, frozen=True, eq=False, weakref=True):
@@ -151,7 +154,7 @@ class Reported(Message, frozen=True):
     choices: dict[str, Choice] = {}
     """What operators have chosen, by the id of the hold."""
     token: str = ""
-    """A renewed token for the shop."""
+    """A renewed access token for the shop."""
     wait_s: float = 0.0
     """How long the rules must wait after an outage, as many shops reconnect at once."""
 
@@ -207,7 +210,7 @@ class FindMissing(RuleCall[Names], frozen=True):
 
 
 class ListNames(RuleCall[Names], frozen=True):
-    """Return the next names at the target."""
+    """Return the names at the target that follow the cursor ``after``."""
 
     after: str = ""
 
@@ -261,7 +264,8 @@ class Accept(RuleCall[list[Batch]], frozen=True):
     batch: Batch
     elements: Annotated[list[bytes], Meta(min_length=1, max_length=ELEMENTS_MAX)]
     needs_all: bool = False
-    """Whether to refuse while a member is away: it may have accepted the batch."""
+    """Whether the target refuses while any of its members is away, since that member
+    may have accepted the batch."""
     allowed = ("send",)
 
 

@@ -1,9 +1,9 @@
 """
 Head office as an ``End``: sends the calls of a link with treq.
 
-A line may stop without a reset, and a NAT may give the shop another address.  So each
-wait has a limit, and after one failure all connections are closed.  The next request
-then goes to the next address of head office.
+A network line may fail without a TCP reset, and a NAT may give the shop another
+address.  So each wait has a limit, and after one failure all connections are closed.
+The next request then goes to the next address of head office.
 """
 
 from __future__ import annotations
@@ -54,7 +54,8 @@ BYTES_PER_S_MIN = 2000
 _ERROR_BYTES_MAX = 64 * 1024
 _FAILOVER_STATUSES = {410, 500, 503, 504, 507}
 _UNKNOWN_SCOPE = "but invalid: Expected `str` matching regex"
-"""How an earlier release refuses the token of a link, before it looks at the path."""
+"""How an earlier release refuses the access token of a link, before it looks at the
+path."""
 
 
 @implementer(IAgentEndpointFactory)
@@ -141,7 +142,7 @@ class _Body(Protocol):
         if self._end_reason is None:
             self._pieces.clear()
             self._end_reason = Failure(ResponseDone())
-            # TLS closes only when it has read the other end's last record.
+            # Read on: TLS closes only when it has read the other end's last record.
             self.transport.resumeProducing()
             self.transport.loseConnection()
 
@@ -158,13 +159,14 @@ class RemoteOffice:
     ) -> None:
         """:param on_date: called with head office's wall clock at each answer."""
         self._reactor, self._on_date = reactor, on_date
-        # Shops spread over the nodes of head office.
+        # Shuffle the URLs, so that shops spread over the nodes of head office.
         self._urls = deque(rng.sample(file.office, len(file.office)))
         self._tokens = deque([file.token])
-        """The file's token and its renewal; a refused token goes last."""
+        """The file's access token and its renewal; a refused token goes last."""
         self._file_token = file.token
         self._why_refused = ""
-        """Why head office refuses the renewal; the file's token may be long invalid."""
+        """Why head office refuses the renewed token.  Errors name this reason, since
+        the file's token may have expired long ago."""
         self._pool = HTTPConnectionPool(reactor)
         self._pool.maxPersistentPerHost = 1
         self._connections = _Connections(file, reactor)
@@ -212,9 +214,9 @@ class RemoteOffice:
             reactor=self._reactor,
         )
         # Shielded, or Twisted would wrap a cancellation or timeout in its own errors.
-        answered = shielded(sending)
+        pending = shielded(sending)
         try:
-            response = await answered.addTimeout(limit_s, self._reactor)
+            response = await pending.addTimeout(limit_s, self._reactor)
         except Exception as error:
             sending.cancel()
             raise self.unreachable(url, error) from None
@@ -260,7 +262,7 @@ def _describe(error: BaseException | str) -> str:
         return "connection refused"
     if isinstance(error, errors.ConnectionLost):
         return "connection lost"
-    # pyOpenSSL has only the texts of OpenSSL.
+    # Match the text: pyOpenSSL has no error classes for these failures.
     if "certificate verify failed" in (text := str(error)):
         return "its certificate is not from the CA in the link's file, or has expired"
     if "wrong version number" in text or "record layer failure" in text:

@@ -21,7 +21,7 @@ _CERTIFICATE = re.compile(
 
 
 class LinkFile(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
-    """All that a shop needs to reach its head office; it is as secret as its token."""
+    """All that a shop needs to reach head office, including a secret access token."""
 
     rules: LinkRules
     office: Annotated[
@@ -54,9 +54,9 @@ def parse_link_file(text: str) -> LinkFile:
     try:
         file = msgspec.json.decode(text.encode(errors="replace"), type=LinkFile)
     except (msgspec.DecodeError, RecursionError) as error:
-        what = str(error) if text.strip() else "it is empty"
+        reason = str(error) if text.strip() else "it is empty"
         raise BadConfiguration(
-            f"got an invalid file ({what}), expected the output of kvs link add"
+            f"got an invalid file ({reason}), expected the output of kvs link add"
         ) from None
     file.rules.check()
     file.certificates()

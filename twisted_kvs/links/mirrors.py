@@ -1,10 +1,10 @@
 """
 Keeps the keys of a prefix at the target equal to those at the source, without I/O.
 
-The source's change feed has small values whole.  A large value is copied in parts
-between the reads of the feed, so that it delays no other key.  If the feed resets, the
-mirror writes all keys over the old keys, and then deletes the keys that the source no
-longer has.
+The source's change feed contains small values in full.  A large value is copied in
+parts between the reads of the feed, so that it delays no other key.  If the feed
+resets, the mirror writes all keys over the old keys, and then deletes the keys that the
+source no longer has.
 
 Invariants: the target has each change up to the checkpoint in its record, except for
 the large values and the deletes that the record marks as pending.  Nothing is written
@@ -54,8 +54,9 @@ SEEN_MAX = 100_000
 """How many names a mirror remembers after a reset of the feed.  The search for obsolete
 keys need not ask the source about these names."""
 RECOPY_DELAY_FACTOR, REFUSED_RETRY_S = 3, 60.0
-"""The delay before a large value is copied again: this multiple of the duration of its
-last copy, or this time if the target has refused the value."""
+"""The delay before a large value is copied again: ``RECOPY_DELAY_FACTOR`` times the
+duration of its last copy, or ``REFUSED_RETRY_S`` if the target has refused the
+value."""
 IDLE_S = {"pull": 5.0, "push": 300.0}
 """An idle mirror checks or writes its record this often, to notice a restore or a merge
 at the target.  A push checks seldom, since head office is the target of all its
@@ -138,7 +139,7 @@ class Mirror(Transfer):
         return Progress()
 
     async def _fill_source(self) -> None:
-        # The object keeps the progress, so that an outage does not restart the fill.
+        # Reuse the reverse mirror, so that an outage does not restart the fill.
         self._reverse_mirror = self._reverse_mirror or Mirror(
             self.rule, self.target, self.source, self.world, fills=True
         )
@@ -150,10 +151,10 @@ class Mirror(Transfer):
         self._reverse_mirror = None
 
     async def _names(self) -> AsyncIterator[list[str]]:
-        after: str | None = ""
-        while after is not None:
-            page = await self.target.ask(ListNames(self.rule, after))
-            after = page.next
+        cursor: str | None = ""
+        while cursor is not None:
+            page = await self.target.ask(ListNames(self.rule, cursor))
+            cursor = page.next
             if page.names:
                 yield page.names
 
@@ -193,7 +194,9 @@ class Mirror(Transfer):
             await self._delete_obsolete_keys(self._record.sweep)
 
     async def _receive(self, first: Page, feed: Feed) -> None:
-        """Apply changes up to a live checkpoint; any other may split a batch."""
+        """
+        Apply changes up to a live checkpoint; other checkpoints may split a batch.
+        """
         changes, size, record = dict[str, Change](), 0, self._record
         large, must_write = dict(record.large), not self._stored.records
         page: Page | None = first
@@ -259,9 +262,9 @@ class Mirror(Transfer):
         part = await self.source.ask(
             ReadPart(self.rule, record.since, change, copy.cursor, copy.offset)
         )
-        whole = []
+        small_value = []
         if part and not copy.offset and part.cursor == "0" and len(part.changes) == 1:
-            whole = part.changes
+            small_value = part.changes
         elif part:
             await self._apply(part.changes, record, is_part=True)
             copy.cursor, copy.offset = part.cursor, part.offset
@@ -278,12 +281,12 @@ class Mirror(Transfer):
         self._discarded.discard(change.name)
         if (latest := large.pop(change.name)) is not change:
             large[change.name] = latest  # It has changed again, and goes last.
-        await self._apply(whole, replace(record, large=large))
+        await self._apply(small_value, replace(record, large=large))
         return True
 
-    async def _delete_obsolete_keys(self, after: str) -> None:
+    async def _delete_obsolete_keys(self, cursor: str) -> None:
         record = self._record
-        page = await self.target.ask(ListNames(self.rule, after))
+        page = await self.target.ask(ListNames(self.rule, cursor))
         if unseen := [name for name in page.names if name not in self._seen_at_source]:
             call = FindMissing(self.rule, record.since, unseen)
             unseen = (await self.source.ask(call)).names

@@ -1,8 +1,9 @@
 """
 Answers the requests of shops at head office.
 
-Invariant: a shop gets only the calls that a rule in its token needs, and each only for
-the keys of that rule.  It can add to a list that it sends to, but never read it.
+Invariant: a shop gets only the calls that a rule (a mirrored prefix or moved list) in
+its access token needs, and each only for the keys of that rule.  It can add to a list
+that it sends to, but never read it.
 """
 
 from __future__ import annotations
@@ -32,15 +33,15 @@ from . import gzip_messages
 from .calls import ANSWERS, Call, Follow, Page, Report, Reported, RuleCall
 from .ends.local import LocalEnd, Pages
 from .ends.reports import LinkReports
-from .ends.store import Store, record_key
+from .ends.store import LinkStore, record_key
 
 CALLS_MAX = 256
 """Limit for the calls of all shops at once, so that other clients keep most of the
 node's limit for requests."""
 RECONNECT_INTERVAL_S, RECONNECTS_AT_ONCE = 0.04, 10
-"""After an outage, this many shops may start their rules at once, and then one shop per
-interval.  If all started at once, their calls would time out, and they would dial again
-and again."""
+"""After an outage, ``RECONNECTS_AT_ONCE`` shops may start their rules at once, and then
+one shop per ``RECONNECT_INTERVAL_S``.  If all started at once, their calls would time
+out, and they would dial again and again."""
 _CALLS = reduce(or_, ANSWERS)
 
 
@@ -48,13 +49,13 @@ class Shop(LinkRules, frozen=True):
     """The rules of a shop, as head office stores them."""
 
     issued: float = 0.0
-    """When the shop's token was issued; the token of an older file is refused."""
+    """When the shop's access token was issued; an older link file is refused."""
 
 
 class Office:
     """The end of all links that dial this node."""
 
-    def __init__(self, store: Store, auth_file: AuthFile | None) -> None:
+    def __init__(self, store: LinkStore, auth_file: AuthFile | None) -> None:
         self._store, self._auth_file = store, auth_file
         self._calls = BoundedCounter(CALLS_MAX, "requests of shops at once")
         self._next_start = -math.inf
@@ -65,7 +66,7 @@ class Office:
     async def answer(
         self, token: LinkToken, text: bytes, body: bytes
     ) -> Answer | Stream:
-        """Answer the body of a request; ``text`` is its token as the shop sent it."""
+        """Answer the body of a request; ``text`` is the encoded access token."""
         self._calls.take(1)
         try:
             call = _parse(body, token.rules)

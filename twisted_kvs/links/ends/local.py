@@ -22,24 +22,24 @@ from twisted_kvs.requests.feed.watching import Watch
 from .mirrors import MirrorEnd
 from .queues import QueueEnd
 from .reports import LinkReports
-from .store import Store, shielded
+from .store import LinkStore, shielded
 
 
 class Pages:
     """The change feed of one rule in this cluster."""
 
     def __init__(
-        self, end: MirrorEnd, watch: Watch, converted: WeakKeyDictionary[Watched, Page]
+        self, end: MirrorEnd, watch: Watch, cache: WeakKeyDictionary[Watched, Page]
     ) -> None:
-        """:param converted: a cache for all shops, since most get the same changes."""
-        self._end, self._watch, self._converted = end, watch, converted
+        """:param cache: shared by all shops, since most get the same changes."""
+        self._end, self._watch, self._page_cache = end, watch, cache
         self.close = watch.close
 
     async def read(self) -> Page:
         if (watched := await self._watch.next()) is None:
             raise NotServing("the change feed has ended")
-        if (page := self._converted.get(watched)) is None:
-            page = self._converted[watched] = self._end.page_of(watched)
+        if (page := self._page_cache.get(watched)) is None:
+            page = self._page_cache[watched] = self._end.page_of(watched)
         return page
 
 
@@ -64,9 +64,9 @@ class ReadAhead:
 
     def _deliver(self, result: Page | Failure) -> None:
         if not isinstance(self._result, Failure):
-            self._result, arrived = result, self._arrived
-            if arrived is not None and not arrived.called:
-                arrived.callback(None)
+            self._result, waiter = result, self._arrived
+            if waiter is not None and not waiter.called:
+                waiter.callback(None)
 
     async def next(self, wait_s: float | None = None) -> Page | None:
         if self._result is None and wait_s != 0:
@@ -91,10 +91,10 @@ class ReadAhead:
 class LocalEnd:
     """An ``End`` in this node's own cluster."""
 
-    store: Store
+    store: LinkStore
     shop: str
     """The name of the shop if this cluster is its head office; else empty."""
-    converted: WeakKeyDictionary[Watched, Page]
+    page_cache: WeakKeyDictionary[Watched, Page]
 
     async def ask(self, call: Call[Answer]) -> Answer:
         # Yield to the event loop: without a data directory, no call ever waits.
@@ -132,19 +132,19 @@ class LocalEnd:
     async def pages(self, call: Follow) -> Pages:
         self.store.check_members()
         end = MirrorEnd(self.store, self.shop, call.rule)
-        return Pages(end, await end.watch(call.since), self.converted)
+        return Pages(end, await end.watch(call.since), self.page_cache)
 
     async def follow(self, call: Follow) -> ReadAhead:
         opening = ensureDeferred(self.pages(call))
-        opened: Deferred[Pages] = Deferred()
-        opening.addBoth(_deliver_or_close, opened)
-        pages = await opened
+        result: Deferred[Pages] = Deferred()
+        opening.addBoth(_deliver_or_close, result)
+        pages = await result
         return ReadAhead(pages.read, pages.close, self.store.node.runtime.clock)
 
 
-def _deliver_or_close(pages: Pages | Failure, opened: Deferred[Any]) -> None:
+def _deliver_or_close(pages: Pages | Failure, result: Deferred[Any]) -> None:
     """Pass on a feed, or close it if the link has been stopped meanwhile."""
-    if not opened.called:
-        opened.callback(pages)
+    if not result.called:
+        result.callback(pages)
     elif isinstance(pages, Pages):
         pages.close()

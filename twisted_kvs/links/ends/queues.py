@@ -21,20 +21,20 @@ from twisted_kvs.core.keys.link_rules import Rule
 from twisted_kvs.links.calls import ELEMENTS_MAX, Accept, Batch, Offer, Offered
 from twisted_kvs.links.transfer import ROLES
 
-from .store import Command, Record, Store, fields_of, record_key
+from .store import Command, LinkStore, Record, fields_of, record_key
 
 BYTES_MAX = 256 * 1024
 """A batch with more than one element has at most this many bytes."""
 UNCONFIRMED_MAX = 8
-"""Limit for the unconfirmed batches.  If an older batch still arrives, the queue
-holds."""
+"""Limit for the unconfirmed batches.  If an older batch still arrives, the queue waits
+for an operator."""
 
 
 @dataclass(frozen=True)
 class QueueEnd:
-    """The list of one rule in this cluster."""
+    """The list of one queue in this cluster."""
 
-    store: Store
+    store: LinkStore
     shop: str
     """The name of the shop if this cluster is its head office; else empty."""
     rule: Rule
@@ -43,7 +43,7 @@ class QueueEnd:
         return self.rule.db, [command, self.rule.name_at(self.shop), *words]
 
     async def _load(self) -> Record[Batch]:
-        return await self.store.load(record_key("queue", self.shop, self.rule), Batch)
+        return await self.store.record(record_key("queue", self.shop, self.rule), Batch)
 
     async def _save(
         self, record: Record[Batch], batches: list[Batch], *commands: Command
@@ -54,7 +54,7 @@ class QueueEnd:
             *commands,
             (0, [b"DEL", key]),
             (0, [b"HSET", key, *fields]),
-            only_if=(record.unchanged,),
+            only_if=(record.condition,),
         )
 
     # The source.
@@ -87,8 +87,8 @@ class QueueEnd:
         waiting, elements = await self._peek(record, 0, call.count_max)
         if not elements:
             return Offered(0)
-        fitting = sum(size <= BYTES_MAX for size in accumulate(map(len, elements)))
-        digests = [*map(_digest, elements[: fitting or 1])]
+        fit_count = sum(size <= BYTES_MAX for size in accumulate(map(len, elements)))
+        digests = [*map(_digest, elements[: fit_count or 1])]
         for batch in unconfirmed:
             count = len(batch.digests)
             if batch.parent == last.id and batch.digests == digests[:count]:
@@ -111,7 +111,7 @@ class QueueEnd:
             length, elements = await self.store.run(
                 self._on_list(b"LLEN"),
                 self._on_list(b"LRANGE", *indexes),
-                only_if=(record.unchanged,),
+                only_if=(record.condition,),
             )
         except TooLarge:
             if count == 1:
@@ -120,8 +120,11 @@ class QueueEnd:
         return length, elements[::-1] if skip < length else []
 
     async def _find(self, record: Record[Batch], batch: Batch) -> list[bytes]:
-        """Return the elements of a batch; clients may have pushed others past them."""
-        wanted, found, skip = Counter(batch.digests), list[bytes](), 0
+        """
+        Search the list for the elements of a batch: clients may have pushed other
+        elements onto its right end.
+        """
+        missing, found, skip = Counter(batch.digests), list[bytes](), 0
         while len(found) < len(batch.digests):
             count = ELEMENTS_MAX if skip else len(batch.digests)
             _, elements = await self._peek(record, skip, count)
@@ -129,8 +132,8 @@ class QueueEnd:
                 break
             skip += len(elements)
             for element in elements:
-                if wanted[digest := _digest(element)]:
-                    wanted[digest] -= 1
+                if missing[digest := _digest(element)]:
+                    missing[digest] -= 1
                     found.append(element)
         return found
 

@@ -21,10 +21,10 @@ from twisted_kvs.core.messages.requests import Write
 from twisted_kvs.core.queries.linked_keys import SHOPS
 from twisted_kvs.links.calls import Choice, Report, Reported, RuleStatus, State
 
-from .store import Command, Store, record_key
+from .store import Command, LinkStore, record_key
 
 SILENT_REPORTS = 2.5
-"""A link counts as cut if no report has come for so many of its intervals."""
+"""A link counts as cut off if no report has come for so many of its intervals."""
 LENGTHS_MAX = 100
 """How many lists have their length read in one turn."""
 _T = TypeVar("_T")
@@ -62,7 +62,7 @@ class LinkStatus(msgspec.Struct, frozen=True):
     rules: list[RuleStatus]
 
 
-def decoded(value: bytes | None, kind: type[_T]) -> _T | None:
+def _decode(value: bytes | None, kind: type[_T]) -> _T | None:
     """Return a stored JSON value; None if it is missing, or a client has written it."""
     with suppress(msgspec.DecodeError):
         return msgspec.json.decode(value or b"", type=kind)
@@ -73,11 +73,11 @@ def decoded(value: bytes | None, kind: type[_T]) -> _T | None:
 class LinkReports:
     """Stores and reads reports and choices; ``shop`` is empty in the shop itself."""
 
-    store: Store
+    store: LinkStore
 
     async def value(self, key: str, kind: type[_T]) -> _T | None:
         read = await self.store.read(key)
-        return decoded(read.version.value if read.version else None, kind)
+        return _decode(read.version.value if read.version else None, kind)
 
     async def _choices(self, shop: str) -> dict[Rule, tuple[str, Choice]]:
         kind = list[tuple[Rule, tuple[str, Choice]]]
@@ -92,7 +92,7 @@ class LinkReports:
         if live & choices.keys():
             choices = {rule: one for rule, one in choices.items() if rule not in live}
             writes.append(_write(record_key("resume", shop), [*choices.items()]))
-        # Answer even if writes are refused: the shop needs the choices and its token.
+        # Answer even if writes are refused: the shop needs choices and access token.
         with suppress(KVSError):
             await self.store.write(*writes)
         return Reported(dict(choices.values()))
@@ -106,9 +106,11 @@ class LinkReports:
         await self.store.write(_write(record_key("resume", shop), [*choices.items()]))
 
     async def issued(self) -> dict[str, float]:
-        """Return for each shop when the newest file that it has used was issued."""
+        """
+        Return for each shop when the newest link file that it has used was issued.
+        """
         entries = await self.store.entries(encoded_key(0, SHOPS.encode()))
-        shops = [decoded(entry.value, _Issued) for entry in entries]
+        shops = [_decode(entry.value, _Issued) for entry in entries]
         return {one.name: one.issued for one in shops if one}
 
     async def survey(self) -> list[LinkStatus]:
@@ -117,14 +119,14 @@ class LinkReports:
         if own := store.node.linked_keys.own:
             links[""] = own
         for entry in await store.entries(encoded_key(0, SHOPS.encode())):
-            if rules := decoded(entry.value, LinkRules):
+            if rules := _decode(entry.value, LinkRules):
                 links[rules.name] = rules
         prefix = record_key("report", "")
         entries = await store.entries(encoded_key(0, prefix.encode())) if links else []
         reports = {one.key.removeprefix(prefix): one.value for one in entries}
         lengths, now = await self._lengths(links), store.node.runtime.wall_us() / 1e6
         return [
-            _status(shop, rules, decoded(reports.get(shop), StoredReport), lengths, now)
+            _status(shop, rules, _decode(reports.get(shop), StoredReport), lengths, now)
             for shop, rules in links.items()
         ]
 
@@ -140,11 +142,11 @@ class LinkReports:
         ]
         lengths: dict[tuple[str, Rule], int] = {}
         for start in range(0, len(lists), LENGTHS_MAX):
-            some = lists[start : start + LENGTHS_MAX]
-            commands: list[Command] = [(r.db, [b"LLEN", r.name_at(n)]) for n, r in some]
+            part = lists[start : start + LENGTHS_MAX]
+            commands: list[Command] = [(r.db, [b"LLEN", r.name_at(n)]) for n, r in part]
             await self.store.node.runtime.turn.wait_for_time()
-            with suppress(KVSError):  # The rule reports a key of another type.
-                lengths.update(zip(some, await self.store.run(*commands), strict=True))
+            with suppress(KVSError):  # The queue itself reports a wrong type.
+                lengths.update(zip(part, await self.store.run(*commands), strict=True))
         return lengths
 
 

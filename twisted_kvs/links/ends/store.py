@@ -53,30 +53,31 @@ _T = TypeVar("_T")
 _Kind = TypeVar("_Kind", bound=Result)
 Command = tuple[int, Sequence[bytes]]
 """A database, and the words of a Redis command."""
-_OWNER = RequestOptions(is_owner=True)
+_BY_LINK = RequestOptions(is_owner=True)
+"""The options that let a request write the keys that belong to a link."""
 
 
 class Record(NamedTuple, Generic[_T]):
-    """The stored progress of a rule: its values, and the ETag that guards writes."""
+    """The stored progress of one mirror or queue, and the ETag that guards writes."""
 
     key: str
     values: list[_T]
     etag: str
     is_complete: bool = True
-    """Whether all members have answered, so that none has a newer record."""
+    """Whether all members have answered, so that no newer record exists."""
 
     @property
-    def unchanged(self) -> Write:
-        """The condition that the record is still this one."""
+    def condition(self) -> Write:
+        """A write that only checks that the record is unchanged since it was read."""
         return Write(
             self.key, None, (self.etag,) if self.etag else (), checks_only=True
         )
 
-    def replaced(self, values: Iterable[object]) -> Write:
-        """Return the write that replaces the record, on that condition."""
+    def replacement(self, values: Iterable[object]) -> Write:
+        """Return the write that replaces the record, if it is unchanged."""
         items = fields_of(values)
         value = CollectionChunk(ValueKind.HASH, items).pack() if items else None
-        return Write(self.key, value, self.unchanged.expects)
+        return Write(self.key, value, self.condition.expects)
 
 
 def fields_of(values: Iterable[object]) -> dict[bytes, bytes]:
@@ -85,9 +86,9 @@ def fields_of(values: Iterable[object]) -> dict[bytes, bytes]:
     return {hashlib.sha256(text).hexdigest()[:16].encode(): text for text in texts}
 
 
-def record_key(what: str, shop: str, *more: object) -> str:
+def record_key(kind: str, shop: str, *parts: object) -> str:
     """Return the key of a record; ``shop`` is empty in the shop itself."""
-    return ":".join([f"{RECORDS}{what}", shop, *map(str, more)])
+    return ":".join([f"{RECORDS}{kind}", shop, *map(str, parts)])
 
 
 def shielded(work: Awaitable[_T]) -> Deferred[_T]:
@@ -101,30 +102,30 @@ def shielded(work: Awaitable[_T]) -> Deferred[_T]:
     return result
 
 
-def _checked(result: Result, kind: type[_Kind]) -> _Kind:
+def _expect(result: Result, kind: type[_Kind]) -> _Kind:
     if isinstance(result, Rejected):
         raise result.error
     assert isinstance(result, kind), result
     return result
 
 
-class Store:
-    """The keys of a cluster, for a link.  Its methods fail only with a ``KVSError``."""
+class LinkStore:
+    """This node's cluster, as a link uses it.  Methods raise only ``KVSError``."""
 
     def __init__(self, node: NodeApi) -> None:
         self.node = node
 
     def check_members(self) -> None:
-        """Raise ``NotServing`` until all members know links."""
+        """Raise ``NotServing`` unless all members' releases support links."""
         if self.node.protocol.version < LINKS_PROTOCOL:
             raise NotServing("links need 0.8.0 or later on all members; see kvs status")
 
     async def read(self, key: str, *, asks_all: bool = False) -> Read:
         options = RequestOptions(max_staleness_s=0 if asks_all else None)
         result = self.node.reads.get(key, EMPTY_PAYLOAD, options)
-        return _checked(result if isinstance(result, Read) else await result, Read)
+        return _expect(result if isinstance(result, Read) else await result, Read)
 
-    async def load(self, key: str, kind: type[_T]) -> Record[_T]:
+    async def record(self, key: str, kind: type[_T]) -> Record[_T]:
         """Return a record, with the writes of all members that answer."""
         read = await self.read(key, asks_all=True)
         part = chunk_of(read.version.value if read.version else None)
@@ -138,18 +139,22 @@ class Store:
     async def write(self, *writes: Write) -> str:
         """Write keys, all or none; return the new ETag of the first."""
         result = await self.node.writes.change(
-            Operation.BATCH, writes, EMPTY_PAYLOAD, _OWNER, waits=True
+            Operation.BATCH, writes, EMPTY_PAYLOAD, _BY_LINK, waits=True
         )
-        done = _checked(result, WriteOutcome).executed
+        done = _expect(result, WriteOutcome).executed
         return etag_of_name("{}:{}".format(*done.first)) if done else ""
 
     async def run(
         self,
         *commands: Command,
         only_if: tuple[Write, ...] = (),
-        after: Payload = EMPTY_PAYLOAD,
+        past: Payload = EMPTY_PAYLOAD,
     ) -> list[Any]:
-        """Run Redis commands, all or none; with conditions, at the primary."""
+        """
+        Run Redis commands atomically; at the primary if ``only_if`` is given.
+
+        :param past: the causal payload whose writes the commands must see.
+        """
         limit = self.node.settings.value_bytes_max
         calls = [
             RedisCall(KEY_COMMANDS[name], [*words], limit, db)
@@ -161,9 +166,10 @@ class Store:
             step=msgspec.structs.replace(planned.step, whole=True),
             needs=StepKind.DECISION if only_if else planned.needs,
         )
-        result, _ = await self.node.steps.run_for_http(planned, only_if, after, _OWNER)
-        done = result if isinstance(result, Replied) else _checked(result, WriteOutcome)
-        # A repeated request may have forgotten its replies; only reads need them.
+        result, _ = await self.node.steps.run_for_http(planned, only_if, past, _BY_LINK)
+        done = result if isinstance(result, Replied) else _expect(result, WriteOutcome)
+        # Accept empty replies: the node may not keep them for a retried write, and
+        # callers use only the replies of reads.
         replies: Reply = unpack_reply(done.replies[0]) if done.replies[0] else []
         for reply in replies if isinstance(replies, list) else [replies]:
             if isinstance(reply, KVSError):
@@ -173,37 +179,38 @@ class Store:
             _check_fresh(done)
         return cast(list[Any], replies)
 
-    async def listing(self, prefix: str, after: str, *, values: bool = False) -> Listed:
-        """List some keys with a stored prefix; the result's ``next`` is a cursor."""
+    async def listing(self, prefix: str, start: str, *, values: bool = False) -> Listed:
+        """
+        List the next keys whose stored form begins with ``prefix``; ``start`` is empty,
+        or the cursor ``next`` of the previous result.
+        """
         selection = Selection(
-            prefix=prefix, after=after_cursor(after), limit=LISTED_MAX, values=values
+            prefix=prefix, after=after_cursor(start), limit=LISTED_MAX, values=values
         )
-        look = partial(self.node.reads.route_read, Operation.KEYS, "")
+        read_page = partial(self.node.reads.route_read, Operation.KEYS, "")
         options = RequestOptions(selection=selection)
-        result = await list_database(look, EMPTY_PAYLOAD, options)
-        listed = _checked(result, Listed)
+        result = await list_database(read_page, EMPTY_PAYLOAD, options)
+        listed = _expect(result, Listed)
         return listed if values else _check_fresh(listed)
 
     async def entries(self, prefix: str) -> list[Entry]:
-        """Return all keys with a stored prefix, with values; they may be stale."""
-        entries, after = list[Entry](), cast(str | None, "")
-        while after is not None:
-            listed = await self.listing(prefix, after, values=True)
-            entries, after = entries + listed.entries, listed.next
+        """Return all keys of a ``listing``, with values; they may be stale."""
+        entries, cursor = list[Entry](), cast(str | None, "")
+        while cursor is not None:
+            listed = await self.listing(prefix, cursor, values=True)
+            entries, cursor = entries + listed.entries, listed.next
         return entries
 
     async def etags(
-        self, keys: list[str], after: Payload = EMPTY_PAYLOAD
+        self, keys: list[str], past: Payload = EMPTY_PAYLOAD
     ) -> dict[str, str]:
         """Return the ETags of those keys that have a value."""
         etags: dict[str, str] = {}
         for at in range(0, len(keys), KEYS_MAX):
             selection = Selection(keys=tuple(keys[at : at + KEYS_MAX]), values=False)
             options = RequestOptions(selection=selection)
-            result = await self.node.reads.route_read(
-                Operation.KEYS, "", after, options
-            )
-            listed = _check_fresh(_checked(result, Listed))
+            result = await self.node.reads.route_read(Operation.KEYS, "", past, options)
+            listed = _check_fresh(_expect(result, Listed))
             etags |= {one.key: one.etag for one in listed.entries if one.etag}
         return etags
 
