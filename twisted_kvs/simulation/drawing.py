@@ -57,7 +57,8 @@ PAGE_ITEMS = (0, 0, 0, 1, 1, 2)
 _LAYOUTS = (*["aabb"] * 3, "abc", "abc", "aaabb", "abab", "aab", "abb", "abb", "ab")
 _ROUND_TRIPS_MS = (0, 20, 80, 80, 140, 250, 300)
 _ORDERED_KEYS = (*[()] * 6, ("r?", "m.s?"), ("r?", "x?"), ("0/x?", "m.r?"))
-"""Each leaves some of the keys in ``workloads/redis_races.py`` to the sites."""
+"""Values of ``KVS_ORDERED_KEYS``.  Each leaves some of the keys in
+``workloads/redis_races.py`` to the sites."""
 
 
 def draw(
@@ -100,13 +101,14 @@ def with_knobs(rng: Random, plan: Plan) -> Plan:
     """Return a plan with random knobs, but none that would overload its cluster."""
     plan = replace(plan, knobs=draw_knobs(rng))
     if plan.page_items and SHORT in dict(plan.knobs):
-        # Each page would end a slice, and small commands would queue for seconds.
+        # Lengthen the slices of long steps: each page would end a slice, and small
+        # commands would queue for seconds.
         plan = replace(plan, knobs=tuple((dict(plan.knobs) | {LOOK: 1500}).items()))
     if plan.sites and plan.sites.round_trip_ms / 1000 > FAR_S:
         # Drop these knobs: with so little data per round trip, replication falls
         # behind.
-        kept = [one for one in plan.knobs if not one[0].startswith(("delta", "push"))]
-        return replace(plan, knobs=tuple(kept))
+        knobs = [one for one in plan.knobs if not one[0].startswith(("delta", "push"))]
+        return replace(plan, knobs=tuple(knobs))
     return plan
 
 
@@ -121,8 +123,8 @@ def _shifting(
     forms = [one for mode in modes for one in mode.commands]
 
     def commands() -> list[Op]:
-        some = drawn(rng, forms, rng.randint(2, 6))
-        return [op for command in some for op in (command, _GAP.draw(rng))]
+        ops = drawn(rng, forms, rng.randint(2, 6))
+        return [op for command in ops for op in (command, _GAP.draw(rng))]
 
     history = [one.draw(rng) for mode in modes for one in mode.opening]
     for number in range(rng.randint(2, 4)):
@@ -163,13 +165,13 @@ def draw_usual(
             # One version for each round trip is less than the clients write.
             settings = "brisk"
     harmless = [name for name in allowed if not FAULTS[name].destroys]
-    destroys = rng.random() < DESTRUCTIVE_SHARE or not harmless
-    allowed = sorted(allowed if destroys else harmless)
+    may_destroy = rng.random() < DESTRUCTIVE_SHARE or not harmless
+    allowed = sorted(allowed if may_destroy else harmless)
     faults = _draw_faults(rng, allowed, None if is_long else chosen)
-    faults = _possible(faults, k=k, spare=nodes - k)
-    allowed += [DESTRUCTIVE] * destroys
+    faults = _possible_faults(faults, k=k, spare=nodes - k)
+    allowed += [DESTRUCTIVE] * may_destroy
     history = (_long if is_long else _short)(rng, chosen, faults, allowed)
-    if "lost-disk" in allowed and not destroys:
+    if "lost-disk" in allowed and not may_destroy:
         history.insert(0, ("keep_only_copies",))
     has_orders = (sites and sites.named) or SETTINGS[settings].redis_local
     return Plan(
@@ -210,7 +212,7 @@ def _draw_faults(
     return list(dict.fromkeys(faults))
 
 
-def _possible(faults: list[str], *, k: int, spare: int) -> list[str]:
+def _possible_faults(faults: list[str], *, k: int, spare: int) -> list[str]:
     # Isolating a proxy needs a proxy; damage is found by comparing two replicas.
     needs = {"isolated-proxy": spare > 0, "broken-disk": k > 1}
     return [
@@ -245,8 +247,8 @@ def _short(
     blocks: list[Block] = []
     causes = _allowed((one for mode in modes for one in mode.causes), allowed)
     for fault in faults:
-        if own := [one for one in causes if one.needs[0] == fault]:
-            blocks.append(drawn(rng, own, 1))
+        if own_forms := [one for one in causes if one.needs[0] == fault]:
+            blocks.append(drawn(rng, own_forms, 1))
         else:
             aftermath = [one for mode in modes for one in mode.aftermath]
             blocks.append([f.draw(rng) for f in (FAULTS[fault].forms[0], *aftermath)])
@@ -267,7 +269,7 @@ def _long(
     rng: Random, modes: Sequence[Mode], faults: Sequence[str], allowed: Collection[str]
 ) -> list[Op]:
     size = 200 if rng.random() < 0.02 else rng.choice((8, 12, 12, 18, 18, 25, 25, 60))
-    forms = [one for mode in modes for one in mode.workloads]
+    forms = [next_form for mode in modes for next_form in mode.workloads]
     forms = list(dict.fromkeys(forms + _of_faults(modes, faults, allowed)))
     weights = [rng.choice((1, 1, 2, 4)) for _ in forms]
     chosen = rng.choices(forms, weights, k=rng.randint(size // 2, size))
@@ -276,11 +278,11 @@ def _long(
         if cause not in chosen:
             chosen.insert(rng.randrange(len(chosen)), cause)
     history: list[Op] = []
-    for one in chosen:
-        history.append(one.draw(rng))
-        if one in causes and causes[one].lasts and rng.random() < 0.5:
+    for next_form in chosen:
+        history.append(next_form.draw(rng))
+        if next_form in causes and causes[next_form].lasts and rng.random() < 0.5:
             history.append(("advance", rng.choice((50, 200, 700))))
     if faults and rng.random() < 0.4:
         at = rng.randint(len(history) // 2, len(history))
-        history[at:at] = [one.draw(rng) for one in QUIET_PERIOD]
+        history[at:at] = [next_form.draw(rng) for next_form in QUIET_PERIOD]
     return history

@@ -311,7 +311,7 @@ _GAPS_MS = (0, 0, 5, 60, 400, 1500, 4000)
 _ROTATE = form("rotate", NODE, KEY, (1, 2, 3), weight=4)
 
 
-def _splits_and_moves(rng: Random, forms: Forms) -> Iterable[Block]:
+def _group_faults(rng: Random, forms: Forms) -> Iterable[Block]:
     moves = [form("move", NODE, NODE, weight=6), _ROTATE]
     if "partition" in forms and "view" in forms:
         moves.append(form("remove_and_move", NODE, YES_NO))
@@ -334,7 +334,7 @@ GROUPS = Mode(
     percent=20,
     workloads=(form("use_any_group", CLIENT, NODE, DRAW, weight=2), _BATCH, _ONE_TURN),
     counts=range(1, 5),
-    own_faults=_splits_and_moves,
+    own_faults=_group_faults,
     checkers=("groups",),
 )
 

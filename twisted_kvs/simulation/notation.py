@@ -20,7 +20,7 @@ _ARGUMENT = re.compile(r"\s+(\w+)=('[^']*'|\S*)")
 
 def spell(*history: Op) -> str:
     """Return the text of operations, which ``parse`` reads."""
-    return "; ".join(map(_spell_one, history))
+    return "; ".join(map(_spell_op, history))
 
 
 def parse(text: str) -> tuple[Op, ...]:
@@ -29,7 +29,7 @@ def parse(text: str) -> tuple[Op, ...]:
 
     :raises ValueError: if an operation is unknown, or its arguments do not fit.
     """
-    return tuple(_parse_one(step.strip()) for step in text.split(";") if step.strip())
+    return tuple(_parse_op(step.strip()) for step in text.split(";") if step.strip())
 
 
 def _parameters(name: str) -> tuple[str, ...]:
@@ -37,7 +37,7 @@ def _parameters(name: str) -> tuple[str, ...]:
     return code.co_varnames[1 : code.co_argcount]
 
 
-def _spell_one(op: Op) -> str:
+def _spell_op(op: Op) -> str:
     words = [str(op[0])]
     for name, value in zip(_parameters(words[0]), op[1:], strict=False):
         if name == "members" and isinstance(value, int):
@@ -48,17 +48,17 @@ def _spell_one(op: Op) -> str:
     return " ".join(words)
 
 
-def _parse_one(step: str) -> Op:
+def _parse_op(step: str) -> Op:
     name, given = _ARGUMENT.sub("", step), dict(_ARGUMENT.findall(step))
     if name not in OPERATIONS:
         raise ValueError(f"{step!r}: expected an operation, then name=value pairs")
     names = _parameters(name)
     required = names[: len(names) - len(OPERATIONS[name].__defaults__ or ())]
     given = dict.fromkeys(_USUALLY_ZERO.intersection(required), "0") | given
-    wanted = names[: max(len(given), len(required))]
-    if given.keys() != set(wanted):
+    expected = names[: max(len(given), len(required))]
+    if given.keys() != set(expected):
         raise ValueError(f"{step!r}: expected the arguments ({', '.join(names)})")
-    return name, *(_value(one, given[one]) for one in wanted)
+    return name, *(_value(one, given[one]) for one in expected)
 
 
 def _value(name: str, text: str) -> object:

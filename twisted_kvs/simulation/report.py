@@ -81,14 +81,14 @@ def too_lenient(totals: Totals, percent: float) -> list[str]:
     cases, or has got no case from its mode.  The percentage leaves out small histories,
     which send nearly all their commands into a fault.
     """
-    met = {checker.partition(":")[0] for checker in _cases(totals)}
+    with_cases = {checker.partition(":")[0] for checker in _cases(totals)}
     large = replace(totals, verdicts=totals.verdicts - totals.small_verdicts)
     cases = _cases(large)
     idle = [
         f"{checker} has had no case in {totals.modes[name]:,} histories with --{name}"
         for name, mode in MODES.items()
         for checker in mode.checkers
-        if percent and totals.modes[name] >= CASES_MIN and checker not in met
+        if percent and totals.modes[name] >= CASES_MIN and checker not in with_cases
     ]
     return idle + [
         f"{checker} has judged only {int(share)} % of its {cases[checker]:,} cases, "
@@ -124,16 +124,16 @@ def verdict_lines(totals: Totals) -> list[str]:
 
 
 def violation(
-    broken: FailedHistory, trace: Sequence[str], order: RunOptions
+    broken: FailedHistory, trace: Sequence[str], options: RunOptions
 ) -> list[str]:
     """Return the error, the shrunk history, the end of its trace, and how to run it."""
     left_out = len(trace) - TRACE_SHOWN
     is_checker = broken.checker in (*CHECKERS, CONTROL)
     kind = f"VIOLATION of {broken.checker}" if is_checker else "ERROR"
     head = [f"{kind}, seed {broken.plan.seed}", broken.what, ""]
-    again = f"to run the original history again: {command(order, broken.plan.seed)}"
+    rerun = f"to run the original history again: {command(options, broken.plan.seed)}"
     if isinstance(broken.plan, ComparisonPlan):
-        return [*head, again]
+        return [*head, rerun]
     has_sites, history = broken.plan.sites is not None, broken.plan.history
     return [
         *head,
@@ -150,19 +150,19 @@ def violation(
         f"run({broken.plan!r})".replace(
             f"history={history!r}", f"history=parse({spell(*history)!r})"
         ),
-        again,
+        rerun,
     ]
 
 
-def command(order: RunOptions, seed: int) -> str:
+def command(options: RunOptions, seed: int) -> str:
     """Return the command line that repeats the history of this seed."""
     words = [f"kvs simulate --runs 1 --seed {seed}"]
-    words += [f"--{name}" for name in order.modes]
-    missing = [name for name in FAULTS if name not in order.faults]
-    if not order.faults:
+    words += [f"--{name}" for name in options.modes]
+    missing = [name for name in FAULTS if name not in options.faults]
+    if not options.faults:
         words.append("--no-faults")
-    elif len(missing) > len(order.faults):
-        words += [f"--only {name}" for name in order.faults]
+    elif len(missing) > len(options.faults):
+        words += [f"--only {name}" for name in options.faults]
     else:
         words += [f"--without {name}" for name in missing]
     return " ".join(words)

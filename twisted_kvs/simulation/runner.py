@@ -83,7 +83,7 @@ class Totals:
     small_verdicts: Counter[tuple[str, Event | None]] = field(default_factory=Counter)
     """The part of ``verdicts`` that comes from small histories."""
     trace: int = 0
-    """A hash of all messages; the same seeds must give the same one."""
+    """A hash of all messages; the same seeds must give the same hash."""
 
     def add(self, plan: Plan, simulation: Simulation) -> None:
         self._add_cluster(plan.seed, simulation.cluster, simulation.operations)
@@ -163,7 +163,7 @@ class Result:
     interrupted: bool = False
 
 
-def run_all(order: RunOptions, tell: Callable[[str], None]) -> Result:
+def run_all(options: RunOptions, tell: Callable[[str], None]) -> Result:
     """
     Run histories until all are done, the time is up, or one breaks a promise.
 
@@ -175,7 +175,7 @@ def run_all(order: RunOptions, tell: Callable[[str], None]) -> Result:
     began = reported_at = time.monotonic()
     result = Result()
     with _interruptible(tell) as interrupted:
-        for totals, broken in _outcomes(order):
+        for totals, broken in _outcomes(options):
             result.totals.join(totals)
             result.broken += broken
             now = time.monotonic()
@@ -184,11 +184,11 @@ def run_all(order: RunOptions, tell: Callable[[str], None]) -> Result:
                 reported_at = now
                 rate = result.totals.histories / result.seconds
                 tell(f"{result.totals.histories:,} histories, {rate:.0f} a second")
-            for one in broken:
-                tell(f"seed {one.plan.seed} breaks a promise: {one.what:.200}")
-            if broken and not order.keeps_going:
+            for failed in broken:
+                tell(f"seed {failed.plan.seed} breaks a promise: {failed.what:.200}")
+            if broken and not options.keeps_going:
                 break
-            if order.seconds is not None and now - began >= order.seconds:
+            if options.seconds is not None and now - began >= options.seconds:
                 break
             if interrupted():
                 result.interrupted = True
@@ -217,13 +217,13 @@ def _interruptible(tell: Callable[[str], None]) -> Iterator[Callable[[], bool]]:
             _quit(INTERRUPTED)
         tell("interrupted: finishing the histories under way; Ctrl-C again to quit now")
 
-    before = signal.signal(signal.SIGINT, pressed)
-    terminating = signal.signal(signal.SIGTERM, _terminate)
+    old_sigint = signal.signal(signal.SIGINT, pressed)
+    old_sigterm = signal.signal(signal.SIGTERM, _terminate)
     try:
         yield lambda: presses > 0
     finally:
-        signal.signal(signal.SIGINT, before)
-        signal.signal(signal.SIGTERM, terminating)
+        signal.signal(signal.SIGINT, old_sigint)
+        signal.signal(signal.SIGTERM, old_sigterm)
 
 
 def _terminate(number: int, frame: FrameType | None) -> None:
@@ -235,29 +235,29 @@ def _quit(status: int) -> None:
     os._exit(status)
 
 
-def _batches(order: RunOptions) -> Iterator[range]:
-    for start in count(order.seed, BATCH):
+def _batches(options: RunOptions) -> Iterator[range]:
+    for start in count(options.seed, BATCH):
         end = start + BATCH
-        if order.runs is not None:
-            end = min(end, order.seed + order.runs)
+        if options.runs is not None:
+            end = min(end, options.seed + options.runs)
         if start >= end:
             return
         yield range(start, end)
 
 
-def _outcomes(order: RunOptions) -> Iterator[tuple[Totals, list[FailedHistory]]]:
-    if order.jobs == 1:
-        for seeds in _batches(order):
-            yield run_seeds(seeds, order)
+def _outcomes(options: RunOptions) -> Iterator[tuple[Totals, list[FailedHistory]]]:
+    if options.jobs == 1:
+        for seeds in _batches(options):
+            yield run_seeds(seeds, options)
         return
     context = multiprocessing.get_context("spawn")
-    with ProcessPoolExecutor(order.jobs, context, initializer=init_worker) as pool:
-        batches = _batches(order)
+    with ProcessPoolExecutor(options.jobs, context, initializer=init_worker) as pool:
+        batches = _batches(options)
         under_way: set[Future[tuple[Totals, list[FailedHistory]]]] = set()
         try:
             while True:
-                for seeds in islice(batches, 2 * order.jobs - len(under_way)):
-                    under_way.add(pool.submit(run_seeds, seeds, order))
+                for seeds in islice(batches, 2 * options.jobs - len(under_way)):
+                    under_way.add(pool.submit(run_seeds, seeds, options))
                 if not under_way:
                     return
                 done, under_way = wait(under_way, return_when=FIRST_COMPLETED)
@@ -304,12 +304,12 @@ def plan_of(seed: int, order: RunOptions) -> Plan | ComparisonPlan:
 
 
 def run_seeds(
-    seeds: Iterable[int], order: RunOptions
+    seeds: Iterable[int], options: RunOptions
 ) -> tuple[Totals, list[FailedHistory]]:
     """Run the history of each seed; return the statistics, and those that failed."""
     totals, broken = Totals(), []
     for seed in seeds:
-        plan = plan_of(seed, order)
+        plan = plan_of(seed, options)
         try:
             if isinstance(plan, Plan):
                 totals.add(plan, run(plan))
@@ -317,7 +317,7 @@ def run_seeds(
                 totals.add_comparison(plan, compare(plan))
         except Exception as error:
             broken.append(FailedHistory(plan, checker_name(error), _message_of(error)))
-            if not order.keeps_going:
+            if not options.keeps_going:
                 break
     gc.collect()
     return totals, broken
@@ -341,12 +341,12 @@ def explain(broken: FailedHistory) -> tuple[FailedHistory, list[str]]:
         if len(trace) < TRACE_LINES_MAX:
             trace.append(line)
 
-    plan, what = broken.plan, broken.what
+    plan, message = broken.plan, broken.what
     try:
         if isinstance(plan, Plan):
             run(plan := shrink(plan, broken.checker), observe)
         else:
             compare(plan := shrink_comparison(plan), observe)
     except Exception as error:
-        what = _message_of(error)
-    return FailedHistory(plan, broken.checker, what), trace
+        message = _message_of(error)
+    return FailedHistory(plan, broken.checker, message), trace

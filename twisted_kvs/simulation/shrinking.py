@@ -54,7 +54,7 @@ def shrink(plan: Plan, checker: str) -> Plan:
     if not fails(list(plan.history)):
         return plan
     shorter = tried(shrunk(list(plan.history), fails))
-    for simpler in _simpler(shorter):
+    for simpler in _simplifiers(shorter):
         plan = simpler(shorter)
         if plan != shorter and runs < FAILED_RUNS_MAX:
             runs += 1
@@ -74,8 +74,8 @@ def shrink_comparison(plan: ComparisonPlan) -> ComparisonPlan:
     def fails(commands: list[Command]) -> bool:
         return _wrong_key(plan.only(commands)) == key
 
-    own = [one for one in plan.commands if one.key == key]
-    return plan.only(shrunk(own, fails)) if own and fails(own) else plan
+    of_key = [one for one in plan.commands if one.key == key]
+    return plan.only(shrunk(of_key, fails)) if of_key and fails(of_key) else plan
 
 
 def _wrong_key(plan: ComparisonPlan) -> str | None:
@@ -86,25 +86,25 @@ def _wrong_key(plan: ComparisonPlan) -> str | None:
     return None
 
 
-def _simpler(plan: Plan) -> Iterator[Callable[[Plan], Plan]]:
+def _simplifiers(plan: Plan) -> Iterator[Callable[[Plan], Plan]]:
     """Yield functions that each simplify the cluster, or one argument of the plan."""
-    yield lambda now: replace(now, settings="ordinary")
-    yield lambda now: replace(now, knobs=())
-    yield lambda now: replace(now, keys=1)
-    yield lambda now: replace(now, commit_ms=0)
-    yield lambda now: replace(now, older=False)
-    yield lambda now: replace(now, page_items=0)
+    yield lambda old: replace(old, settings="ordinary")
+    yield lambda old: replace(old, knobs=())
+    yield lambda old: replace(old, keys=1)
+    yield lambda old: replace(old, commit_ms=0)
+    yield lambda old: replace(old, older=False)
+    yield lambda old: replace(old, page_items=0)
     for nodes in range(2, plan.nodes):
-        yield partial(_smaller, nodes=nodes)
+        yield partial(_with_nodes, nodes=nodes)
     forms = {one.name: one for one in SMALL_FORMS} | every_form((*FAULTS, DESTRUCTIVE))
     for index, (name, *arguments) in enumerate(plan.history):
         known = forms.get(str(name))
         simplest = [values[0] for values in known.arguments] if known else []
-        for which in range(min(len(arguments), len(simplest))):
-            yield partial(_with, index=index, which=which + 1, to=simplest[which])
+        for place in range(min(len(arguments), len(simplest))):
+            yield partial(_with, index=index, which=place + 1, to=simplest[place])
 
 
-def _smaller(plan: Plan, *, nodes: int) -> Plan:
+def _with_nodes(plan: Plan, *, nodes: int) -> Plan:
     return replace(plan, nodes=min(nodes, plan.nodes), k=min(plan.k, nodes))
 
 

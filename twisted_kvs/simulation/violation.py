@@ -6,8 +6,8 @@ from __future__ import annotations
 class Violation(AssertionError):
     """A checker has found that the cluster broke a promise."""
 
-    def __init__(self, checker: str, what: str) -> None:
-        super().__init__(f"{checker}: {what}")
+    def __init__(self, checker: str, problem: str) -> None:
+        super().__init__(f"{checker}: {problem}")
         self.checker = checker
 
 

@@ -24,10 +24,11 @@ class AppliedBatch:
         replica = process.node.replica
         self._read = replica.antichains.applied
         self.vv: VersionVector = replica.applied.vv
-        """What the batch has seen, and the batch itself."""
+        """Covers the writes that the batch has seen, and its own."""
         self.had_all = replica.has_all()
         self.wall_us = self.ts = process.node.runtime.wall_us()
-        """The wall clock that the commands saw, and the versions' timestamp."""
+        """``wall_us`` is the time that the commands saw; ``ts`` dates their
+        versions."""
         self.long: dict[str, Version] = {}
         """The versions of a long step."""
         if (long := batch.long_batch) is not None:

@@ -40,10 +40,10 @@ class ConditionalWriteChecks:
         self._verdicts.judges(_PART, excuse)
         granted = self._granted.setdefault(version.key, [])
         for at, rival in granted:
-            known = node.replica.applied.vv.get(rival.actor, 0) >= rival.counter
-            if not known and self._exists(rival.dot):
-                both = node.me, actor_name(rival.actor)
-                assert find(TWO_WINNERS, since=at - SETTLED_S, clients=both), (
+            is_known = node.replica.applied.vv.get(rival.actor, 0) >= rival.counter
+            if not is_known and self._exists(rival.dot):
+                nodes = node.me, actor_name(rival.actor)
+                assert find(TWO_WINNERS, since=at - SETTLED_S, clients=nodes), (
                     f"{version.dot} and {rival.dot} both won"
                 )
         granted.append((now, version))
@@ -51,12 +51,13 @@ class ConditionalWriteChecks:
 
 def etags_of(live: Sequence[Write], wall_us: int) -> tuple[str, ...]:
     """Return the ETag of these siblings as a tuple; empty without a value."""
-    won = shown_of(live)
-    if won is None or 0 < won.expires <= wall_us:
+    winner = shown_of(live)
+    if winner is None or 0 < winner.expires <= wall_us:
         return ()
     live = [w for w in live if w.ts >= 0]
     dots = {w.dot for w in live if not (w.value and w.evicted)}
-    # A freed value stands for its original, unless a sibling has replaced that (R46).
+    # Count a freed value as its original, unless a sibling has replaced the original
+    # (R46).
     for named in [one for w in live if w.value for one in w.evicted]:
         actor, counter, _ = named
         if all(w.past.get(actor, 0) < counter for w in live if named not in w.evicted):

@@ -26,9 +26,9 @@ class ConsumerGroupChecks(QueueChecks):
         for call in self._of(Act.PUSH, Act.POP, Act.CLAIM, Act.ACK):
             if not call.error.startswith("NOGROUP"):
                 self._check_no_error(call)
-        removals = [one for one in self._of(Act.CLEAR) if one is not removal]
+        removals = [clear for clear in self._of(Act.CLEAR) if clear is not removal]
         if listed.key in self._evicted_at or any(
-            one.commands[0][0] == b"DEL" for one in removals
+            clear.commands[0][0] == b"DEL" for clear in removals
         ):
             return
         self._check_ids(listed)
@@ -63,22 +63,22 @@ class ConsumerGroupChecks(QueueChecks):
                 for act in (Act.POP, Act.CLAIM, Act.ACK)
             )
             # An entry whose reply was lost is only pending.
-            is_given = reads or claims or entry in pending
+            was_sent = reads or claims or entry in pending
             self._expect(
-                "none skipped", is_given, entry, "was never delivered", no_group
+                "none skipped", was_sent, entry, "was never delivered", no_group
             )
             if not acks:
-                what = "is neither acknowledged nor pending"
-                self._expect("pending", entry in pending, entry, what, no_group)
+                problem = "is neither acknowledged nor pending"
+                self._expect("pending", entry in pending, entry, problem, no_group)
             if reads:
                 excuse = self._why_redelivered(min(reads, key=lambda one: one.ended))
-                what = "was delivered twice"
-                self._expect("once", len(reads) == 1, entry, what, excuse)
-                if any(map(_acks_all, acks)) and not (claims or self._lost_claim()):
-                    what = "was acknowledged, and is pending"
-                    self._expect("once", entry not in pending, entry, what, excuse)
+                problem = "was delivered twice"
+                self._expect("once", len(reads) == 1, entry, problem, excuse)
+                if any(map(_acks_all, acks)) and not (claims or self._unseen_claim()):
+                    problem = "was acknowledged, and is pending"
+                    self._expect("once", entry not in pending, entry, problem, excuse)
 
-    def _lost_claim(self) -> bool:
+    def _unseen_claim(self) -> bool:
         """Return whether a claim may have taken entries that no reply shows."""
         return any(not c.answered or self._why_repeated(c) for c in self._of(Act.CLAIM))
 
@@ -87,13 +87,13 @@ class ConsumerGroupChecks(QueueChecks):
         Return a fault that may have kept a delivery from a later primary, or has killed
         the consumer's node before it could confirm the reply.
         """
-        written = self._log.stream_writes.get(read.key, [])
-        later = sorted({node for at, node in written if at >= read.sent})
+        writes = self._log.stream_writes.get(read.key, [])
+        later = sorted({node for at, node in writes if at >= read.sent})
         nodes = {read.node, *later}
         until = self._stored_by(read.ended, nodes)
         killed = self._faults.find((Cause.KILL,), read.ended, until, read.node)
-        splits = self._why_unseen(read.sent, read.ended, nodes, later)
-        return next(filter(None, splits), killed)
+        faults = self._why_unseen(read.sent, read.ended, nodes, later)
+        return next(filter(None, faults), killed)
 
 
 def _acks_all(ack: QueueCall) -> bool:

@@ -6,8 +6,8 @@ node's version vector covers, and have the TTL that ``model/crdt_ttl.py`` allows
 ``CrdtChecks.bounds`` has the exceptions, which apply to single effects;
 ``docs/guide/guarantees.md`` names each of them.
 
-A value in pages (R47) has the same model.  Where it may differ from a whole value, the
-docstring of the excuse says "in pages".
+A value in pages (R47) has the same model.  Where it may differ from a value without
+pages, the docstring of the excuse says "in pages".
 
 Each stored version has a ``ModelVersion``, with each ``Effect`` that it has seen.
 
@@ -92,7 +92,7 @@ class CrdtChecks:
     def __init__(self, facts: Facts, pages: PageChecks) -> None:
         self._cluster, self._oracle = facts.cluster, facts.oracle
         self._events, self._verdicts, self._pages = facts.events, facts.verdicts, pages
-        self._excused: dict[Effect, Event] = {}
+        self._excuses: dict[Effect, Event] = {}
         """The event that first allowed each effect to be missing, or to come back."""
         facts.oracle.merging.update(KEYS, RACED_KEYS, RACED_SETS, [DISTINCT])
         self._entries: dict[Dot, ModelVersion] = {}
@@ -103,7 +103,7 @@ class CrdtChecks:
         self._raised_actors: set[Actor] = set()
         """The actors that have written to a CRDT with many writers, which may have
         raised their timestamps to another node's clock (R34)."""
-        self._judged: set[tuple[object, ...]] = set()
+        self._judged_states: set[tuple[object, ...]] = set()
         self.executions: dict[Words, list[tuple[Process, Write]]] = {}
         """The versions that each command has made, to check that an increment counted
         as often as its reply allows."""
@@ -119,19 +119,19 @@ class CrdtChecks:
         """
         write = self._oracle.writes[dot]
         process, siblings, ts = applied.process, applied.before[write.key], applied.ts
-        now, stamps = applied.wall_us, [old.ts for old in siblings]
+        now, old_ts = applied.wall_us, [old.ts for old in siblings]
         # The renewal of a key that is read changes nothing, not even the TTL (R45).
         sent, commands = commands, [c for c in commands if c[0] != "KVS.KEEP"]
-        kept = (sent != commands or any(map(renews, commands))) and write.ts in stamps
+        kept = (sent != commands or any(map(renews, commands))) and write.ts in old_ts
         kept = kept or dot in self._oracle.evictions
-        raised = is_plain(write) and write.ts - 1 in stamps
-        assert kept or raised or write.ts == ts, f"{write} was made at {ts}"
+        is_raised = is_plain(write) and write.ts - 1 in old_ts
+        assert kept or is_raised or write.ts == ts, f"{write} was made at {ts}"
         if self._has_many_writers(self._oracle.by_key[write.key]):
             self._raised_actors.update(both_actors(write.actor))
         if write.key not in KEYS:
             return
         model = self._new_model(process, write, now)
-        included, model.left_out = self._joined(siblings)
+        included, model.left_out = self._join_parts(siblings)
         for old in included:
             model.include(old)
         had, known = set(model.added), self._known(write.key, applied.vv, but=write)
@@ -193,7 +193,8 @@ class CrdtChecks:
         )
         shown = visible(siblings, wall_us=applied.wall_us)
         before = numbers_of(self._pages.whole(shown, read))
-        # The key exists, although the node may see none of its items.
+        # Excuse the replies if the key exists, but the node may lack the pages with its
+        # items.
         is_open = not before and self._lacked(self._known(key, vv), siblings)
         if self._verdicts.judges(
             "merging: replies", Event.PARTITION if is_open else None
@@ -204,10 +205,10 @@ class CrdtChecks:
         """Model an eviction: it has seen no effect, and so removes none (R45)."""
         model = self._model_of(dot)
         model.is_eviction = True
-        for old in self._joined(before)[0] if has_crdt(before) else ():
+        for old in self._join_parts(before)[0] if has_crdt(before) else ():
             model.evicted |= {old, *old.evicted}
 
-    def _joined(
+    def _join_parts(
         self, siblings: Sequence[Version | Write]
     ) -> tuple[list[ModelVersion], set[ModelVersion]]:
         """Return the siblings that a join includes, and the versions it omits."""
@@ -242,12 +243,12 @@ class CrdtChecks:
             excuse = self._excuse_of(bounds) or Event.PARTITION
             is_open = len({ttl.expires for ttl in allowed}) > 1
             self._verdicts.judges("merging: TTL", excuse if is_open else None)
-        found = {ttl for ttl in allowed if ttl.expires == shown.expires}
-        assert found, (
+        matching = {ttl for ttl in allowed if ttl.expires == shown.expires}
+        assert matching, (
             f"{shown.key} expires at {shown.expires}, but {[v.dot for v in siblings]} "
             f"must have a TTL of {allowed}"
         )
-        return found
+        return matching
 
     def _allowed_ttls(
         self,
@@ -257,7 +258,7 @@ class CrdtChecks:
     ) -> set[Ttl]:
         joins = known if len(siblings) > 1 else ()
         ignored = {one.write for one in joins if self._may_be_ignored(one, known)}
-        models, _ = self._joined(siblings)
+        models, _ = self._join_parts(siblings)
         may_fold = self._has_many_writers(one.write for one in joins)
         lingering = self._lingering(models)
         return allowed_ttls(models, bounds, ignored, lingering, may_fold=may_fold)
@@ -267,26 +268,26 @@ class CrdtChecks:
         Return the siblings whose TTL may hold although all their items were replaced or
         removed one by one: a join in pages does not read the items.
         """
-        writes = [one.write for one in siblings]
+        writes = [old.write for old in siblings]
         if len(writes) < 2 or not trees_in(writes):
             return []
-        kept = trees_in([visible(versions_of(writes))])
+        live = trees_in([visible(versions_of(writes))])
         return [
-            one
-            for one in siblings
-            if kept & trees_in([one.write])
-            or (kept and one.write.expires != EMPTIED and not is_paged(one.write.value))
+            old
+            for old in siblings
+            if live & trees_in([old.write])
+            or (live and old.write.expires != EMPTIED and not is_paged(old.write.value))
         ]
 
     def _excuse(self, effects: set[Effect], event: Event) -> set[Effect]:
         """Record why these effects may be missing or come back; return them."""
         for effect in effects:
-            self._excused.setdefault(effect, event)
+            self._excuses.setdefault(effect, event)
         return effects
 
     def _excuse_of(self, bounds: Bounds) -> Event | None:
         return min(
-            map(self._excused.__getitem__, bounds.may - bounds.must), default=None
+            map(self._excuses.__getitem__, bounds.may - bounds.must), default=None
         )
 
     def _has_many_writers(self, writes: Iterable[Write]) -> bool:
@@ -315,7 +316,7 @@ class CrdtChecks:
             model = ModelVersion(write)
             if write.ts < 0:
                 sealed = self._oracle.live(write.key, earlier_than(write))
-                _, model.left_out = self._joined(sealed)
+                _, model.left_out = self._join_parts(sealed)
                 expired = self._expired_under(write)
                 model.unsure |= self._excuse(expired, Event.PARTITION)
             elif is_plain(write) and write.value is not None:
@@ -352,14 +353,15 @@ class CrdtChecks:
 
         :param known: the versions of the key that the node's version vector covers.
         """
-        # A version may come after a compacted removal that has not arrived yet.
+        # Look at the pasts, too: a version may come after a compacted removal that has
+        # not arrived yet.
         past = joined(*[model.write.past for model in known])
         named = self._known(known[0].write.key, past) if known else []
         missing = [other for other in named if other not in known]
         evictions = [one for one in (*known, *missing) if one.is_eviction]
         gone, revived = self._revived(known, siblings)
         known, missing = not_evicted(known, evictions), not_evicted(missing, evictions)
-        included, left_out = self._joined(siblings)
+        included, left_out = self._join_parts(siblings)
         left_out = left_out.union(*[one.left_out for one in (*known, *missing)])
         known = [one for one in known if one in included or one not in left_out]
         live, removed, unsure = set[Effect](), set[Effect](), set[Effect]()
@@ -404,17 +406,18 @@ class CrdtChecks:
         self, known: Sequence[ModelVersion], siblings: Sequence[Version | Write]
     ) -> tuple[set[Effect], set[Effect]]:
         """
-        Return what evicted versions have removed and added in pages that a concurrent
-        write has brought back: an eviction replaces only the head.
+        Return the effects that evicted versions have removed, and those that they have
+        added, in pages that a concurrent write has brought back.  An eviction replaces
+        only the head.
         """
         gone, added = set[Effect](), set[Effect]()
-        evictions = [one for one in known if one.is_eviction]
+        evictions = [old for old in known if old.is_eviction]
         if trees := trees_in(siblings) if evictions else None:
-            for one in set(known).difference(not_evicted(known, evictions)):
+            for old in set(known).difference(not_evicted(known, evictions)):
                 if any(
-                    tree in trees for tree, _ in self._pages.written_with(one.write)
+                    tree in trees for tree, _ in self._pages.written_with(old.write)
                 ):
-                    gone, added = gone | one.removed | one.unsure, added | one.added
+                    gone, added = gone | old.removed | old.unsure, added | old.added
         return gone, added
 
     def _lacked(
@@ -433,12 +436,12 @@ class CrdtChecks:
 
     def _expired(self, siblings: Sequence[Version | Write]) -> set[Effect]:
         """Return the effects of each sibling that had expired when another was made."""
-        models = [self._model_of(one.dot) for one in siblings]
+        models = [self._model_of(old.dot) for old in siblings]
         return {
             effect
-            for one in models
-            if any(has_expired(one.ttls, e.passed_us) for e in models if e is not one)
-            for effect in one.live
+            for old in models
+            if any(has_expired(old.ttls, e.passed_us) for e in models if e is not old)
+            for effect in old.live
         }
 
     def _undone(
@@ -448,8 +451,8 @@ class CrdtChecks:
         Return the removed effects that may come back.
 
         That happens if a SET or DEL has replaced the removing version at a node that
-        had not received it: then one sibling still contains them, and none records
-        their removal.
+        had not received it: then one sibling still contains the effects, and none
+        records their removal.
         """
         undone = {effect for model in known for effect in model.undone}
         if not undone:
@@ -462,8 +465,8 @@ class CrdtChecks:
         self, known: Sequence[ModelVersion]
     ) -> tuple[set[Effect], set[Effect]]:
         """
-        Return the plain values that timestamps may hide, and the replaced ones that
-        they may show again (R5).
+        Return the plain values that timestamps may hide, and the replaced values that
+        timestamps may show again (R5).
         """
         lost, back = set[Effect](), set[Effect]()
         seen = {old for model in known for old in (model, *model.sources)}
@@ -541,14 +544,15 @@ class CrdtChecks:
         known = self._known(key, state.vv)
         read = replica.antichains.applied
         seen = (*[v.dot for v in siblings], *known, *self._pages.dots(key, read))
-        if not known or seen in self._judged:
+        if not known or seen in self._judged_states:
             return
-        self._judged.add(seen)
+        self._judged_states.add(seen)
         shown, bounds = visible(siblings), self.bounds(known, siblings)
         lacked = self._lacked(known, siblings)
         bounds = Bounds(bounds.must - lacked, bounds.may | lacked)
         self._events["head without its pages"] += bool(lacked)
-        # The bounds hold also if they leave some effects open.
+        # Count the case, but check it even if it is excused: the bounds hold also if
+        # they leave some effects open.
         self._verdicts.judges("merging", self._excuse_of(bounds))
         try:
             bounds.demand(numbers := numbers_of(self._pages.whole(shown, read)))

@@ -57,16 +57,16 @@ class Message:
 
 
 def demand_once_in_order(
-    messages: Mapping[str, Message], heard: Iterable[Sequence[str]]
+    messages: Mapping[str, Message], received: Iterable[Sequence[str]]
 ) -> None:
     """
     Check that subscribers got only published messages, at most once and in order.
 
-    :param heard: the texts that each subscription has got.
+    :param received: the texts that each subscription has got.
     :raises AssertionError: if a message is wrong, repeated, or out of order.
     """
     pairs: set[tuple[str, str]] = set()
-    for texts in heard:
+    for texts in received:
         for text in texts:
             assert text in messages, f"{text!r} was never published"
             assert texts.count(text) == 1, f"{text!r} came twice: {texts}"

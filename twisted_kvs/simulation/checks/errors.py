@@ -33,30 +33,31 @@ def no_failures() -> Iterator[None]:
     Raise a violation if this block logs a critical error, leaves a failure in a
     Deferred, or has an exception that Python cannot raise, as in a finalizer.
     """
-    seen: list[str] = []
+    errors: list[str] = []
 
     @provider(ILogObserver)
     def observe(event: LogEvent) -> None:
         if event.get("log_level") is LogLevel.critical:
-            seen.append(f"{formatEvent(event)} {event.get('log_failure', '')}")
+            errors.append(f"{formatEvent(event)} {event.get('log_failure', '')}")
 
     free_old_disks()
     gc.collect(0)
-    collecting, hook = gc.isenabled(), sys.unraisablehook
+    was_enabled, hook = gc.isenabled(), sys.unraisablehook
     gc.disable()
-    sys.unraisablehook = lambda one: seen.append(f"{one.exc_value!r} in {one.object}")
+    sys.unraisablehook = lambda one: errors.append(f"{one.exc_value!r} in {one.object}")
     globalLogPublisher.addObserver(observe)
     try:
         yield
     finally:
-        # Twisted logs a failure only when its Deferred is freed, which may be never.
-        for one in gc.get_objects(0):
-            if type(one) is DebugInfo and one.failResult is not None:
-                seen.append(f"unhandled: {one.failResult.getTraceback()}")
-                one.failResult = None
+        # Search for failures: Twisted logs one only when its Deferred is freed, which
+        # may be never.
+        for info in gc.get_objects(0):
+            if type(info) is DebugInfo and info.failResult is not None:
+                errors.append(f"unhandled: {info.failResult.getTraceback()}")
+                info.failResult = None
         globalLogPublisher.removeObserver(observe)
         sys.unraisablehook = hook
-        if collecting:
+        if was_enabled:
             gc.enable()
-    if seen:
-        raise Violation("errors", "\n".join(seen[:2]))
+    if errors:
+        raise Violation("errors", "\n".join(errors[:2]))

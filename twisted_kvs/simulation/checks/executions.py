@@ -39,10 +39,10 @@ class Executions:
     def minted(self, applied: AppliedBatch) -> None:
         process = applied.process
         written = [
-            (key, one)
-            for one in applied.batch.accepted
-            for key, _, _ in one.values
-            if one.request.options.steps or key in KEYS or key in RACED_KEYS
+            (key, done)
+            for done in applied.batch.accepted
+            for key, _, _ in done.values
+            if done.request.options.steps or key in KEYS or key in RACED_KEYS
             if not is_internal(key)
         ]
         # Ignore a killed process: its timers still fire, but it sends nothing.
@@ -59,8 +59,8 @@ class Executions:
 
     def _check(self, applied: AppliedBatch, key: str, accepted: Accepted) -> None:
         before, siblings = applied.before[key], applied.siblings_after(key)
-        answered, by_redis = commands_of(accepted, key), bool(accepted.replies)
-        commands = [words for words, _ in answered if words[0] not in READS]
+        with_replies, by_redis = commands_of(accepted, key), bool(accepted.replies)
+        commands = [words for words, _ in with_replies if words[0] not in READS]
         [write] = [minted(v) for v in siblings if all(v.dot != o.dot for o in before)]
         with checking("renewals"):
             self._renewals.executed(write, commands, siblings, wall_us=applied.wall_us)
@@ -69,7 +69,7 @@ class Executions:
                 self._merges.minted(applied, write.dot, commands, by_redis=by_redis)
         if key in {HASH, SET, ZSET} and by_redis:
             with checking("merging"):
-                self._merges.answered(applied, key, answered)
+                self._merges.answered(applied, key, with_replies)
 
 
 def commands_of(accepted: Accepted, key: str) -> list[tuple[Words, object]]:

@@ -1,7 +1,8 @@
 """
 Checks that groups stay separate during and after a split (G5, G8).
 
-* A store that was split has no version or grave of another group's key.
+* A store that was split has no version of another group's key, nor a grave (the record
+  of a compacted delete).
 * A store that is still to be split names no write that was made after a split.  The
   other groups that will be split from it would wait for that write.
 
@@ -28,8 +29,8 @@ class GroupChecks:
         with checking("groups"):
             for actor in (*state.vv, *state.clock):
                 # An actor is first seen at its own process, which gives its groups.
-                finer = self._groups.setdefault(actor, groups) > groups
-                assert not finer, f"{process.name} has not split, and names {actor}"
+                is_split = self._groups.setdefault(actor, groups) > groups
+                assert not is_split, f"{process.name} has not split, and names {actor}"
             if groups > 1:
                 keys = process.disk.stored_keys()
                 foreign = sorted(keys & process.foreign - {NO_KEY})

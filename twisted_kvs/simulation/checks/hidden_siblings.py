@@ -35,22 +35,22 @@ def check_hidden(
     oracle: Oracle, load: OpenRequest, winners: Sequence[Dot]
 ) -> list[Dot]:
     """Check the hidden versions of a bulk load, and return their dots."""
-    made: list[Dot] = []
-    for won in map(oracle.writes.__getitem__, winners):
-        siblings = [won]
-        for wanted in (load.options.hidden or {}).get(won.key, ()):
-            # If the request was executed twice, there are later matches, too.
-            found = [
+    hidden_dots: list[Dot] = []
+    for winner in map(oracle.writes.__getitem__, winners):
+        siblings = [winner]
+        for loser in (load.options.hidden or {}).get(winner.key, ()):
+            # Take the first match: a request that was executed twice has later ones.
+            matches = [
                 write
-                for write in oracle.by_key[won.key]
-                if (write.actor, write.value) == (won.actor, wanted.value)
+                for write in oracle.by_key[winner.key]
+                if (write.actor, write.value) == (winner.actor, loser.value)
                 and write.counter > siblings[-1].counter
             ]
-            assert found, f"{wanted} was not written after {won}"
-            siblings.append(found[0])
+            assert matches, f"{loser} was not written after {winner}"
+            siblings.append(matches[0])
         for first, second in combinations(siblings, 2):
-            concurrent = not (after(first, second) or after(second, first))
-            assert concurrent, f"{first} and {second} are no siblings"
+            is_concurrent = not (after(first, second) or after(second, first))
+            assert is_concurrent, f"{first} and {second} are no siblings"
             assert first.rank > second.rank, f"{second} wins against {first}"
-        made += [write.dot for write in siblings[1:]]
-    return made
+        hidden_dots += [write.dot for write in siblings[1:]]
+    return hidden_dots

@@ -42,20 +42,21 @@ class IdempotencyChecks:
 
     def __init__(self, facts: Facts) -> None:
         self._renewals = facts.oracle.renewals
-        """Renewals store a value a second time, though no request ran twice."""
+        """The dots of renewals, which store a value again though no request ran
+        twice."""
         self._cluster, self._timeline = facts.cluster, facts.timeline
         self._events, self._verdicts = facts.events, facts.verdicts
         self._ids: dict[bytes, str] = {}
         """The id of each value's request; empty if the client gave none."""
         self._repeatable: set[bytes] = set()
         """The values that were retried without an id, and so may be written twice."""
-        self._first: dict[str | bytes, _Execution] = {}
+        self._first_runs: dict[str | bytes, _Execution] = {}
         """The first execution, by request id and by written value."""
         self._timestamps: dict[bytes, set[int]] = {}
         """The timestamps of each value; a new timestamp may show a second execution."""
-        self._minted: dict[int, list[Version]] = {}
+        self._new_versions: dict[int, list[Version]] = {}
         """By boot id: the versions made in this time step, until they are checked."""
-        self._known: dict[int, VersionVector] = {}
+        self._last_vv: dict[int, VersionVector] = {}
         """By boot id: the version vector after the last time step."""
         self._vv_history: dict[int, list[tuple[float, VersionVector]]] = {}
         """By boot id: each version vector with its time, to tell when the process
@@ -78,37 +79,38 @@ class IdempotencyChecks:
 
     def minted(self, process: Process, version: Version) -> None:
         """Keep a new write for the check at the end of the time step."""
-        self._minted.setdefault(process.boot_id, []).append(version)
+        self._new_versions.setdefault(process.boot_id, []).append(version)
 
     def known(self, process: Process) -> VersionVector:
         """Return a process's version vector at the end of the last time step."""
-        return self._known.get(process.boot_id, EMPTY)
+        return self._last_vv.get(process.boot_id, EMPTY)
 
     def on_time_step(self, process: Process) -> None:
         """Check the writes that a process has made in this time step."""
         now, replica = self._cluster.clock.seconds(), process.node.replica
-        versions = self._minted.pop(process.boot_id, ())
+        versions = self._new_versions.pop(process.boot_id, ())
         vv_history = self._vv_history.setdefault(process.boot_id, [])
         if not vv_history or vv_history[-1][1] is not replica.applied_vv:
             vv_history.append((now, replica.applied_vv))
         if not versions:
-            self._known[process.boot_id] = replica.applied_vv
+            self._last_vv[process.boot_id] = replica.applied_vv
             return
         for request in replica.executed.of(versions):
             execution = _Execution(request.first, now)
-            self._first.setdefault(request.id, execution)
-        # A full disk may have undone what was heard.
+            self._first_runs.setdefault(request.id, execution)
+        # Count only the writes that the node still has: a full disk may have undone
+        # some.
         heard = meet(self.known(process), replica.applied_vv)
         for version in versions:
             value = version.value
             if value is None or value not in self._ids or value in self._repeatable:
                 continue
             execution = _Execution(version.dot, now)
-            first = self._first.setdefault(value, execution)
+            first = self._first_runs.setdefault(value, execution)
             timestamps = self._timestamps.setdefault(value, set())
-            # The same timestamp means a new TTL (R31).
-            renews = version.dot in self._renewals
-            is_new = version.ts not in timestamps and not renews
+            # Skip a known timestamp: it means only a new TTL (R31).
+            is_renewal = version.dot in self._renewals
+            is_new = version.ts not in timestamps and not is_renewal
             if timestamps and is_new:
                 self._events["executed twice"] += 1
                 knew = covers(heard, first.dot) and self._remembers(
@@ -123,7 +125,7 @@ class IdempotencyChecks:
                     f"heard of {first.dot}"
                 )
             timestamps.add(version.ts)
-        self._known[process.boot_id] = replica.applied_vv
+        self._last_vv[process.boot_id] = replica.applied_vv
 
     def _may_repeat(self, request_id: str, first: _Execution) -> bool:
         """
@@ -150,14 +152,15 @@ class IdempotencyChecks:
             if not covers(vv, first.dot):
                 break
             got_at = at
-        # Its source may be a process that has the write only from its disk.
+        # Excuse it if it may have got the write from a process that started with the
+        # write on disk, and so lacks the id.
         starts = (vv_history[0] for vv_history in self._vv_history.values())
-        forgetful = any(at <= got_at and covers(vv, first.dot) for at, vv in starts)
-        return got_at < math.inf and not forgetful
+        is_from_disk = any(at <= got_at and covers(vv, first.dot) for at, vv in starts)
+        return got_at < math.inf and not is_from_disk
 
     def not_executed_again(self, process: Process, request_id: str) -> None:
         """Count a retry that was rightly answered with its first result."""
-        if first := self._first.get(request_id):
+        if first := self._first_runs.get(request_id):
             self._judges(
                 self._remembers(process, request_id, first)
                 or self._all_remember(request_id, first)
@@ -176,14 +179,14 @@ class IdempotencyChecks:
         Check that a DELETE that got 404 had not deleted the key in an earlier try; a
         retry must get the first result while the replicas remember it.
         """
-        first = self._first.get(request_id)
+        first = self._first_runs.get(request_id)
         if first is None:
             return
-        # A second copy of the message may have found a value that came later.
-        packed = msgspec.msgpack.encode(request_id)
-        duplicates = any(
-            packed in message for message in self._cluster.network.duplicates
+        # Excuse a duplicated message: its second copy may have found a later value.
+        packed_id = msgspec.msgpack.encode(request_id)
+        is_copied = any(
+            packed_id in message for message in self._cluster.network.duplicates
         )
         assert not self._judges(
-            not duplicates and self._all_remember(request_id, first)
+            not is_copied and self._all_remember(request_id, first)
         ), f"{request_id} is answered with 404, and has deleted something: {first.dot}"

@@ -24,17 +24,18 @@ class IdChecks:
         """:param evicted: when any node has last evicted each key."""
         self._verdicts, self._evicted = facts.verdicts, evicted
         self._timeline = facts.timeline
-        self._returned: dict[object, QueueCall] = {}
+        self._first_calls: dict[object, QueueCall] = {}
 
     def returned(self, call: QueueCall, number: int) -> None:
         """Check the reply to an increment."""
-        # An evicted counter begins again, wherever the eviction arrives.
+        # Skip a recently evicted counter: it begins again wherever the eviction
+        # arrives.
         since = call.sent - CONVERGE_S
         if call.key in self._evicted and (
             self._evicted[call.key] >= since or self._timeline.find(STALE, since=since)
         ):
             return
         key = call.key, number, self._evicted.get(call.key)
-        first = self._returned.setdefault(key, call)
+        first = self._first_calls.setdefault(key, call)
         if self._verdicts.judges("ids") and first is not call:
             raise Violation("ids", f"{number} was returned twice:\n  {first}\n  {call}")

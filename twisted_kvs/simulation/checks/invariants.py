@@ -1,7 +1,10 @@
 """
 The invariants of a replica and its storage, checked after every time step (R3, R6).
 
-VV is the replica's version vector.  A live version is stored and not superseded.
+VV is the replica's version vector.  A live version is stored and not superseded.  To
+mint a version is to create it.  A cut is an actor's last counter before its lost
+writes.  Below the floor, a node has forgotten causal history.  A seal is a tombstone
+that wins against no concurrent value.
 
 * Closed: a vector that covers a write covers its past.
 * Closure: a write that VV covers is live here, or dominated by a live version, or
@@ -70,13 +73,13 @@ class Invariants:
             Replica, tuple[VersionVector, VersionVector, VersionVector, Frontier]
         ] = {}
         """Each replica's state at its last check, to skip an unchanged one."""
-        self._checked: set[tuple[object, ...]] = set()
+        self._seen_inputs: set[tuple[object, ...]] = set()
         """The inputs with which ``_check_state`` has run."""
         self._key_cache: dict[tuple[object, ...], frozenset[Dot]] = {}
         """A cache of ``_check_key``, by all its inputs."""
         self._live_by_vv: dict[tuple[object, ...], frozenset[Dot]] = {}
         """The live versions first seen with each VV, cuts and foreign keys."""
-        self._closed: set[tuple[frozenset[Dot], frozenset[str]]] = set()
+        self._closed_vectors: set[tuple[frozenset[Dot], frozenset[str]]] = set()
 
     def check(self, replica: Replica, foreign: frozenset[str] = NO_KEYS) -> bool:
         """
@@ -126,10 +129,10 @@ class Invariants:
         self, vector: VersionVector, foreign: frozenset[str] = NO_KEYS
     ) -> None:
         frozen = frozenset(vector.items()), foreign
-        if frozen not in self._closed:
+        if frozen not in self._closed_vectors:
             # Check each vector only once: it cannot cover a write minted later.
             self.oracle.demand_closed(vector, foreign)
-            self._closed.add(frozen)
+            self._closed_vectors.add(frozen)
 
     def _check_state(
         self, state: Frontier, read: ReadKey, foreign: frozenset[str]
@@ -142,10 +145,10 @@ class Invariants:
         self.demand_closed(state.floor, foreign)
         keys = [key for key in self.oracle.by_key if key not in foreign]
         stored = tuple(map(read, keys))
-        # Most durable states were checked before, as the applied one.
-        if (whole := (vv, floor, cuts, foreign, stored)) in self._checked:
+        # Skip a known state: most durable states were checked as applied states.
+        if (whole := (vv, floor, cuts, foreign, stored)) in self._seen_inputs:
             return
-        self._checked.add(whole)
+        self._seen_inputs.add(whole)
         live, get = set[Dot](), dict(vv).get
         for key, siblings in zip(keys, stored, strict=True):
             writes = self.oracle.by_key[key]
@@ -185,27 +188,27 @@ class Invariants:
                 assert not left, f"the bulk seal {write} has left {left}"
             elif covered(write, vv) and write.dot not in dots:
                 later = siblings + bulk if covered(write, state.floor) else siblings
-                gone = any(after(x, write) for x in later)
-                assert gone or reaped(write, writes, state.floor), (
+                is_replaced = any(after(x, write) for x in later)
+                assert is_replaced or reaped(write, writes, state.floor), (
                     f"VV {vv} covers {write}, which is missing"
                 )
         return frozenset(write.dot for write in siblings if write.ts >= 0)
 
     def _check_value(self, version: Version, foreign: frozenset[str]) -> None:
         value = self.oracle.writes[version.dot].value
-        same = version.value == value
+        is_same = version.value == value
         if is_bulk(version):
-            # A split takes the foreign keys out of it.
+            # Compare without the foreign keys: a split takes them out of a bulk seal.
             _, floor, keys = BulkSeal.of(replace(version, value=value))
-            own = ["" if key in foreign else key for key in keys]
-            same = BulkSeal.of(version)[1:] == (floor, own)
-        assert same, f"{version} differs from what was minted: {value!r}"
+            own_keys = ["" if key in foreign else key for key in keys]
+            is_same = BulkSeal.of(version)[1:] == (floor, own_keys)
+        assert is_same, f"{version} differs from what was minted: {value!r}"
 
     def _as_minted(self, version: Version, floor: VersionVector) -> Write:
         write = self.oracle.writes[version.dot]
-        same = version.ts == write.ts and version.evicted == write.evicted
+        is_same = version.ts == write.ts and version.evicted == write.evicted
         forgotten = not version.past and leq({**write.past, **dict([write.dot])}, floor)
-        assert same and (forgotten or dict(version.past) == dict(write.past)), (
+        assert is_same and (forgotten or dict(version.past) == dict(write.past)), (
             f"{version} differs from what was minted: {write}"
         )
         return write

@@ -1,5 +1,5 @@
 """
-What nodes have done with the jobs of queues, which the replies do not show.
+Records the pushes and pops that nodes have executed, since replies do not show all.
 
 Rule: R43, pops.
 """
@@ -26,8 +26,8 @@ class JobLog:
 
     def __init__(self, journal: JournalChecks) -> None:
         self.journal = journal
-        self._states: dict[int, list[VersionVector]] = {}
-        """What each node had when it pushed, popped or removed the job."""
+        self._vectors: dict[int, list[VersionVector]] = {}
+        """For each job: the node's version vector at each push, pop or removal."""
         self.pushed: Counter[int] = Counter()
         self.put_back: dict[int, list[float]] = {}
         """When each job's pop was undone (R43)."""
@@ -36,35 +36,43 @@ class JobLog:
         self.stream_writes: dict[str, list[tuple[float, Name]]] = {}
         """When and where each stream was written."""
 
-    def minted(
+    def record_batch(
         self,
         process: Process,
         batch: OpenBatch,
         before: Mapping[str, Antichain],
         now: float,
     ) -> None:
-        """:param before: the siblings that the keys of the batch had before it."""
-        moved = jobs_in([value for key, value, _ in batch.values if key[0] == RECEIPTS])
-        moved = [*{*moved, *jobs_in([one.replies for one in batch.accepted])}]
-        steps = [s for one in batch.accepted for s in one.request.options.steps]
-        named = jobs_in([words for one in steps for _, words, _ in one.commands])
-        for name, words, _ in [command for one in steps for command in one.commands]:
+        """
+        Record the pushes and pops in a batch that a node has just written.
+
+        :param before: the siblings that the keys of the batch had before it.
+        """
+        # The jobs that the batch pops or puts back.
+        taken = jobs_in([value for key, value, _ in batch.values if key[0] == RECEIPTS])
+        taken = [*{*taken, *jobs_in([one.replies for one in batch.accepted])}]
+        steps = [step for one in batch.accepted for step in one.request.options.steps]
+        in_commands = jobs_in([words for s in steps for _, words, _ in s.commands])
+        for name, words, _ in [command for step in steps for command in step.commands]:
             if name in (b"lpush", b"rpush", b"zadd"):
                 self.pushed.update(jobs_in(words))
             elif name.decode() == RESTORE.name:
-                receipt = [one.value for one in before.get(words[0].decode(), ())]
+                receipt = [v.value for v in before.get(words[0].decode(), ())]
                 for number in jobs_in(receipt):
                     self.put_back.setdefault(number, []).append(now)
-                    moved.append(number)
+                    taken.append(number)
         for key, _, _ in batch.values:
             if key.startswith(STREAM):
                 self.stream_writes.setdefault(key, []).append((now, process.name))
-        for number in moved:
+        for number in taken:
             self.primaries.setdefault(number, []).append(process.name)
-        for number in *named, *moved:
-            self._states.setdefault(number, []).append(process.node.replica.applied.vv)
+        for number in *in_commands, *taken:
+            self._vectors.setdefault(number, []).append(process.node.replica.applied.vv)
 
-    def loss(self, number: int) -> Cause | None:
-        """Return an excuse if a write of a job was answered early, and is lost."""
-        is_lost = any(map(self.journal.has_lost, self._states.get(number, ())))
+    def why_lost(self, number: int) -> Cause | None:
+        """
+        Return ``LOST_JOURNAL`` if a write of a job was answered before its commit and
+        then lost; else None.
+        """
+        is_lost = any(map(self.journal.has_lost, self._vectors.get(number, ())))
         return Cause.LOST_JOURNAL if is_lost else None

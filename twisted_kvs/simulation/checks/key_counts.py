@@ -19,15 +19,15 @@ def check_key_counts(node: Node) -> None:
     storage = node.storage
     assert not storage.count_fault, f"{node.me} cannot count: {storage.count_fault}"
     _, (wall_us, dot), counts = storage.readable
-    # Nodes do not use a count that has stopped between equal expiry times.
+    # Skip a count that has stopped between equal expiry times: nodes do not use it.
     if storage.result.unfolded or dot != END:
         return
     listed = Counter[tuple[int, str]]()
     for key, siblings in node.replica.antichains.lister()(BEFORE_ENCODED):
-        if won := visible(siblings, wall_us=wall_us):
+        if winner := visible(siblings, wall_us=wall_us):
             database, _ = database_and_name(key)
             listed[database, "keys"] += 1
-            listed[database, "expiring"] += bool(won.expires)
+            listed[database, "expiring"] += bool(winner.expires)
     counted = Counter({(db, "keys"): one.keys for db, one in counts.items()})
     counted.update({(db, "expiring"): one.expiring for db, one in counts.items()})
     assert counted == listed, f"{node.me} has counted {counted}, and lists {listed}"

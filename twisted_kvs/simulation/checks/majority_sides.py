@@ -1,10 +1,10 @@
 """
-Which side of a partition may change majority keys, and which must serve them.
+Which side of a partition may change majority keys, and which must answer for them.
 
 * A side without the majority changes no such key, not even by an eviction or a renewal.
-* A healthy majority serves these keys, even if it lacks writes of other keys.  Healthy
-  means that its nodes reach each other, have one view and no fault, and that its
-  replicas have every write of these keys.
+* A healthy majority answers for these keys, even if it lacks writes of other keys.
+  Healthy means that its nodes reach each other, have one view and no fault, and that
+  its replicas have every write of these keys.
 
 The sides follow from the network and processes, never from whom a node believes alive.
 
@@ -62,11 +62,11 @@ class MajoritySides:
     def _side(self, name: Name) -> list[Name]:
         """List the running nodes that a node reaches, directly or through others."""
         side, cuts = [name], self._cluster.network.faults.cuts
-        for one in side:
+        for node in side:
             side += [
                 other
                 for other in self._cluster.nodes
-                if other not in side and not {(one, other), (other, one)} <= cuts
+                if other not in side and not {(node, other), (other, node)} <= cuts
             ]
         return side
 
@@ -76,18 +76,18 @@ class MajoritySides:
         return 2 * len(voters) + (order[0] in voters) > len(order)
 
     def _check_write(self, write: Write) -> None:
-        evicts = write.dot in self._oracle.evictions
-        # Compaction writes seals and CRDTs, and changes no value by that.
-        if not evicts and (write.ts < 0 or write.key in self._oracle.merging):
+        is_evict = write.dot in self._oracle.evictions
+        # Skip seals and CRDTs: compaction writes them, too, and changes no value.
+        if not is_evict and (write.ts < 0 or write.key in self._oracle.merging):
             return
         name, now = actor_name(write.actor), self._timeline.now
         minority_s = now - self._minority_since.get(name, now)
-        # A frozen clock prolongs the votes.
+        # Excuse a pause: a frozen clock prolongs the votes.
         excuse = self._timeline.find([Cause.PAUSE], since=now - SETTLED_S, node=name)
-        judges = self._verdicts.judges(f"{CHECKER}: one side", excuse)
-        if judges and minority_s > SETTLED_S:
-            what = f"{name} {'evicts' if evicts else 'writes'} {write.key}"
-            raise Violation(CHECKER, f"{what}, {minority_s:.1f} s without a majority")
+        is_judged = self._verdicts.judges(f"{CHECKER}: one side", excuse)
+        if is_judged and minority_s > SETTLED_S:
+            action = f"{name} {'evicts' if is_evict else 'writes'} {write.key}"
+            raise Violation(CHECKER, f"{action}, {minority_s:.1f} s without a majority")
 
     def record_healthy_majority(self) -> None:
         """Record which nodes are in a healthy majority; too slow for each time step."""
@@ -102,13 +102,13 @@ class MajoritySides:
         cluster = self._cluster
         inside = [one for one in cluster.processes if one.name in side]
         replicas = list(filter(self._timeline.has_all_data, inside))
-        has = joined(*[vv_on(one.disk) for one in replicas])
-        away = joined(*[vv_on(d) for n, d in cluster.disks.items() if n not in side])
+        side_vv = joined(*[vv_on(one.disk) for one in replicas])
+        away_vv = joined(*[vv_on(d) for n, d in cluster.disks.items() if n not in side])
         return (
             bool(replicas)
             and cluster.network.faults.cuts.isdisjoint(permutations(side, 2))
             and len({one.node.members.view for one in inside}) == 1
-            and all(covered(w, has) for w in self.written_at if covered(w, away))
+            and all(covered(w, side_vv) for w in self.written_at if covered(w, away_vv))
         )
 
     def check_served(self, call: QueueCall) -> None:
@@ -120,5 +120,5 @@ class MajoritySides:
         if any(find(NO_VOTE, since=since, node=n) for n in self._side(call.node)):
             return
         if self._verdicts.judges(f"{CHECKER}: served", None) and call.error:
-            what = "a majority has all writes of its keys, and refuses"
-            raise Violation(CHECKER, f"{what} {call}")
+            problem = "a majority has all writes of its keys, and refuses"
+            raise Violation(CHECKER, f"{problem} {call}")

@@ -1,9 +1,11 @@
 """
 Checks the structure of collections in pages (R47); ``crdts.py`` judges their items.
 
-* A lookup of a name finds what a walk through all pages finds, also in open values.
+* A lookup of a name finds what a walk through all pages finds, also through the cache
+  of decoded values (``OpenValues``).
 * A summary has the size and the order of its pages, in the applied and durable state.
-* A healed cluster sweeps the pages that show nothing, and the heads without items.
+* A healed cluster sweeps (deletes) the pages that show nothing, and the heads without
+  items.
 
 Rule: R47, pages.
 """
@@ -33,7 +35,7 @@ from twisted_kvs.simulation.world.cluster import Process
 from .facts import Facts
 from .invariants import ReadKey
 
-_CHECKED = "m.", SCORED
+_CHECKED_PREFIXES = "m.", SCORED
 """The prefixes of the keys that are read after each time step; in other tests,
 values are too large for that."""
 PageAddress: TypeAlias = tuple[bytes, str]
@@ -80,8 +82,8 @@ class PageChecks:
         """For each key that has had pages: each page's address, by its stored key."""
         self._names: dict[str, set[bytes]] = {}
         """For each checked key, all names that its pages have had."""
-        self._checked: dict[tuple[object, ...], object] = {}
-        self._opened = OpenValues()
+        self._last_states: dict[tuple[object, ...], object] = {}
+        self._open_values = OpenValues()
 
     def minted(self, version: Version) -> None:
         """Record a new version, if it is a page."""
@@ -90,7 +92,7 @@ class PageChecks:
         if not (name.startswith(PAGE) and version.value):
             return
         self.rows.setdefault(key, {})[version.key] = parse_page_name(name)
-        if key.startswith(_CHECKED):
+        if key.startswith(_CHECKED_PREFIXES):
             self._names.setdefault(key, set()).update(State.of(version.value[1:]).items)
         self._events["page written"] += 1
 
@@ -100,9 +102,9 @@ class PageChecks:
         return [
             address
             for row, address in self.rows.get(head.key, {}).items()
-            for one in self._oracle.by_key[row]
-            if one.actor == head.actor
-            and one.past.get(one.actor) == last >= max(one.counter, head.counter)
+            for write in self._oracle.by_key[row]
+            if write.actor == head.actor
+            and write.past.get(write.actor) == last >= max(write.counter, head.counter)
         ]
 
     def at(self, vector: VersionVector) -> ReadKey:
@@ -143,9 +145,9 @@ class PageChecks:
         if shown is None or not is_paged(shown.value):
             return
         state = shown.value, self.dots(key, read)
-        if self._checked.get((process, key, rows)) == state:
+        if self._last_states.get((process, key, rows)) == state:
             return
-        self._checked[process, key, rows] = state
+        self._last_states[process, key, rows] = state
         self._verdicts.count("pages")
         pages = self._tree(shown, read)
         items = _items(pages)
@@ -156,9 +158,9 @@ class PageChecks:
             assert found == items.get(name), (
                 f"{process.name} finds {found!r} for {name!r} of {key}, among {items}"
             )
-            if page := self._opened.only_page(key, shown.value or b"", name, read):
+            if page := self._open_values.only_page(key, shown.value or b"", name, read):
                 self._verdicts.count("pages: open values")
-                assert self._opened.items(page).get(name) == found, (
+                assert self._open_values.items(page).get(name) == found, (
                     f"{process.name} reads {name!r} of {key} from one page of several"
                 )
         cached = process.node.replica.antichains.summaries.find(key)
@@ -175,8 +177,8 @@ class PageChecks:
                 f"{process.name} counts {summary.count} of {key}: {items}"
             )
             if summary.ranking is not None:
-                right = Ranking.of(items, items.values())
-                assert list(summary.ranking.entries) == list(right.entries), (
+                expected = Ranking.of(items, items.values())
+                assert list(summary.ranking.entries) == list(expected.entries), (
                     f"{process.name} has another order of {key} than {items}"
                 )
 
@@ -196,12 +198,12 @@ class PageChecks:
         pages = self._tree(shown, read) if shown and is_paged(shown.value) else None
         if pages and not _items(pages):
             return "a head without items"
-        # A sibling that has lost keeps its pages, since it may count again.
-        named = trees_in(read(key)) if visible(read(key)) else set()
+        # A losing sibling keeps its pages, since it may count again.
+        trees = trees_in(read(key)) if visible(read(key)) else set()
         for row, (tree, path) in self.rows[key].items():
             if not any(one.value for one in read(row)):
                 continue
-            if tree not in named:
+            if tree not in trees:
                 return f"the page {path!r} of an ended tree"
             if pages and tree in pages.trees and pages.is_leaf(path):
                 over = pages.over(path)

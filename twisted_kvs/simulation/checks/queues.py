@@ -43,7 +43,7 @@ _UNDOES = (*NO_WAITING_ORDER, *DELAYS, *HANDOVER, *_REPEATS)
 _REFUSES = (*TWO_WINNERS, Cause.KILL, Cause.FULL_DISK, Cause.NEW_REPLICAS)
 _ABSENT = Cause.DOWN, Cause.REMOVED
 _TAKES_COPIES = Cause.DEATH, Cause.LOST_DISK
-"""These may wipe the record of a pop before an absent node has got it."""
+"""The faults that may wipe the record of a pop before an absent node has got it."""
 _OUTSIDE = Cause.REMOVED, Cause.NOT_ADDED
 
 
@@ -101,10 +101,10 @@ class QueueChecks:
         return [call for call in self._calls if call.act in acts]
 
     def _demand(
-        self, part: str, holds: object, excuse: Cause | None, *what: object
+        self, part: str, holds: object, excuse: Cause | None, *details: object
     ) -> None:
         if self._verdicts.judges(f"queues: {part}", excuse) and not holds:
-            raise Violation("queues", f"{part}: " + "\n  ".join(map(str, what)))
+            raise Violation("queues", f"{part}: " + "\n  ".join(map(str, details)))
 
     def _find(
         self,
@@ -144,20 +144,20 @@ class QueueChecks:
 
     def _check_kept(self) -> None:
         """Check that each acknowledged element was popped, deleted or evicted."""
-        cleared = dict(self._evicted_at)
+        cleared_at = dict(self._evicted_at)
         for call in self._of(Act.CLEAR, Act.TAKE):
             unsure = not call.answered or self._why_repeated(call)
             if unsure or call.act is Act.CLEAR:
                 until = call.ended + (SETTLED_S if unsure else 0)
-                cleared[call.key] = max(until, cleared.get(call.key, 0))
+                cleared_at[call.key] = max(until, cleared_at.get(call.key, 0))
         for number, push in self._pushes.items():
-            if push.answered and push.sent > cleared.get(push.key, 0):
-                what = f"element {number} is lost", push
+            if push.answered and push.sent > cleared_at.get(push.key, 0):
+                lines = f"element {number} is lost", push
                 holds = number in self._pops or self._was_moved_and_evicted(number)
-                self._demand("none lost", holds, self._log.loss(number), *what)
+                self._demand("none lost", holds, self._log.why_lost(number), *lines)
 
     def _was_moved_and_evicted(self, number: int) -> bool:
-        """Return whether a move without a reply may have put it in an evicted list."""
+        """Return whether an unanswered BLMOVE may have put a job in an evicted list."""
         push, evicted_at = self._pushes[number], self._evicted_at.get(MOVED, 0)
         return number in self._log.primaries and any(
             call.commands[0][0] == b"BLMOVE"
@@ -173,8 +173,8 @@ class QueueChecks:
             push = self._pushes[number]
             is_refused = push.error and not push.error.startswith("UNKNOWN")
             holds = len(pops) == 1 and not is_refused
-            what = f"element {number} was handed out too often", push, *pops
-            self._demand("once", holds, self._why_doubled(number), *what)
+            lines = f"element {number} was handed out too often", push, *pops
+            self._demand("once", holds, self._why_doubled(number), *lines)
 
     def _why_doubled(self, number: int) -> Cause | None:
         """Return an excuse for an element that was popped twice."""
@@ -182,7 +182,7 @@ class QueueChecks:
 
     def _faults_of(self, number: int) -> Iterator[Cause | None]:
         find, pops = self._faults.find, self._pops.get(number, [])
-        yield self._log.loss(number)
+        yield self._log.why_lost(number)
         if self._log.pushed[number] > 1:
             yield self._why_repeated(self._pushes[number])
         primaries = self._log.primaries.get(number, [])
@@ -191,7 +191,8 @@ class QueueChecks:
             yield from self._why_unseen(pop.sent, pop.ended, nodes, primaries[1:])
             until = self._stored_by(pop.ended, nodes)
             yield find((Cause.KILL,), pop.ended, until, pop.node)
-        # Both sides of a partition may undo a pop that no client has got.
+        # Look at undone pops, too: both sides of a partition may undo a pop that no
+        # client has got.
         for at in self._log.put_back.get(number, ()):
             if not pops or at < pops[0].ended:
                 yield from self._why_unseen(at, at, nodes, primaries[1:])
@@ -230,8 +231,8 @@ class QueueChecks:
         """
         faults = self._faults
         until = min(faults.after(DELAYS, at, self._confirmed_s, nodes), at + CONVERGE_S)
-        freed = max(faults.end_of([Cause.FULL_DISK], at, until, n) for n in nodes)
-        return self._stored_by(freed + PERIOD_S, nodes) if freed > at else until
+        freed_at = max(faults.end_of([Cause.FULL_DISK], at, until, n) for n in nodes)
+        return self._stored_by(freed_at + PERIOD_S, nodes) if freed_at > at else until
 
     def _check_put_back(self) -> None:
         """Check that an element is put back only if a pop got no reply."""
@@ -239,15 +240,15 @@ class QueueChecks:
         for number, (at, *_) in self._log.put_back.items():
             push = self._pushes[number]
             holds = any(
-                one.key == push.key
-                and one.sent < at
-                and push.sent < one.ended + self._served_s
-                for one in unanswered
+                pop.key == push.key
+                and pop.sent < at
+                and push.sent < pop.ended + self._served_s
+                for pop in unanswered
             )
-            pops = [one for one in self._of(Act.POP) if one.key == push.key]
+            pops = [pop for pop in self._of(Act.POP) if pop.key == push.key]
             excuse = self._find([push, *pops], _UNDOES, push.sent - SETTLED_S, at)
-            what = f"element {number} was put back at {at:.3f} s", push
-            self._demand("order", holds, excuse, *what)
+            lines = f"element {number} was put back at {at:.3f} s", push
+            self._demand("order", holds, excuse, *lines)
 
     def _by_producer(self, jobs: Sequence[int]) -> list[list[int]]:
         """Group the acknowledged jobs that were not put back by their connection."""
@@ -263,12 +264,12 @@ class QueueChecks:
         for call in self._of(Act.READ, Act.POP, Act.TAKE):
             listed = call.jobs if call.left else call.jobs[::-1]
             for jobs in self._by_producer(listed if call.key != MOVED else ()):
-                for one, other in pairwise(jobs):
-                    first, last = (self._pushes[n] for n in sorted((one, other)))
+                for job, other in pairwise(jobs):
+                    first, last = (self._pushes[n] for n in sorted((job, other)))
                     excuse = self._why_misplaced(first) or self._why_misplaced(last)
-                    holds = one > other if last.left else one < other
-                    what = f"element {one} is left of {other}", first, last, call
-                    self._demand("order", holds, excuse, *what)
+                    holds = job > other if last.left else job < other
+                    lines = f"element {job} is left of {other}", first, last, call
+                    self._demand("order", holds, excuse, *lines)
 
     def _why_misplaced(self, push: QueueCall) -> Cause | None:
         """
@@ -282,26 +283,26 @@ class QueueChecks:
     def _check_popped_order(self) -> None:
         """Check that no element is popped before its producer's previous one."""
         for jobs in self._by_producer(sorted(self._pops)):
-            for one, other in pairwise(jobs):
-                first, last = self._pushes[one], self._pushes[other]
-                early, late = self._pops[one][0], self._pops[other][0]
+            for job, other in pairwise(jobs):
+                first, last = self._pushes[job], self._pushes[other]
+                early, late = self._pops[job][0], self._pops[other][0]
                 if late.left != last.left:
                     since = first.sent - SETTLED_S
                     excuse = self._find([first, last], NO_ORDER, since, last.ended)
-                    excuse = excuse or self._why_doubled(one)
-                    what = f"element {other} overtook {one}", first, last, late, early
-                    self._demand("order", early.sent <= late.ended, excuse, *what)
+                    excuse = excuse or self._why_doubled(job)
+                    lines = f"element {other} overtook {job}", first, last, late, early
+                    self._demand("order", early.sent <= late.ended, excuse, *lines)
 
     def _check_waiting_order(self, blocking: list[QueueCall]) -> None:
         """Check that no blocked client overtakes an earlier one of the same key."""
-        queued = {one: self._done_by(one.sent, self._queued_s) for one in blocking}
-        for one, other in combinations(blocking, 2):
-            is_behind = queued[one] < other.sent < one.ended
-            if is_behind and one.key == other.key and other.jobs:
+        queued = {call: self._done_by(call.sent, self._queued_s) for call in blocking}
+        for call, other in combinations(blocking, 2):
+            is_behind = queued[call] < other.sent < call.ended
+            if is_behind and call.key == other.key and other.jobs:
                 until = self._done_by(other.ended, self._served_s)
-                excuse = self._why_requeued(other.ended, until, one)
-                what = "a blocked client was overtaken", one, other
-                self._demand("waiting", one.ended <= until, excuse, *what)
+                excuse = self._why_requeued(other.ended, until, call)
+                lines = "a blocked client was overtaken", call, other
+                self._demand("waiting", call.ended <= until, excuse, *lines)
 
     def _done_by(self, start: float, seconds: float) -> float:
         """Return when work of ``seconds`` must have ended, allowing for delays."""
@@ -318,8 +319,8 @@ class QueueChecks:
             push = self._pushes[number]
             # The commit takes a push from its site to the primary of the cluster (R55).
             nodes = filter(None, [push.node, *self._log.primaries.get(number, ())])
-            travels = len(set(map(self._sites.get, nodes))) > 1
-            window_s = self._log.journal.window_s if travels else 0
+            is_remote = len(set(map(self._sites.get, nodes))) > 1
+            window_s = self._log.journal.window_s if is_remote else 0
             start = max(
                 call.sent, push.ended + window_s, *self._log.put_back.get(number, ())
             )
@@ -327,8 +328,8 @@ class QueueChecks:
             since = end - self._served_s
             waited = push.answered and push.key == call.key and start < since
             if waited and not self._why_delayed(since, end, call, push, pop):
-                what = f"a client waited beside element {number}", call, push, pop
-                self._demand("waiting", False, None, *what)
+                lines = f"a client waited beside element {number}", call, push, pop
+                self._demand("waiting", False, None, *lines)
 
     def _check_timeout(self, call: QueueCall) -> None:
         """Check that a blocking command timed out neither early nor late."""

@@ -106,7 +106,8 @@ class RefusalChecks:
             needs |= Requires.REPLICA  # Its node has waited in vain for the data (R15).
         allowed = self._allowed(node, sent, needs)
         if isinstance(result, RefusedCommand) and "cannot be committed" in str(result):
-            # It needs early writes on disk, and their primary may be any node (R55).
+            # Accept a full disk at any node: the request needs early-answered writes on
+            # disk, and any node may be their primary (R55).
             full = self._timeline.find((Cause.FULL_PENDING,), since=sent - DISK_RETRY_S)
             allowed[ErrorKind.FULL] = allowed[ErrorKind.FULL] or full
         if isinstance(result, Overloaded) and not allowed[ErrorKind.TRY_AGAIN]:
@@ -130,9 +131,9 @@ class RefusalChecks:
         """Return for each kind of error the cause, if any, that would excuse it."""
         find = partial(self._timeline.find, clients=[node])
         full = unknown = None
-        again = find((Cause.STOP, Cause.JOINING), since=sent, node=node)
+        retry = find((Cause.STOP, Cause.JOINING), since=sent, node=node)
         if Requires.MORE_GROUPS in needs:
-            again = Cause.SPLIT
+            retry = Cause.SPLIT
         if Requires.DISK in needs:
             # A process that was suspended learns late that there is room again.
             since = self._timeline.awake_since(node, sent - DISK_RETRY_S)
@@ -145,13 +146,13 @@ class RefusalChecks:
                 Cause.FULL_DISK, node, since=since
             )
             paused = find((Cause.PAUSE,), since=sent, node=node)
-            again = again or find((Cause.STALL,), since=sent, node=node)
+            retry = retry or find((Cause.STALL,), since=sent, node=node)
             # A write that is in the journal outlasts its failed commit (R55).
             unknown = slow or paused or find((Cause.FULL_PENDING,), since=sent)
         if Requires.ANSWER in needs:
             unknown = unknown or find(NO_ANSWER, since=sent - SILENT_S)
         if Requires.REPLICA in needs:
-            again = again or find(NO_REPLICA, since=sent - SETTLED_S)
+            retry = retry or find(NO_REPLICA, since=sent - SETTLED_S)
         if Requires.DISK in needs and self._timeline.now - sent >= WAITS_S:
             unknown = unknown or find(NO_REPLICA, since=sent - SETTLED_S)
         if (
@@ -160,18 +161,18 @@ class RefusalChecks:
             and not self._timeline.is_near_steady_primary(node, since=sent - SETTLED_S)
         ):
             handover = find(HANDOVER, since=sent - SETTLED_S)
-            again, unknown = again or handover, unknown or handover
+            retry, unknown = retry or handover, unknown or handover
         removed = find((Cause.REMOVED,), since=sent, node=node)
-        fails = full or find((Cause.FULL_DISK,), since=sent)
-        if Requires.DISK in needs and (fails or again or removed):
+        any_full = full or find((Cause.FULL_DISK,), since=sent)
+        if Requires.DISK in needs and (any_full or retry or removed):
             # The last try was refused, but a silent replica may have written.
             unknown = unknown or find(NO_ANSWER, since=sent - SILENT_S)
             # A primary that stops cannot tell if its successor has its failed commit.
-            for stops in self._timeline.affected_nodes(Cause.STOP, since=sent):
-                unknown = unknown or find((Cause.FULL_DISK,), since=sent, node=stops)
+            for name in self._timeline.affected_nodes(Cause.STOP, since=sent):
+                unknown = unknown or find((Cause.FULL_DISK,), since=sent, node=name)
         return {
             ErrorKind.REMOVED: removed,
             ErrorKind.FULL: full,
             ErrorKind.UNKNOWN: unknown,
-            ErrorKind.TRY_AGAIN: again,
+            ErrorKind.TRY_AGAIN: retry,
         }

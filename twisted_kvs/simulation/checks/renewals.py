@@ -52,9 +52,9 @@ class RenewalChecks:
         """Writes whose timestamp was raised to just after a sibling that they could not
         replace."""
         self.unchanged: set[Dot] = set()
-        """Writes with the same value, timestamp and TTL as one made at most a time step
-        earlier: repeated requests, or renewals that cancel out in one pipeline."""
-        self._executed: set[Words] = set()
+        """Writes with the same value, timestamp and TTL as a write made at most a time
+        step earlier: repeated requests, or renewals that cancel out in one pipeline."""
+        self._commands_run: set[Words] = set()
         """The commands that have made a version, to notice a renewal that reported
         success and wrote nothing."""
         self._asked: set[tuple[str, int]] = set()
@@ -67,7 +67,7 @@ class RenewalChecks:
     def executed(
         self,
         write: Write,
-        ran: Sequence[Words],
+        commands: Sequence[Words],
         siblings: Antichain,
         *,
         wall_us: int,
@@ -78,20 +78,20 @@ class RenewalChecks:
         :param write: the version that the commands have made.
         :param siblings: the versions that its key has now.
         """
-        self._executed.update(ran)
-        changes = [words for words in ran if words[0] not in _READS]
+        self._commands_run.update(commands)
+        changes = [words for words in commands if words[0] not in _READS]
         has_value = write.value is not None and write.expires != EMPTIED
         shown = visible(siblings)
         if changes and _is_simple_renewal(changes[-1]) and has_value:
-            wanted = _expiry(changes[-1], wall_us)
+            expiry = _expiry(changes[-1], wall_us)
             has_ended = not is_plain(write) and any(
-                0 < wanted <= v.ts for v in siblings
+                0 < expiry <= v.ts for v in siblings
             )
             if self._verdicts.judges(
                 "renewals", Event.CLOCK_ERROR if has_ended else None
             ):
-                assert shown and shown.expires == wanted, (
-                    f"after {changes[-1]} the node shows {shown}, not expiry {wanted}"
+                assert shown and shown.expires == expiry, (
+                    f"after {changes[-1]} the node shows {shown}, not expiry {expiry}"
                 )
         if is_plain(write):
             found = shown and (shown.value, shown.expires)
@@ -102,8 +102,8 @@ class RenewalChecks:
     def answered(self, commands: Sequence[Words], reply: object) -> None:
         """Check that each renewal which got the reply 1 has written a version."""
         replies = reply if isinstance(reply, list) else [reply]
-        for words, one in zip(commands, replies, strict=False):
-            if renews(words) and one == 1 and words not in self._executed:
+        for words, result in zip(commands, replies, strict=False):
+            if renews(words) and result == 1 and words not in self._commands_run:
                 raise Violation("renewals", f"{words} got 1, and has written nothing")
 
     def minted(self, write: Write, vv: VersionVector, now_us: int) -> None:
@@ -116,15 +116,15 @@ class RenewalChecks:
         """
         oracle = self._oracle
         writes = oracle.by_key.get(write.key, [])
-        known = [one for one in writes if covered(one, vv)]
-        renewal, is_first = write, not any(is_same_value(one, write) for one in known)
-        if is_first and any(_must_outrank(write, one) for one in known):
+        known = [old for old in writes if covered(old, vv)]
+        renewal, is_first = write, not any(is_same_value(old, write) for old in known)
+        if is_first and any(_must_outrank(write, old) for old in known):
             self.raised.add(write.dot)
             renewal = replace(write, ts=write.ts - 1)
-        copies = [one for one in known if is_same_value(one, renewal)]
+        copies = [old for old in known if is_same_value(old, renewal)]
         # A write that is sent again may get the same microsecond.
         is_new = abs(now_us - write.ts) <= STEP_S * 1e6
-        is_same = all(one.expires == write.expires for one in copies)
+        is_same = all(old.expires == write.expires for old in copies)
         if copies and is_new and is_same:
             self.unchanged.add(write.dot)
         if not copies or (is_new and (is_same or _is_replaced(copies, known))):
@@ -132,13 +132,13 @@ class RenewalChecks:
             return
         oracle.renewals.add(write.dot)
         self._events["renewed"] += 1
-        for one in writes:
-            assert covered(one, vv) or not covered(one, write.past), (
-                f"the renewal {write} replaces {one}, which its node lacks"
+        for old in writes:
+            assert covered(old, vv) or not covered(old, write.past), (
+                f"the renewal {write} replaces {old}, which its node lacks"
             )
-        pasts = [joined(write.past, oracle.upto([one.dot])) for one in copies]
+        pasts = [joined(write.past, oracle.upto([old.dot])) for old in copies]
         shown = [oracle.winner(write.key, past) for past in pasts]
-        assert any(one and is_same_value(one, renewal) for one in shown), (
+        assert any(old and is_same_value(old, renewal) for old in shown), (
             f"the renewal {write} replaces {shown[-1] or 'a delete'}"
         )
 
@@ -151,7 +151,8 @@ class RenewalChecks:
         ttls_s = {_ttl_s(one) for one in earlier if one.value == write.value}
         if write.value is None or not ttls_s or (write.key, ttl_s) not in self._asked:
             return
-        # A request that writes and renews a value may be executed twice.
+        # Accept a TTL that the value has had before: a request that writes and renews a
+        # value may be executed twice.
         assert ttl_s in ttls_s, f"{write} is a renewal with a new timestamp"
 
     def demand_no_return(
@@ -177,8 +178,8 @@ class RenewalChecks:
 def _is_replaced(copies: Sequence[Write], known: Sequence[Write]) -> bool:
     """Return whether one of the ``known`` writes replaces all of ``copies``."""
     return any(
-        one not in copies and all(covered(old, one.past) for old in copies)
-        for one in known
+        write not in copies and all(covered(old, write.past) for old in copies)
+        for write in known
     )
 
 

@@ -1,6 +1,6 @@
 """
 Checks that a node with seeds (``KVS_JOIN``) writes only once it has joined, and founds
-no cluster beside theirs (R37).
+no cluster beside that of its seeds (R37).
 
 Rule: R37, nodes that join by themselves.
 """
@@ -17,19 +17,19 @@ class SeedJoinChecks:
 
     def __init__(self, cluster: SimulatedCluster) -> None:
         self._cluster = cluster
-        self._added: set[Name] = set()
+        self._joined_nodes: set[Name] = set()
 
     def on_time_step(self) -> None:
         """Record the nodes that have joined by now, and check their views."""
         seeds = self._cluster.seeds
         for process in self._cluster.processes if seeds else ():
             members = process.node.members
-            self._added.update(filter(members.view.knows, seeds))
+            self._joined_nodes.update(filter(members.view.knows, seeds))
             if members.view and not any(map(members.view.knows, members.seeds.names)):
                 self._check_founder(process.name, members.seeds.names)
 
     def _check_founder(self, name: Name, seeds: tuple[Name, ...]) -> None:
-        """Check that no seed has a view, given that the node's own names none."""
+        """Check that no seed has a view, given that the node's view names no seed."""
         nodes = self._cluster.nodes
         with checking("membership"):
             older = [one for one in seeds if one in nodes and nodes[one].members.view]
@@ -39,5 +39,5 @@ class SeedJoinChecks:
         """Check that a node which has just made a write has no seeds, or has joined."""
         self.on_time_step()
         with checking("membership"):
-            waits = name in self._cluster.seeds and name not in self._added
-            assert not waits, f"{name} writes, but no view has named it"
+            is_joining = name in self._cluster.seeds and name not in self._joined_nodes
+            assert not is_joining, f"{name} writes, but no view has named it"

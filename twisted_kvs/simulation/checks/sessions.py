@@ -40,11 +40,11 @@ Fields: TypeAlias = dict[str, msgspec.Raw]
 
 @dataclass(slots=True)
 class Session:
-    """An HTTP client's payload, and all that it has seen."""
+    """An HTTP client's causal payload, and all that it has seen."""
 
     payload: Payload = EMPTY_PAYLOAD
     token: str = ""
-    """The payload as it was received: encoded, with retired actors abbreviated
+    """The causal payload as it was received: encoded, with retired actors abbreviated
     (R20)."""
     groups: int = 1
     """The number of groups of the machine that has issued the payload."""
@@ -75,7 +75,7 @@ class OpenRequest:
     token: str
     """``given``, encoded."""
     had: VersionVector
-    """What the asked node had on disk when the request arrived."""
+    """The writes that the asked node had on disk when the request arrived."""
     may_be_stale: Cause | None
     """The excuse for a stale mark, if any."""
     forwards: int | None
@@ -115,13 +115,13 @@ class ReadChecks:
         """Check an answer, and add what it shows to what the client knows."""
         session = request.session
         found = self._fields_by_key(request, answer)
-        merged = {key: found[key] for key in found if key in self._oracle.merging}
+        crdts = {key: found[key] for key in found if key in self._oracle.merging}
         shown = {
             key: self._writes(fields, session.payload) if fields else []
             for key, fields in found.items()
-            if key not in merged
+            if key not in crdts
         }
-        joins = [self._joined(request, *one, stale=stale) for one in merged.items()]
+        joins = [self._check_join(request, *one, stale=stale) for one in crdts.items()]
         for dots in shown.values():
             wrote = self.tokens.get(dots[0]) if len(dots) == 1 else None
             with checking("sessions"):
@@ -146,7 +146,7 @@ class ReadChecks:
         knows = joined(session.knows, *joins, *map(self._common_past, unique.values()))
         with checking("sessions"):
             for key, dots in unique.items():
-                self._demand_one(key, knows, dots)
+                self._demand_any(key, knows, dots)
         session.knows = knows
 
     def _is_one_write(self, dots: Sequence[Dot]) -> bool:
@@ -158,7 +158,7 @@ class ReadChecks:
         pasts: list[VersionVector] = [self._oracle.upto([dot]) for dot in dots]
         return reduce(meet, pasts) if pasts else {}
 
-    def _demand_one(self, key: str, knows: VersionVector, dots: Sequence[Dot]) -> None:
+    def _demand_any(self, key: str, knows: VersionVector, dots: Sequence[Dot]) -> None:
         """Check that a read may show one of ``dots``, or no value if there are none."""
         for dot in dots[:-1]:
             with suppress(AssertionError):
@@ -187,7 +187,8 @@ class ReadChecks:
         """Check that a read's payload covers all siblings that its node has (H3)."""
         known, payload = request.node.replica.durable.vv, request.session.payload
         if request.operation is Operation.KEYS and self._timeline.now > request.sent:
-            # A listing may be read first, and then wait for writes that it depends on.
+            # Use the earlier vector: a listing may be read first, and then wait for
+            # writes that it depends on.
             known = request.had
         with checking("sessions"):
             for write in (w for key in keys for w in self._oracle.named(key, known)):
@@ -205,11 +206,11 @@ class ReadChecks:
         """
         self._events["read with a limit"] += 1
         until = self._earliest(request, self._cluster.clock.seconds() - late_s)
-        alone = self._timeline.find(
+        not_added = self._timeline.find(
             (Cause.NOT_ADDED,), since=request.sent, node=request.node.me
         )
         excuses = {
-            dot: alone or self._unasked(dot, until)
+            dot: not_added or self._why_missed(dot, until)
             for dot, at in self.acknowledged.items()
             if at < until
         }
@@ -222,9 +223,9 @@ class ReadChecks:
             )
         with checking("staleness"):
             for key, dots in shown.items():
-                self._demand_one(key, joined(*required), dots)
+                self._demand_any(key, joined(*required), dots)
 
-    def _unasked(self, dot: Dot, until: float) -> Cause | None:
+    def _why_missed(self, dot: Dot, until: float) -> Cause | None:
         """
         Return why a node may lack a write although it has asked all members since
         ``until``: the write's node may have passed it on only after that.
@@ -247,7 +248,7 @@ class ReadChecks:
             return claim
         others = [process for process in processes if process.node is not request.node]
         return claim - max(
-            (self._unnoticed_s(one, claim) for one in others), default=0.0
+            (self._unnoticed_s(other, claim) for other in others), default=0.0
         )
 
     def _unnoticed_s(self, process: Process, since: float) -> float:
@@ -262,14 +263,14 @@ class ReadChecks:
         return min(frozen_s, sum(by_s for at, by_s in steps if at >= since - frozen_s))
 
     def _fields_by_key(self, request: OpenRequest, answer: Answer) -> dict[str, Fields]:
-        """Return the fields of each key that an answer covers."""
+        """Return the fields of each key that an answer lists, or should list."""
         fields = msgspec.json.decode(answer.body, type=Fields)
         if request.operation is not Operation.KEYS:
             assert answer.status in {200, 404}, answer
             return {request.key: fields if answer.status == 200 else {}}
         found = {
-            msgspec.json.decode(one["key"], type=str): one
-            for one in msgspec.json.decode(fields["keys"], type=list[Fields])
+            msgspec.json.decode(entry["key"], type=str): entry
+            for entry in msgspec.json.decode(fields["keys"], type=list[Fields])
         }
         first = request.options.selection.after
         own = filterfalse(request.process.foreign.__contains__, self._oracle.by_key)
@@ -281,7 +282,7 @@ class ReadChecks:
         self._events["listed"] += 1
         return {key: found.get(key, {}) for key in keys}
 
-    def _joined(
+    def _check_join(
         self, request: OpenRequest, key: str, fields: Fields, *, stale: bool
     ) -> VersionVector:
         """
@@ -290,28 +291,28 @@ class ReadChecks:
         It must be the join of just the siblings that the payload covers; so it has all
         that the session knows. ``crdts.py`` checks that the join is right.
         """
-        named = request.session.payload.vector
+        vector = request.session.payload.vector
         if fields:
             self._check_named(self._oracle.by_key[key], fields, request.session.payload)
         if stale:
             return {}
-        live = self._oracle.live(key, named)
-        if not self._is_join(fields, live, named):
+        live = self._oracle.live(key, vector)
+        if not self._is_join(fields, live, vector):
             shown = bytes(fields["value"]).decode() if fields else "no value"
             raise Violation("sessions", f"{key} shows {shown}, not that of {live}")
         self._events["join listed"] += len(live) > 1
         return self._oracle.upto(write.dot for write in live) if fields else {}
 
     def _is_join(
-        self, fields: Fields, live: Sequence[Write], named: VersionVector
+        self, fields: Fields, live: Sequence[Write], vector: VersionVector
     ) -> bool:
         """
         Return whether ``fields`` show the join of ``live``.  No value also fits if the
         CRDT has expired by any node's clock.
         """
         wall_us = 0 if fields else self._oracle.latest_us()
-        won = visible(versions_of(live), wall_us=wall_us)
-        value = self._pages.whole(won, self._pages.at(named))
+        winner = visible(versions_of(live), wall_us=wall_us)
+        value = self._pages.whole(winner, self._pages.at(vector))
         if not (fields and value):
             return not (fields or value)
         if is_binary(shown := show(value).value):
@@ -330,10 +331,10 @@ class ReadChecks:
         Return the dots of the writes that have the shown timestamp and that the payload
         covers.  Check that one of them is on a disk.
         """
-        stamp = msgspec.json.decode(fields["timestamp"], type=str)
-        dots = [write.dot for write in writes if stamp_of(write.ts) == stamp]
+        text = msgspec.json.decode(fields["timestamp"], type=str)
+        dots = [write.dot for write in writes if stamp_of(write.ts) == text]
         with checking("sessions"):
-            assert dots, f"no write of {bytes(fields['value'])!r} has timestamp {stamp}"
+            assert dots, f"no write of {bytes(fields['value'])!r} has timestamp {text}"
             named = [d for d in dots if leq(self._oracle.upto([d]), payload.vector)]
             assert named, "a payload must name what was shown"
         with checking("durability"):

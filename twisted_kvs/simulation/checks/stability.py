@@ -1,12 +1,14 @@
 """
 Checks that compaction and catching up are safe (R9, R12, R15).
 
-* What is stable at a replica was made before every write of the same key that the
-  replica lacks.  This is what makes it safe to forget history.  It is checked when a
-  replica computes it, so that a report which promises too much is found at once, and
-  not only if it leads to a wrong winner.
-* A seal comes after what its node has and nothing else, and hides no value.
-* A node that begins to serve has all that all replicas had when it was promoted.
+* A write that is stable at a replica (all members have reported it) was made before
+  every write of the same key that the replica lacks.  This is what makes it safe to
+  forget history.  It is checked when a replica computes its stable vector, so that a
+  report which promises too much is found at once, and not only if it leads to a wrong
+  winner.
+* A seal, the tombstone that compaction writes, comes after the writes that its node has
+  and no others, and hides no value.
+* A node that begins to serve has the writes that all replicas had when it was promoted.
   A replica that restarts and reaches no other still has its own part of those writes.
 
 Compaction need not wait for a write that a wrong clock has dated before an earlier
@@ -66,7 +68,7 @@ class StabilityChecks:
         self._backdated: set[Dot] = set()
         self._stable_at: dict[int, VersionVector] = {}
         """By boot id: what was stable at the last check."""
-        self._seen: dict[int, tuple[VersionVector | None, ...]] = {}
+        self._last_inputs: dict[int, tuple[VersionVector | None, ...]] = {}
         """By boot id: the version vector and the peers' reports at the last check.
         Nodes replace these and never modify them, so they are compared by identity."""
         self._at_all_replicas: VersionVector = {}
@@ -76,7 +78,7 @@ class StabilityChecks:
         self._first_owed: dict[Name, tuple[int, VersionVector]] = {}
         """The boot id of each node's first process as a new replica, and the writes
         that it had to get.  These still count if the node restarts."""
-        self._served: dict[SimulatedDisk, VersionVector] = {}
+        self._served_vv: dict[SimulatedDisk, VersionVector] = {}
         """What each disk had when its replica last served, and so has after a
         restart."""
         self._promoted_at: dict[int, float] = {}
@@ -128,9 +130,9 @@ class StabilityChecks:
             if seal.key in self._oracle.merging:
                 hidden = self._merges.hidden_by(seal, live, passed_us)
                 assert not hidden, f"{seal} hides {hidden}"
-            elif won := shown_of(live):
-                assert 0 < won.expires <= passed_us, (
-                    f"{seal} hides {won}, which has not expired by {passed_us}"
+            elif winner := shown_of(live):
+                assert 0 < winner.expires <= passed_us, (
+                    f"{seal} hides {winner}, which has not expired by {passed_us}"
                 )
 
     def demand_held_back(self, applied: AppliedBatch) -> None:
@@ -157,13 +159,13 @@ class StabilityChecks:
 
     def _check_stable(self, process: Process) -> None:
         node = process.node
-        mine = node.replica.durable.vv
+        own_vv = node.replica.durable.vv
         reports = [node.replica_set.of(peer).report for peer in node.members.peers]
-        seen = (mine, *reports)
-        last = self._seen.get(process.boot_id, ())
+        seen = (own_vv, *reports)
+        last = self._last_inputs.get(process.boot_id, ())
         if len(last) == len(seen) and all(map(is_, last, seen)):
             return
-        self._seen[process.boot_id] = seen
+        self._last_inputs[process.boot_id] = seen
         stable = node.compactor.stable
         if leq(stable, self._stable_at.get(process.boot_id, {})):
             return
@@ -176,7 +178,7 @@ class StabilityChecks:
             lacked: Write | None = None
             excuse = None
             for write in writes:  # In the order in which they were made.
-                if not (lacked or covered(write, mine)) and self._exists(write.dot):
+                if not (lacked or covered(write, own_vv)) and self._exists(write.dot):
                     if write.dot in self._backdated:
                         excuse = Cause.WRONG_CLOCK
                     else:
@@ -207,7 +209,7 @@ class StabilityChecks:
                 self._serving.discard(process.boot_id)
                 if not self._has_only_restarted(process):
                     self._first_owed.pop(process.name, None)
-                    self._served.pop(process.disk, None)
+                    self._served_vv.pop(process.disk, None)
                 continue
             if process.boot_id not in self._owed:
                 self._promoted_at[process.boot_id] = now
@@ -225,7 +227,7 @@ class StabilityChecks:
             if process.boot_id not in self._serving:
                 self._serving.add(process.boot_id)
                 self._check_caught_up(process)
-            self._served[process.disk] = vv
+            self._served_vv[process.disk] = vv
         if common is not None:
             self._last_served_at = now
             if not leq(common, self._at_all_replicas):
@@ -238,7 +240,7 @@ class StabilityChecks:
         """
         members = process.node.members
         return (
-            process.disk in self._served
+            process.disk in self._served_vv
             and process.boot_id not in self._promoted_at
             # Its role follows in the next round of gossip.
             and (
@@ -249,12 +251,12 @@ class StabilityChecks:
     def _check_caught_up(self, process: Process) -> None:
         owed, vv = self._owed[process.boot_id], process.node.replica.durable.vv
         if process.node.members.view:
-            # Later replicas may catch up with this one.
+            # Demand no more of later replicas: they may catch up from this one.
             self._at_all_replicas = meet(self._at_all_replicas, vv)
         if not owed:
             return
         required, excuse = owed, self._excuse_for_missing(process, owed)
-        if excuse and (own := self._served.get(process.disk)):
+        if excuse and (own := self._served_vv.get(process.disk)):
             # A replica that has only restarted is itself one of "all replicas".
             required, excuse = meet(owed, own), None
         if required and self._verdicts.judges("stability: catching up", excuse):
@@ -262,7 +264,7 @@ class StabilityChecks:
                 f"{process.name} serves with {vv}, but all replicas had {required}"
             )
         if not leq(owed, vv):
-            self._owed = {one: meet(its, vv) for one, its in self._owed.items()}
+            self._owed = {one: meet(vector, vv) for one, vector in self._owed.items()}
 
     def _excuse_for_missing(
         self, process: Process, owed: VersionVector
@@ -273,11 +275,11 @@ class StabilityChecks:
         excuse = find(_NOT_MEMBER, since=since, node=process.name)
         alone = self._timeline.affected_nodes(Cause.NOT_ADDED, since=self._timeline.now)
         has_source = any(
-            one is not process
-            and one.name not in alone
-            and one.boot_id in self._serving
-            and leq(owed, one.node.replica.durable.vv)
-            for one in self._cluster.processes
+            other is not process
+            and other.name not in alone
+            and other.boot_id in self._serving
+            and leq(owed, other.node.replica.durable.vv)
+            for other in self._cluster.processes
         )
         unreached = find(_UNREACHED, since=since)
         if not has_source or unreached:
@@ -297,11 +299,12 @@ class StabilityChecks:
 
     def _common(self) -> VersionVector:
         """Return what every replica has or must get; a new replica needs it, too."""
-        # A new replica may catch up with one that has only just caught up itself.
+        # Demand no more than each replica owes or has: a new replica may catch up from
+        # a replica that has only just caught up itself.
         least = [
-            joined(self._owed[one.boot_id], one.node.replica.durable.vv)
-            for one in self._cluster.processes
-            if one.boot_id in self._owed
+            joined(self._owed[process.boot_id], process.node.replica.durable.vv)
+            for process in self._cluster.processes
+            if process.boot_id in self._owed
         ]
         return reduce(meet, least, self._at_all_replicas)
 

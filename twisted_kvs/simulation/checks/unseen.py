@@ -26,25 +26,26 @@ class UnseenChecks:
     def __init__(self, oracle: Oracle, events: Counter[str]) -> None:
         self._oracle = oracle
         self._events = events
-        self._had: dict[Dot, VersionVector] = {}
+        self._replaceable: dict[Dot, VersionVector] = {}
         """What each write may replace: its node's version vector in that time step.
         For the node's second actor, also that actor's previous write and its past."""
 
     def minted(self, node: Node, version: Version) -> None:
         """Record what a node has when it makes a write."""
         had = node.replica.applied.vv
-        before = version.actor, version.counter - 1
-        if version.actor == node.replica.writers.second.actor and before[1]:
-            had = joined(had, self._oracle.upto([before]))
-        self._had[version.dot] = had
+        previous = version.actor, version.counter - 1
+        if version.actor == node.replica.writers.second.actor and previous[1]:
+            had = joined(had, self._oracle.upto([previous]))
+        self._replaceable[version.dot] = had
 
     def check(self, request: OpenRequest, dots: Sequence[Dot]) -> None:
         """Check the writes of an HTTP request."""
-        # A process takes another incarnation if one of its commits fails.
-        if dots[0] not in self._had:
+        # Skip a write that was not recorded: a process takes another incarnation if one
+        # of its commits fails.
+        if dots[0] not in self._replaceable:
             return
         vv = request.node.replica.applied.vv
-        seen = joined(self._had[dots[0]], vv)
+        seen = joined(self._replaceable[dots[0]], vv)
         # The node may have dropped its data since the request arrived.
         had = meet(request.had, vv)
         writes = [self._oracle.writes[dot] for dot in dots]
@@ -54,17 +55,17 @@ class UnseenChecks:
             for other in self._oracle.by_key[write.key]
             if other not in writes
         ]
-        there = [other.past for other in others if covered(other, seen)]
-        known = joined(request.given.vector, seen, *there)
+        seen_pasts = [other.past for other in others if covered(other, seen)]
+        known = joined(request.given.vector, seen, *seen_pasts)
         for write in writes:
             for other in others:
                 if other.key != write.key or other.dot in self._oracle.unstored:
                     continue
-                replaced = covered(other, write.past)
-                assert replaced or not covered(other, had), (
+                is_replaced = covered(other, write.past)
+                assert is_replaced or not covered(other, had), (
                     f"{write} does not replace {other}, which {request.node.me} had"
                 )
-                assert not replaced or covered(other, known), (
+                assert not is_replaced or covered(other, known), (
                     f"{write} replaces {other}, which its node could not show"
                 )
                 self._events["unseen and kept"] += not covered(other, known)

@@ -5,7 +5,7 @@ Messages take different times in the two clusters.  The replies are still equal,
 a key gets one command at a time, each side converges before the next round, and values
 expire only between the rounds.
 
-Two checks need no control, and so find faults that both clusters have: listings name
+Two checks need no control, and so find bugs that both clusters have: listings name
 the keys that exist, and an evicted collection is whole or gone.
 
 Rules: R9, delete; R32, join; R47, pages; R55, early answers.
@@ -122,7 +122,7 @@ class Comparison:
         self._settle(_COMPACTED_S)
         self._has_ended = True
         self._read_all()
-        # Caches can hide what compaction has done to a store.
+        # Restart and read again: caches can hide what compaction has done to a store.
         self._enter(Phase(restarts=REPLICAS))
 
     def _log_line(self, key: str, text: object) -> None:
@@ -130,9 +130,9 @@ class Comparison:
         if self._observe:
             self._observe(self._log[-1][1])
 
-    def _fail(self, key: str, what: str) -> None:
+    def _fail(self, key: str, problem: str) -> None:
         lines = [line for of, line in self._log if of in {"", key}]
-        head = f"after {self._now} s, {what}", str(self._plan)
+        head = f"after {self._now} s, {problem}", str(self._plan)
         raise Difference(key, "\n".join([*head, *lines]))
 
     def _judges(self, part: str, excuse: Event | None) -> bool:
@@ -140,13 +140,13 @@ class Comparison:
         return excuse is None
 
     def _settle(self, pause_s: float = 0) -> None:
-        """Let both clusters settle, and go on to the same tick."""
-        for one in self._both:
-            one.settle()
-        latest = max(self._now + pause_s, *[one.now for one in self._both])
+        """Let both clusters converge, and advance them to the same tick."""
+        for driven in self._both:
+            driven.settle()
+        latest = max(self._now + pause_s, *[driven.now for driven in self._both])
         self._now = (math.floor(latest / TICK_S) + 1) * TICK_S
-        for one in self._both:
-            one.cluster.advance(self._now - one.now)
+        for driven in self._both:
+            driven.cluster.advance(self._now - driven.now)
 
     @property
     def _is_late(self) -> bool:
@@ -158,12 +158,14 @@ class Comparison:
 
     def _enter(self, phase: Phase) -> None:
         self._log_line("", phase)
-        for one in self._both:
-            one.enter(phase)
-            one.settle()
-            # A node that has just started holds conditional commands back.
-            one.ask([Command(at, "SET", "none", "1 XX") for at in one.running])
-        # A remote replica may still stand in for a site, and go by its own clock.
+        for driven in self._both:
+            driven.enter(phase)
+            driven.settle()
+            # Wait for a conditional command: a node that has just started holds such
+            # commands back.
+            driven.ask([Command(at, "SET", "none", "1 XX") for at in driven.running])
+        # With wrong clocks, wait for the failover: a remote replica may still stand in
+        # for a site, and go by its own clock.
         self._settle(FAILOVER_S * any(self._plan.skews_s))
         self._forgotten.entered(phase, self._now)
         self._read_all()
@@ -179,12 +181,12 @@ class Comparison:
                     writes.append(command)
         missing = {one.key for one in writes if not self.control.value(one.at, one.key)}
         reads = [read for one in writes for read in reads_of(one.at, one.key)]
-        got, wanted = [one.ask(writes + reads) for one in self._both]
+        got, expected = [one.ask(writes + reads) for one in self._both]
         for at, name, key, _ in writes:
             self._keys[key] = self._why_expired(key)
             if name == "SET" and self._plan.profile is Profile.FORGETTING:
                 self._forgotten.written(self._plan.site(at), key, self._now)
-        self._judge(got, wanted)
+        self._judge(got, expected)
         for _, name, key, _ in writes:
             # Once nothing is left of a key, SET writes no CRDT (R32), and DEL writes no
             # tombstone (R9).  That matters only against a concurrent write.
@@ -210,15 +212,15 @@ class Comparison:
     def _read_all(self) -> None:
         nodes = self.tested.running
         reads = [r for at in nodes for key in self._keys for r in reads_of(at, key)]
-        got, wanted = [one.ask(reads) for one in self._both]
-        self._judge(got, wanted)
+        got, expected = [one.ask(reads) for one in self._both]
+        self._judge(got, expected)
         for at in nodes:
             self._check_listing(at, got)
         self._settle()
 
-    def _judge(self, got: _Replies, wanted: _Replies) -> None:
+    def _judge(self, got: _Replies, expected: _Replies) -> None:
         for command, reply in got.items():
-            key, other = command.key, wanted[command]
+            key, other = command.key, expected[command]
             if GROWING in key and isinstance(reply, list):
                 self._check_whole(command, reply)
             excuse = self._keys[key] or self._why_expired(key)
@@ -228,16 +230,16 @@ class Comparison:
             if self._forgotten.may_be_outdated(key) and not is_final:
                 excuse = Event.PARTITION
             if self._judges("replies", excuse) and reply != other:
-                what = f"{command} gives {reply}, in the control {other}"
-                self._fail(key, what)
+                problem = f"{command} gives {reply}, in the control {other}"
+                self._fail(key, problem)
 
     def _check_whole(self, read: Command, items: Sequence[str]) -> None:
         self._judges("whole keys", None)
         shown = set(items)
         for item in items:
-            if lost := self._shown_with.setdefault((read.key, item), shown) - shown:
-                what = f"{read} gives {item} without {sorted(lost)}"
-                self._fail(read.key, what)
+            if missing := self._shown_with.setdefault((read.key, item), shown) - shown:
+                problem = f"{read} gives {item} without {sorted(missing)}"
+                self._fail(read.key, problem)
 
     def _check_listing(self, at: int, got: _Replies) -> None:
         paged = {key for key in self._keys if is_paged(self.tested.value(at, key))}
@@ -250,7 +252,7 @@ class Comparison:
             if self._forgotten.may_be_outdated(key) or (key in paged and not exists):
                 excuse, unsure = Event.PARTITION, unsure + 1
             if self._judges("listings", excuse) and listed.count(key) != exists:
-                what = f"at {at}: SCAN names {key} {listed.count(key)} times"
-                self._fail(key, what)
+                problem = f"at {at}: SCAN names {key} {listed.count(key)} times"
+                self._fail(key, problem)
         if not self._is_late and abs(size - len(listed)) > unsure:
             self._fail("", f"at {at}: DBSIZE gives {size}, SCAN {listed}")

@@ -116,9 +116,9 @@ class DrivenCluster:
     def evict(self, at: int, key: str) -> bool:
         """Let a replica evict a key; return whether it did."""
         node = self.cluster.nodes[self._names[self._plan.site(at)]]
-        made = node.evictor.evict({key: math.inf})
+        evictions = node.evictor.evict({key: math.inf})
         node.committer.kick()
-        return bool(made)
+        return bool(evictions)
 
     def ask(self, commands: Sequence[Command]) -> dict[Command, object]:
         """Run distinct commands.  One transaction at each node costs the least."""
@@ -126,14 +126,14 @@ class DrivenCluster:
         sent = {at: [c for c in commands if c.at == at] for at in self.running}
         begin, end = encode_command("MULTI"), encode_command("EXEC")
         encoded = {at: [begin, *map(self._encode, sent[at]), end] for at in sent}
-        got = dict[Command, object]()
+        results = dict[Command, object]()
         for at, (*_, replies) in self._exchange(encoded).items():
             assert isinstance(replies, list), f"at {at}: EXEC gives {replies}"
             for command, reply in zip(sent[at], replies, strict=True):
-                got[command] = _comparable(command.name, reply)
+                results[command] = _comparable(command.name, reply)
         while any(node.early_answers.pending for node in self.cluster.nodes.values()):
             self.cluster.advance(0.005)  # Only a commit fills ``written``.
-        return got
+        return results
 
     def listing(self, at: int) -> Listing:
         [size] = self._exchange({at: [encode_command("DBSIZE")]})[at]

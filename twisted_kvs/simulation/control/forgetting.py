@@ -1,5 +1,5 @@
 """
-Which plain values a forgotten eviction may take or bring back (R46).
+Tracks which plain values a forgotten eviction may remove or bring back (R46).
 
 Rule: R46, absent members.
 """
@@ -12,7 +12,8 @@ from collections import defaultdict
 from .plans import REPLICAS, Phase
 
 REPORT_S = 3.0
-"""Within this time after its return, a member has reported and is not bypassed."""
+"""Within this time after its return, a member has reported its writes, and compaction
+waits for it again."""
 
 
 class ForgottenEvictions:

@@ -39,7 +39,7 @@ class Profile(StrEnum):
 
 
 class Phase(NamedTuple):
-    """Which replicas reach each other from now on; one that is on no side is down."""
+    """Which replicas reach each other from now on; a replica on no side is down."""
 
     sides: tuple[tuple[int, ...], ...] = (REPLICAS,)
     restarts: tuple[int, ...] = ()
@@ -222,12 +222,12 @@ def draw_comparison(seed: int, faults: Collection[str]) -> ComparisonPlan:
 def _draw_key(rng: Random, profile: Profile, number: int) -> _Key:
     words, forms = _draw_forms(rng, profile)
     first = rng.randrange(PHASES - 2)
-    # No later write covers up what becomes of a key with few phases.
+    # Give some keys few phases, so that no later write hides what becomes of them.
     length = rng.choice((1, 1, 2, PHASES) if words == ["text"] else (2, 4, 4, PHASES))
     name, phases = "-".join([*words, str(number)]), range(first, first + length)
     if GROWING in words:
         # An eviction can leave part of a value only if several replicas had it.
-        # Another eviction would often take the evidence.
+        # Mostly evict in one phase: another eviction would often remove the evidence.
         once = range(2 + number % 3, 3 + number % 3)
         return _Key(name, forms, range(PHASES), 0.85, once if number % 5 else phases)
     return _Key(name, forms, phases, 1 if length == 1 else rng.choice((0.4, 0.8)))
@@ -237,8 +237,8 @@ def _draw_forms(rng: Random, profile: Profile) -> tuple[list[str], list[str]]:
     """Return the words in the name of a key, and its commands."""
     if profile is Profile.FORGETTING and rng.random() < 0.92:
         return ["text"], ["SET v{n}", "EVICT"]
-    evicts = profile is Profile.EVICTION
-    if profile is Profile.FORGETTING or (evicts and rng.random() < 0.6):
+    has_evictions = profile is Profile.EVICTION
+    if profile is Profile.FORGETTING or (has_evictions and rng.random() < 0.6):
         name = rng.choice(_COLLECTIONS)
         return [GROWING, name], [*rng.choices(_TYPES[name].adds, k=3), "EVICT"]
     if profile is Profile.PAGES:
@@ -248,7 +248,7 @@ def _draw_forms(rng: Random, profile: Profile) -> tuple[list[str], list[str]]:
         extra = rng.choice((change, *["DEL"] * 4, *others))
         return [name], [_TYPES[name].adds[-1], change, change, remove, extra]
     names = rng.choices([*_TYPES, "text", "counter"], k=rng.choice((1, 1, 2)))
-    forms, optional = ["EVICT"] * evicts, ["DEL", _RENEW, _RENEW, "PERSIST"]
+    forms, optional = ["EVICT"] * has_evictions, ["DEL", _RENEW, _RENEW, "PERSIST"]
     for name in names:
         forms += rng.choices(_TYPES[name].adds, k=2)
         optional += _TYPES[name].changes + _TYPES[name].expiring * 2

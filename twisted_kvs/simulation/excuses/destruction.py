@@ -34,13 +34,13 @@ class Destruction:
     _cluster: SimulatedCluster
     _timeline: Timeline
     _promised: Callable[[Name], VersionVector]
-    """Returns what a node has with its journal (R55)."""
+    """Returns the vector of a node's writes, those in its journal included (R55)."""
 
     def __attrs_post_init__(self) -> None:
         self._removed_at: dict[Name, float] = {}
         self._was_alone = False
         """Whether a removed node has had an only copy until it could be given up."""
-        self._missed: dict[Name, VersionVector] = {}
+        self._missed_vv: dict[Name, VersionVector] = {}
         """For a node that was removed: what may have been compacted without it."""
 
     def has_only_copy(self, name: Name) -> bool:
@@ -60,7 +60,7 @@ class Destruction:
         timeline, name = self._timeline, process.name
         if timeline.find([Cause.NOT_ADDED], since=timeline.now, node=name):
             timeline.destroy(Cause.RAN_ALONE)
-        missed = self._missed.get(name, {})
+        missed = self._missed_vv.get(name, {})
         if not (version.is_seal or leq(missed, process.node.replica.applied.vv)):
             timeline.destroy(Cause.OLD_COPY)
 
@@ -80,12 +80,12 @@ class Destruction:
             out_s = now - self._removed_at.get(name, math.inf)
             has_left = out_s >= cluster.settings.leaving_s
             if has_left or (node and node.members.removed):
-                self._missed[name] = self._on_disks(cluster.disks)
-            has = node.replica.applied.vv if node else self._on_disks([name])
-            has = joined(has, self._promised(name))
+                self._missed_vv[name] = self._on_disks(cluster.disks)
+            its_vv = node.replica.applied.vv if node else self._on_disks([name])
+            its_vv = joined(its_vv, self._promised(name))
             for view in dict.fromkeys(p.node.members.view for p in cluster.processes):
                 is_out = view.removed(name) if view.knows(name) else bool(view)
-                if is_out and not leq(has, self._on_disks(view.members)):
+                if is_out and not leq(its_vv, self._on_disks(view.members)):
                     if not view.knows(name):
                         timeline.destroy(Cause.RAN_ALONE)
                     elif has_left:
@@ -99,7 +99,7 @@ class Destruction:
     def _on_disks(self, names: Iterable[Name]) -> VersionVector:
         disks = self._cluster.disks
         states = [disks[name].state for name in names if name in disks]
-        # A vector also covers the writes that its node has given up.
+        # Stop at the cuts: a vector also covers the writes that were given up as lost.
         return joined(*[below(one.vv, one.cuts) for one in states if one])
 
 

@@ -70,7 +70,8 @@ class FaultLog:
         nodes: Container[Name | None] | None = None,
     ) -> float:
         """
-        Return the end of the first ``seconds`` from ``start`` on without ``causes``.
+        Return the first time at which ``seconds`` have passed without any of
+        ``causes``, counting from ``start``.
 
         :param nodes: count only causes that have affected one of these; None: any node.
         """

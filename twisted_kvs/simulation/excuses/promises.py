@@ -147,4 +147,4 @@ DELAYS = (Cause.PAUSE, Cause.SLOW_NETWORK, Cause.SLOW_DISK, Cause.BUSY)
 """The faults that only slow down pops, their replies and their confirmations."""
 
 NO_WAITING_ORDER = tuple(cause for cause in NO_REPLICA if cause not in DELAYS)
-"""The faults after which blocked clients may be served out of their order."""
+"""The faults after which blocked clients may get elements out of their order."""

@@ -1,5 +1,5 @@
 """
-When two majorities need not share a member that remembers its vote.
+Records when two majorities need not share a member that remembers its vote.
 
 That happens when a disk is lost, when view changes overlap, and when the members do not
 all reach each other during a view change.  A command may then miss what clients were

@@ -72,7 +72,7 @@ class GroupSplits:
         self._wanted = 1
         """The number of groups that all machines have after the last split."""
         self._queue: list[_Split] = []
-        self._awaited: list[tuple[str, int, int]] = []
+        self._state_splits: list[tuple[str, int, int]] = []
         """The arguments of each ``split_at_state`` that still waits."""
         self._is_postponed = False
 
@@ -105,21 +105,22 @@ class GroupSplits:
     @operation
     def split_at_state(self, moment: str, groups: int, gap_ms: int) -> None:
         """
-        Split all machines as soon as one is in a state of ``MOMENTS``, that one first.
+        Split all machines as soon as one is in a state of ``MOMENTS``; begin with that
+        machine.
         """
         self._wanted = max(self._wanted, groups)
-        self._awaited.append((moment, groups, gap_ms))
+        self._state_splits.append((moment, groups, gap_ms))
 
     def on_time_step(self) -> None:
         """Carry out the splits that are due; call this after every time step."""
         if self._is_postponed:
             return
         names = self._testbed.names
-        for awaited in tuple(self._awaited):
+        for awaited in tuple(self._state_splits):
             moment, groups, gap_ms = awaited
             found = next(filter(MOMENTS[moment], self._cluster.processes), None)
-            if found is not None and awaited in self._awaited:
-                self._awaited.remove(awaited)
+            if found is not None and awaited in self._state_splits:
+                self._state_splits.remove(awaited)
                 self.split_all(names.index(found.name), groups, gap_ms)
         while self._queue and self._queue[0].at <= self._cluster.clock.seconds():
             _, name, groups = self._queue.pop(0)
@@ -138,7 +139,7 @@ class GroupSplits:
 
     def finish(self) -> None:
         """Split the remaining machines."""
-        self._queue, self._awaited = [], []
+        self._queue, self._state_splits = [], []
         self._split_up_to(self._wanted)
 
     def _split_up_to(self, groups: int) -> None:

@@ -30,11 +30,11 @@ class Joins:
     @operation
     def join_by_seeds(self, seed: int, key: int) -> None:
         """Start a new node with two initial nodes as seeds; a client writes there."""
-        first = [name for name in self.names if name not in self.testbed.new_nodes]
+        initial = [name for name in self.names if name not in self.testbed.new_nodes]
         name = self.injector.new_name()
         if name is None:
             return
-        seeds = (first[(seed + offset) % len(first)] for offset in range(2))
+        seeds = (initial[(seed + offset) % len(initial)] for offset in range(2))
         self.cluster.seeds[name] = tuple(dict.fromkeys(seeds))
         self.cluster.start_alone(name)
         self.clients.put(seed, self.names.index(name), key)
@@ -75,7 +75,7 @@ class Joins:
         name = injector.at(node)
         if name in self.testbed.new_nodes:
             return
-        # The number of a node wraps around, and a new name changes where.
+        # Fix the node's index now: numbers wrap around, and a new name changes where.
         node, side = self.names.index(name), [name]
         seeds = [one for one in self.names if not self._is_standalone(one)]
         if new := injector.new_name():

@@ -1,7 +1,8 @@
 """
 Members are moved to the end of the view, so that roles change (R16).
 
-A move removes no member.  So it excuses nothing while another replica keeps its role.
+Such a move removes no member.  So it excuses nothing while another replica keeps its
+role.
 
 Rule: R16, view.
 """
@@ -37,7 +38,7 @@ class Moves:
         if (process := self._testbed.awake(at)) is None:
             return
         node, events = process.node, self._testbed.events
-        view, asked = node.members.view, self._cluster.clock.seconds()
+        view, asked_at = node.members.view, self._cluster.clock.seconds()
         if not view:
             return
 
@@ -47,12 +48,12 @@ class Moves:
                 events["moved"] += node.members.view != view
             elif not result.check(NotServing):
                 self._injector.refused(result)
-            self._injector.check_answer_time(node, asked)
+            self._injector.check_answer_time(node, asked_at)
 
         self._unanswered += 1
         events["move asked"] += 1
-        moved = view.order[place % len(view.order)]
-        moving = self._testbed.timeline.change_view(node, "last", moved)
+        member = view.order[place % len(view.order)]
+        moving = self._testbed.timeline.change_view(node, "last", member)
         moving.addBoth(answered).addErrback(self._testbed.failed)
 
     @operation
@@ -69,8 +70,8 @@ class Moves:
     @operation
     def remove_and_move(self, alone: int, healed: bool) -> None:
         """
-        Check that a move undoes no removal: a member that is cut off removes another
-        one, which the others then move.
+        Check that a move undoes no removal: a member that is cut off removes a second
+        member, which the other members then move.
 
         :param healed: whether the partition ends just before the moves.
         """

@@ -111,7 +111,7 @@ class QueueFaults:
     def cancel_job(self, node: int, other: int) -> None:
         """
         A client removes a job with LREM.  Then a worker of the same site blocks for a
-        job, and must not get that one from the cluster's primary (R39).
+        job, and must not get the removed job from the cluster's primary (R39).
         """
         testbed, began = self._testbed, self._testbed.timeline.now
         since, find = began - SETTLED_S, testbed.timeline.find
@@ -120,22 +120,22 @@ class QueueFaults:
         name, key = testbed.at(node), f"cancelled{next(self._numbers)}"
         near = [n for n in testbed.names if testbed.monitor.sites.are_together(n, name)]
         near = [name] if self._cluster.settings.redis_local else near
-        lines = [
+        connections = [
             SimulatedRedisClient(self._cluster, process.ports.redis)
             for process in map(testbed.process_of, (name, near[other % len(near)]))
             if process
         ]
-        client, worker = lines
+        client, worker = connections
         client.ask("RPUSH", key, "cancelled", limit_s=FAILOVER_S)
         self._cluster.advance(2 * self._cluster.network.round_trip_s)
         # While this push is on its way to the other sites, the next one waits.
         client.ask("RPUSH", key, "wanted", limit_s=FAILOVER_S)
         client.ask("LREM", key, 1, "cancelled", limit_s=FAILOVER_S)
-        got = worker.ask("BLPOP", key, 1, limit_s=FAILOVER_S)
-        for line in lines:
-            line.hang_up()
+        reply = worker.ask("BLPOP", key, 1, limit_s=FAILOVER_S)
+        for connection in connections:
+            connection.hang_up()
         excuse = find(Cause, since=since)
         is_evicted = testbed.monitor.evictions.any_since(began, [key])
         if not is_evicted and testbed.verdicts.judges("queues: cancelled", excuse):
             with checking("queues"):
-                assert got == [key.encode(), b"wanted"], f"a worker has got {got}"
+                assert reply == [key.encode(), b"wanted"], f"a worker has got {reply}"

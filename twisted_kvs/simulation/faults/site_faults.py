@@ -31,12 +31,12 @@ class SiteFaults:
     def cut_site(self, node: int, milliseconds: int, dials_out: bool = False) -> None:
         """A site is cut off from all others, or can only dial out; time passes."""
         testbed, inside = self._testbed, self._site_of(node)
-        for one in map(testbed.at, inside):
+        for name in map(testbed.at, inside):
             for index, other in enumerate(testbed.names):
                 if index not in inside:
                     if not dials_out:
-                        self._injector.block(one, other, "site cut")
-                    self._injector.block(other, one, NAT if dials_out else "site cut")
+                        self._injector.block(name, other, "site cut")
+                    self._injector.block(other, name, NAT if dials_out else "site cut")
         self._clients.advance(milliseconds)
 
     @operation
@@ -45,10 +45,10 @@ class SiteFaults:
         self._redis_races.finish()
         self._quiet_periods.suspend_faults()
         for index in self._site_of(node)[:2]:
-            for step in (self._injector.stop, self._injector.start):
+            for action in (self._injector.stop, self._injector.start):
                 self._redis_races.race_beside(self._testbed.at(node), draw)
                 self._clients.race_compare_and_set(0, draw)
-                step(index)
+                action(index)
                 self._redis_races.finish()
             # The node takes over again a few round trips after its start.
             for _ in range(3):

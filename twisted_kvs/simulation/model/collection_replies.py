@@ -35,9 +35,9 @@ def listed(name: str, reply: object) -> list[tuple[str, int]]:
 
 def demand_replies(before: Numbers, answered: Iterable[tuple[Words, object]]) -> None:
     """
-    Check the replies to commands that have run in turn on one value.
+    Check the replies to commands that have run in order on one value.
 
-    :raises AssertionError: if Redis would have given another.
+    :raises AssertionError: if Redis would have given another reply.
     """
     numbers = dict(before)
     for words, reply in answered:
@@ -51,8 +51,8 @@ def demand_replies(before: Numbers, answered: Iterable[tuple[Words, object]]) ->
             found = items if words[0] in _RANGES else _ranked(items)
         else:
             found = int(reply) if isinstance(reply, bytes | float) else reply
-        had, wanted = dict(numbers), _run(numbers, words)
-        assert found == wanted, f"{words} got {found}, not {wanted}, from {had}"
+        had, expected = dict(numbers), _run(numbers, words)
+        assert found == expected, f"{words} got {found}, not {expected}, from {had}"
 
 
 def _ranked(items: Iterable[tuple[str, int]]) -> list[tuple[str, int]]:
@@ -66,19 +66,19 @@ def _run(numbers: dict[str, int], words: Words) -> object:
     if name in _SIZES:
         return len(numbers)
     item = item_of(words)
-    had = item in numbers if item else bool(numbers)
+    exists = item in numbers if item else bool(numbers)
     if name in {"HGET", "ZSCORE"}:
         return numbers.get(item)
     if name == "ZRANK":
-        return _ranked(numbers.items()).index((item, numbers[item])) if had else None
+        return _ranked(numbers.items()).index((item, numbers[item])) if exists else None
     if name in {"HINCRBY", "ZINCRBY"}:
         numbers[item] = numbers.get(item, 0) + number_in(words)
         return numbers[item]
     if name in {"HSET", "SADD", "ZADD"}:
         numbers[item] = number_in(words)
-        return int(not had)
+        return int(not exists)
     if name == "DEL":
         numbers.clear()
     elif only_removes(words):
         numbers.pop(item, None)
-    return int(had)
+    return int(exists)

@@ -32,7 +32,7 @@ INCREMENTS_MAX = 40
 WRITTEN = 2**INCREMENTS_MAX
 TIE_US = 1000
 """Of two concurrent writes that are at most this far apart, either may win."""
-_WHOLE = frozenset({"SET", "DEL"})
+_REPLACES = frozenset({"SET", "DEL"})
 """The commands that replace a whole value."""
 _COUNTS = frozenset({"INCRBY", "HINCRBY", "ZINCRBY"})
 _REMOVES = frozenset({"HDEL", "SREM", "ZREM", "DEL"})
@@ -96,7 +96,7 @@ class ModelVersion:
     evicted: set[ModelVersion] = field(default_factory=set, repr=False)
     """The evicted versions that the next SET or DEL removes, too (R45)."""
     left_out: set[ModelVersion] = field(default_factory=set, repr=False)
-    """The versions that it has replaced when they had lost against an eviction."""
+    """The versions that it has replaced, but not joined: an eviction had won."""
     has_strict_ttl: bool = False
     """Whether it is a CRDT string."""
     missed: set[ModelVersion] = field(default_factory=set)
@@ -122,8 +122,8 @@ class ModelVersion:
 
     def include_evicted(self) -> None:
         """Add what the evicted versions had seen, for a command that removes it."""
-        for one in list(self.evicted):
-            self.include(one)
+        for version in list(self.evicted):
+            self.include(version)
         self.evicted = set()
 
     def remove(self, item: str | None = None) -> None:
@@ -134,10 +134,10 @@ class ModelVersion:
         name, item = words[0], item_of(words)
         if name == "PEXPIRE":
             return
-        if name in _WHOLE:
+        if name in _REPLACES:
             self.include_evicted()
         if name not in _COUNTS:
-            self.remove(None if name in _WHOLE else item)
+            self.remove(None if name in _REPLACES else item)
         if name not in _REMOVES:
             number, counts = number_in(words), name in _COUNTS
             self.added.add(Effect(item, number, counts, self.write, self.latest_us))
@@ -159,33 +159,34 @@ def demand_left_out(
     siblings: Sequence[ModelVersion], lost: Sequence[ModelVersion]
 ) -> None:
     """
-    Check which siblings a join leaves out (R45): only those that add nothing to an
-    evicted value whose side has written later, and certainly a lone renewal of it.
+    Check which siblings a join leaves out (R45): a sibling may be left out only if it
+    adds nothing to an evicted value whose side has written later.  A lone renewal of
+    that value must be left out.
     """
-    for one in siblings:
-        later = [v for v in siblings if v.evicted and v.write.ts > one.write.ts]
-        if one in lost:
+    for model in siblings:
+        later = [v for v in siblings if v.evicted and v.write.ts > model.write.ts]
+        if model in lost:
             # Whatever the clocks say, a side that has added something has written.
             later += [
-                v for v in siblings if any(e.added - one.added for e in v.evicted)
+                v for v in siblings if any(e.added - model.added for e in v.evicted)
             ]
         evicted = {old for other in later for old in other.evicted}
         had = {effect for old in evicted for effect in old.added}
-        if one in lost:
+        if model in lost:
             # Plain values compete by their timestamps (R5).
             last = max([v.write.ts for v in evicted], default=0)
-            new = one.live - one.unsure - had
+            new = model.live - model.unsure - had
             new = {e for e in new if not is_plain(e.origin) or e.origin.ts > last}
-            assert later and not new, f"an eviction hides {one.write}: {_spell(new)}"
+            assert later and not new, f"an eviction hides {model.write}: {_format(new)}"
         elif len(siblings) == 2 and later and not later[0].added:
-            before = {v for old in evicted - one.evicted for v in (old, *old.sources)}
+            before = {v for old in evicted - model.evicted for v in (old, *old.sources)}
             is_renewal = any(
                 (v.write.ts, v.added, v.removed)
-                == (one.write.ts, one.added, one.removed)
+                == (model.write.ts, model.added, model.removed)
                 for v in before
             )
-            assert not (is_renewal and one.live and not one.unsure), (
-                f"the renewal {one.write} undoes what came before {later[0].write}"
+            assert not (is_renewal and model.live and not model.unsure), (
+                f"the renewal {model.write} undoes what came before {later[0].write}"
             )
 
 
@@ -208,9 +209,9 @@ class Bounds(NamedTuple):
         :raises AssertionError: if no such choice adds up to the number.
         """
         for item in sorted({effect.item for effect in self.may}.union(shown)):
-            must, may = ([e for e in some if e.item == item] for some in self)
+            must, may = ([e for e in part if e.item == item] for part in self)
             if item not in shown:
-                assert not must, f"{item!r} is missing: {_spell(must)}"
+                assert not must, f"{item!r} is missing: {_format(must)}"
                 continue
             assert may, f"{item!r} shows {shown[item]}, and was removed"
             written = [e for e in must if not e.counts]
@@ -220,8 +221,8 @@ class Bounds(NamedTuple):
             assert any(
                 _is_sum(left - base, spare) for base in bases + [0] * (not written)
             ), (
-                f"{item!r} shows {_spell_number(shown[item])}, but has {_spell(must)}"
-                f" and at most {_spell(may)}"
+                f"{item!r} shows {_format_number(shown[item])}, but has {_format(must)}"
+                f" and at most {_format(may)}"
             )
 
 
@@ -232,18 +233,18 @@ def _is_sum(number: int, powers: Sequence[int]) -> bool:
     return number == 0
 
 
-def _spell_number(number: int) -> str:
+def _format_number(number: int) -> str:
     powers = [f"2^{n}" for n in range(INCREMENTS_MAX) if number >> n & 1]
     return "+".join([f"w{number // WRITTEN}"] * (number >= WRITTEN) + powers) or "0"
 
 
-def _spell(effects: Iterable[Effect]) -> str:
-    return str(sorted(f"{_spell_number(e.number)} of {e.origin.dot}" for e in effects))
+def _format(effects: Iterable[Effect]) -> str:
+    return str(sorted(f"{_format_number(e.number)} of {e.origin.dot}" for e in effects))
 
 
 def item_of(words: Words) -> str:
     """Return the item that a command names; empty for a string or the whole key."""
-    if words[0] in {*_WHOLE, "INCRBY", "PEXPIRE"}:
+    if words[0] in {*_REPLACES, "INCRBY", "PEXPIRE"}:
         return ""
     return words[-1 if words[0] in {"ZADD", "ZINCRBY"} else 2]
 
@@ -265,9 +266,9 @@ def only_removes(words: Words) -> bool:
 
 def ends_whole(commands: Sequence[Words]) -> bool:
     """Return whether commands replace the whole value, with no effect after that."""
-    idle = {"PEXPIRE", *_REMOVES} - _WHOLE
+    idle = {"PEXPIRE", *_REMOVES} - _REPLACES
     names = [words[0] for words in commands if words[0] not in idle]
-    return bool(names) and names[-1] in _WHOLE
+    return bool(names) and names[-1] in _REPLACES
 
 
 def is_plain(write: Write) -> bool:

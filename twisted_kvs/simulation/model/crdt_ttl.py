@@ -38,11 +38,11 @@ def plain_ttl(write: Write) -> Ttl:
 
 def joined_siblings(siblings: Sequence[ModelVersion]) -> list[ModelVersion]:
     """Return the siblings that are joined: all CRDT versions, and the plain winner."""
-    won = shown_of([one.write for one in siblings if is_plain(one.write)])
+    winner = shown_of([model.write for model in siblings if is_plain(model.write)])
     return [
-        one
-        for one in siblings
-        if one.write is won or (one.write.ts >= 0 and not is_plain(one.write))
+        model
+        for model in siblings
+        if model.write is winner or (model.write.ts >= 0 and not is_plain(model.write))
     ]
 
 
@@ -122,7 +122,7 @@ def _has_changed(other: ModelVersion, ttl: Ttl, holder: ModelVersion) -> bool:
 
 def _has_seen(other: ModelVersion, ttl: Ttl) -> bool:
     """Return whether ``other`` has seen ``ttl``, or a later renewal of its value."""
-    # A renewal is concurrent with its value if that comes after a lost write.
+    # A renewal is concurrent with its value if the value comes after a lost write.
     renewed = ttl.origin
     return ttl in other.ttls_seen or (
         renewed is not None
@@ -166,7 +166,7 @@ def ttls_after(
 ) -> set[Ttl]:
     """Return the allowed TTLs after ``commands``, which made ``write``."""
     ttls, lingers = before.ttls, before.keeps_head
-    must, may = ({effect.item for effect in some} for some in before.bounds)
+    must, may = ({effect.item for effect in effects} for effects in before.bounds)
     for words in commands:
         name, item = words[0], item_of(words)
         if name == "PEXPIRE":

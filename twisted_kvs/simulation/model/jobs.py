@@ -25,11 +25,11 @@ def job(number: int, size: int = 0) -> bytes:
     return (b"<job %d>" % number).ljust(size, b".")
 
 
-def jobs_in(found: object) -> list[int]:
+def jobs_in(value: object) -> list[int]:
     """Return the numbers of the jobs in a reply or stored value, in their order."""
-    if isinstance(found, list):
-        return [number for one in found for number in jobs_in(one)]
-    return [*map(int, _JOB.findall(found))] if isinstance(found, bytes) else []
+    if isinstance(value, list):
+        return [number for one in value for number in jobs_in(one)]
+    return [*map(int, _JOB.findall(value))] if isinstance(value, bytes) else []
 
 
 class Act(Enum):
@@ -92,11 +92,11 @@ class QueueCall:
 def ids_in(call: QueueCall) -> list[str]:
     """Return the ids of the stream entries that a call has got, or acknowledges."""
 
-    def within(found: object) -> list[str]:
-        if isinstance(found, list):
-            return [entry for one in found for entry in within(one)]
-        if isinstance(found, bytes) and _ENTRY_ID.fullmatch(found):
-            return [found.decode()]
+    def within(value: object) -> list[str]:
+        if isinstance(value, list):
+            return [entry for one in value for entry in within(one)]
+        if isinstance(value, bytes) and _ENTRY_ID.fullmatch(value):
+            return [value.decode()]
         return []
 
     if call.act is Act.CLAIM and isinstance(call.reply, list):

@@ -67,17 +67,17 @@ class RaceCall:
     """Infinity without a reply; then it may or may not have run."""
 
     def __str__(self) -> str:
-        text = "; ".join(" ".join(words) for words in self._framed())
+        text = "; ".join(" ".join(words) for words in self._with_multi())
         return f"{self.sent} to {self.answered}: {text} -> {self.reply!r}"
 
     def wire(self) -> tuple[Words, ...]:
         """Return the commands to send; the reply to the last is that of the call."""
         return tuple(
             (name, LUA[args[0]], *args[1:]) if name == "EVAL" else (name, *args)
-            for name, *args in self._framed()
+            for name, *args in self._with_multi()
         )
 
-    def _framed(self) -> tuple[Words, ...]:
+    def _with_multi(self) -> tuple[Words, ...]:
         if self.is_transaction:
             return ("MULTI",), *self.commands, ("EXEC",)
         return self.commands
@@ -137,7 +137,7 @@ class _Keys:
                 return total
             case "SETBIT" | "APPEND", *_:
                 assert not isinstance(value, frozenset)
-                reply, changed = _edited(value or b"", words)
+                reply, changed = _edit_string(value or b"", words)
                 self._put(key, changed, max(ttl, FOREVER))
                 return reply
             case "DEL", *_:
@@ -188,19 +188,19 @@ class _Keys:
     def _sets(self, words: Words) -> object:
         """Run a set command; sets have no TTL in this model."""
         name, key, *arguments = words
-        had = self._members(key)
+        old = self._members(key)
         match name:
             case "SMEMBERS":
-                return sorted(had)
+                return sorted(old)
             case "SADD" | "SREM":
-                named = frozenset(member.encode() for member in arguments)
-                members = had | named if name == "SADD" else had - named
-                count = len(members ^ had)
+                given = frozenset(member.encode() for member in arguments)
+                members = old | given if name == "SADD" else old - given
+                count = len(members ^ old)
             case "SMOVE":
-                moves = self.run(("SREM", key, arguments[1]))
-                if moves:
+                removed = self.run(("SREM", key, arguments[1]))
+                if removed:
                     self.run(("SADD", *arguments))
-                return moves
+                return removed
             case _:
                 members = _STORES[name](*map(self._members, arguments))
                 count = len(members)
@@ -219,22 +219,22 @@ class _Keys:
         """Run a command that does nothing to a missing key."""
         name, key, *_ = words
         assert name in {"GETDEL", "GETEX", "EXPIRE", "PERSIST"}, f"no model of {words}"
-        wanted = FOREVER if "PERSIST" in words else words[-1]
-        changes = value is not None and not (wanted == ttl == FOREVER)
-        if value is not None and changes:
+        new_ttl = FOREVER if "PERSIST" in words else words[-1]
+        is_change = value is not None and not (new_ttl == ttl == FOREVER)
+        if value is not None and is_change:
             if name == "GETDEL":
                 del self.entries[key]
                 self.changed.add(key)
             else:
-                self._put(key, value, int(wanted))
-        return value if name.startswith("GET") else int(changes)
+                self._put(key, value, int(new_ttl))
+        return value if name.startswith("GET") else int(is_change)
 
     def _put(self, key: str, value: Value, ttl: int) -> None:
         self.entries[key] = value, ttl
         self.changed.add(key)
 
 
-def _edited(value: bytes, words: Words) -> tuple[int, bytes]:
+def _edit_string(value: bytes, words: Words) -> tuple[int, bytes]:
     """Return the reply to APPEND or SETBIT, and the new value."""
     if words[0] == "APPEND":
         return len(value + words[2].encode()), value + words[2].encode()
@@ -270,23 +270,23 @@ def _as_dirty(state: RedisState, client: int) -> RedisState:
     return state._replace(dirty=state.dirty | watchers)
 
 
-def _moves(
+def _next_calls(
     state: RedisState, calls: Mapping[int, RaceCall], *, may_abort: bool
 ) -> list[tuple[int, RedisState]]:
     """Return each client whose call may take effect next, with the state after it."""
-    moves = []
+    choices = []
     for client, call in calls.items():
         later, reply = execute(state, client, call)
         if may_abort and call.is_transaction and call.reply is None:
             aborted, nil = execute(_as_dirty(state, client), client, call)
-            moves += [(client, aborted)] * (nil is None)
+            choices += [(client, aborted)] * (nil is None)
         is_open = call.answered == math.inf
         if is_open or reply == call.reply:
             if call.commands[0][0] in QUERIES and not call.is_transaction:
                 # A read changes nothing, so any order is as good with this call first.
                 return [(client, state)]
-            moves += [(client, later), *[(client, state)] * is_open]
-    return moves
+            choices += [(client, later), *[(client, state)] * is_open]
+    return choices
 
 
 def demand_order(
@@ -296,23 +296,24 @@ def demand_order(
     Check that the calls of Redis clients are linearizable, starting from an empty
     store.
 
-    Each call takes effect after the earlier ones of its client, and after all that were
-    answered before it was sent.  One without a reply may take effect at any later time,
-    or never.
+    Each call takes effect after the earlier calls of its client, and after all calls
+    that were answered before it was sent.  A call without a reply may take effect at
+    any later time, or never.
 
     :param may_abort: whether EXEC may fail although no watched key has changed.
     :raises AssertionError: if no such order explains all replies.
     """
     clients = [[call for call in calls if call.sent < math.inf] for calls in clients]
     first = (0,) * len(clients), RedisState()
-    seen, left = {first}, [first]
-    # A call without a reply must not hide that the next one of its client is due.
+    seen, stack = {first}, [first]
+    # Take the minimum: a call without a reply must not hide that its client's next call
+    # is due.
     deadlines = [
         [min(call.answered for call in calls[at:]) for at in range(len(calls))]
         for calls in clients
     ]
-    while left:
-        done, state = left.pop()
+    while stack:
+        done, state = stack.pop()
         pending = {
             client: calls[done[client]]
             for client, calls in enumerate(clients)
@@ -325,11 +326,11 @@ def demand_order(
         ready = {
             client: call for client, call in pending.items() if call.sent <= deadline
         }
-        for client, later in _moves(state, ready, may_abort=may_abort):
-            step = (*done[:client], done[client] + 1, *done[client + 1 :]), later
-            if step not in seen:
-                seen.add(step)
-                left.append(step)
+        for client, later in _next_calls(state, ready, may_abort=may_abort):
+            visit = (*done[:client], done[client] + 1, *done[client + 1 :]), later
+            if visit not in seen:
+                seen.add(visit)
+                stack.append(visit)
     furthest = max((done for done, _ in seen), key=lambda done: (sum(done), done))
     lines = [
         f"{'>' if at == furthest[client] else ' '} client {client}, {call}"

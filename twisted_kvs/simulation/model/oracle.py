@@ -93,11 +93,11 @@ def covered(write: Write, vector: VersionVector) -> bool:
 
 def shown_of(live: Sequence[Write]) -> Write | None:
     """Return the sibling that a read shows; None if it is a tombstone."""
-    won = max(live, key=lambda w: (_ts_among(w, live), w.rank), default=None)
-    if won is None or won.value is None:
+    winner = max(live, key=lambda w: (_ts_among(w, live), w.rank), default=None)
+    if winner is None or winner.value is None:
         return None
-    same = [write for write in live if is_same_value(write, won)]
-    return max(same, key=_lasting)
+    same = [write for write in live if is_same_value(write, winner)]
+    return max(same, key=_ttl_rank)
 
 
 def _ts_among(write: Write, live: Sequence[Write]) -> int:
@@ -105,17 +105,17 @@ def _ts_among(write: Write, live: Sequence[Write]) -> int:
     Return the timestamp with which a write competes against its siblings.  An eviction
     ranks just below the latest evicted write that no other sibling has replaced (R45).
     """
-    stamps = [-1 if write.evicted else write.ts]
-    for named in write.evicted:
-        actor, counter, ts = named
-        others = [w for w in live if w.ts >= 0 and named not in w.evicted]
+    times = [-1 if write.evicted else write.ts]
+    for entry in write.evicted:
+        actor, counter, ts = entry
+        others = [w for w in live if w.ts >= 0 and entry not in w.evicted]
         if all(w.past.get(actor, 0) < counter for w in others):
             # A freed value keeps its timestamp (R46).
-            stamps.append(ts if write.value else max(ts - 1, 0))
-    return max(stamps)
+            times.append(ts if write.value else max(ts - 1, 0))
+    return max(times)
 
 
-def _lasting(write: Write) -> tuple[object, ...]:
+def _ttl_rank(write: Write) -> tuple[object, ...]:
     return not write.expires, write.expires, write.rank
 
 
@@ -143,7 +143,8 @@ class Oracle:
         self.evictions: set[Dot] = set()
         """Writes by which nodes have evicted keys (R45)."""
         self.unstored: set[Dot] = set()
-        """The seals for which a bulk seal stands (R9)."""
+        """The seals (tombstones of compaction) that are stored only as part of a bulk
+        seal (R9)."""
         self.merging: set[str] = set()
         """The keys that hold CRDTs.  Their commands decide what they show, not last
         writer wins: see ``checks/crdts.py``."""
@@ -184,7 +185,7 @@ class Oracle:
         Check that a vector covers the past of each write that it covers (R3, H7).
 
         :param foreign: keys of other groups. Their versions have left with a split, so
-            a node may cover one and never hear of its past.
+            a node may cover such a version and never hear of its past.
         :raises AssertionError: if it is not closed.
         """
         for write in self.writes.values():
@@ -220,20 +221,21 @@ class Oracle:
     ) -> Write | None:
         """Return what a read shows of ``live``; None if the key has no value."""
         live = self.live(key, vector, seals=seals)
-        # A freed value competes as the whole one, which it names (R46).
+        # Let a freed value (an expired one, without its bytes) compete as the original
+        # that it names (R46).
         freeing = [write for write in live if write.value and write.evicted]
-        whole = [self.writes[write.evicted[0][:2]] for write in freeing]
+        originals = [self.writes[write.evicted[0][:2]] for write in freeing]
         if freeing:
             others = [w for w in live if w.ts >= 0 and w not in freeing]
-            live = _not_replaced(list(dict.fromkeys(others + whole)))
+            live = _not_replaced(list(dict.fromkeys(others + originals)))
         shown = shown_of(live)
         is_copy = shown and shown.value and shown.value.startswith(FREED)  # R28
-        return None if shown in whole or is_copy else shown
+        return None if shown in originals or is_copy else shown
 
     def beats(self, one: Write, other: Write) -> bool:
         """Return whether ``one`` may win against its sibling ``other``."""
         if is_same_value(one, other):
-            return _lasting(one) > _lasting(other)
+            return _ttl_rank(one) > _ttl_rank(other)
         same = [write for write in self.by_key[one.key] if is_same_value(write, one)]
         if other.evicted:
             beside = [w for w in self.by_key[one.key] if not after(w, other)]
@@ -257,8 +259,8 @@ class Oracle:
         Check the session guarantees of an answer without the stale mark.
 
         These are read your writes, monotonic reads, and writes follow reads.  Every
-        write that the client knows is still live, or was replaced by a later one; the
-        answer must show that one, or a write that beats it.
+        write that the client knows is still live, or was replaced by a later write.
+        The answer must show the write or its replacement, or a write that beats them.
 
         :param knows: every write that the client has made or seen, with their pasts.
         :param shown: the write that was shown; None for "no such key".
@@ -267,16 +269,16 @@ class Oracle:
         writes = self.by_key.get(key, ())
         must = [w for w in writes if covered(w, knows)]
         hidden = [w for w in writes if self.may_hide(w)]
-        shows = hidden if shown is None else [self.writes[shown]]
+        options = hidden if shown is None else [self.writes[shown]]
         for write in must:
-            standing = [write, *(w for w in writes if after(w, write))]
+            heirs = [write, *(w for w in writes if after(w, write))]
             assert any(
                 w is it or after(it, w) or (not after(w, it) and self.beats(it, w))
-                for w in standing
-                for it in shows
+                for w in heirs
+                for it in options
             ), f"{key}: {shown} shown to a client that knows {write}, which beats it"
         if shown is not None:
-            (it,) = shows
+            (it,) = options
             assert it.key == key and it.value is not None, f"{key}: {it} shown"
             for write in must:
                 assert not after(write, it), (

@@ -71,7 +71,7 @@ class CrdtScenarios:
 
     @operation
     def empty_from_both_sides(self, node: int) -> None:
-        """Each side of a partition removes the members that the other one keeps."""
+        """Each side of a partition removes the members that the other side keeps."""
         names = NAMES if self._crdt_clients.has_pages else NAMES[:2]
         self._crdt_clients.add_all(node, SET, names)
         self._advance(REPLICATED_S)

@@ -22,7 +22,7 @@ _CACHED_BYTES = CAP_BYTES // 8
 
 
 class EvictionScenarios:
-    """Fills the cap, or makes any node evict any key, which covers every policy."""
+    """Fills the cap, or makes any node evict any key, which stands for every policy."""
 
     def __init__(
         self, testbed: Testbed, clients: Clients, injector: FaultInjector
@@ -71,8 +71,9 @@ class EvictionScenarios:
     @operation
     def evict_siblings(self, node: int, key: int) -> None:
         """
-        Three sides of a partition write a key in turn.  The sides of the first and the
-        last write meet, and evict both; the second write must stay hidden.
+        Three sides of a partition write a key, one after the other.  The sides of the
+        first and the last write meet, and evict both; the second write must stay
+        hidden.
         """
         testbed, clients, injector = self._testbed, self._clients, self._injector
         sides = [1 << (node + offset) % len(testbed.names) for offset in range(3)]
@@ -109,7 +110,7 @@ class EvictionScenarios:
         clients.put(0, node + 1, key)
         testbed.cluster.advance(1)
         self._injector.heal()
-        # Before and after compaction.
+        # Check several times, before and after compaction.
         for _ in range(6):
             testbed.cluster.advance(1)
             for name in nodes:

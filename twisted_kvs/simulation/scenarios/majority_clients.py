@@ -39,7 +39,7 @@ _VALUE, _LOCK = f"{PREFIX}value", f"{PREFIX}lock"
 _READS = f"GET {_COUNTER}", f"GET {_VALUE}", f"LLEN {_LIST}"
 _PAUSES_S = (0, 0, 0, 0.02, 0.15, 0.6, 1.5)
 _TICK_S = 0.3
-_EVICTS = 0.15
+_EVICT_CHANCE = 0.15
 """With a policy, the chance that a node tries to evict a majority key in one tick."""
 
 
@@ -109,7 +109,7 @@ class MajorityClients(ScriptedClients):
         self._connected_at, used = now, {one.process.name for one in self._clients}
         self._sides.record_healthy_majority()
         if self._rng is not None:
-            # A node that is not added yet is a cluster of its own.
+            # Skip a node that is not added yet: it is a cluster of its own.
             used.update(self._timeline.affected_nodes(Cause.NOT_ADDED, since=now))
             for at, name in enumerate(self._testbed.names):
                 if name not in used:
@@ -119,14 +119,14 @@ class MajorityClients(ScriptedClients):
                 self._evict(self._rng)
 
     def _lock(self, rng: Random) -> str:
-        """Return the key of a free lock, or sometimes of the last taken one."""
+        """Return the key of a free lock, or sometimes of the last taken lock."""
         return f"{_LOCK}{max(len(self._holders) - (rng.random() < 0.3), 0)}"
 
     def _evict(self, rng: Random) -> None:
         """Let some nodes act as if they were full, and a majority key were next."""
         for process in self._cluster.processes:
-            runs = process.paused_at is None and not process.busy_until
-            if runs and rng.random() < _EVICTS:
+            is_awake = process.paused_at is None and not process.busy_until
+            if is_awake and rng.random() < _EVICT_CHANCE:
                 old = f"{_LOCK}{rng.randint(0, len(self._holders))}"
                 key = rng.choice((_COUNTER, _LIST, _VALUE, self._lock(rng), old, old))
                 process.node.evictor.evict({key: math.inf})
@@ -134,7 +134,8 @@ class MajorityClients(ScriptedClients):
 
     def _work(self, rng: Random) -> Script:
         while self._rng is not None:
-            # Volatile policies and automatic renewals take only keys with a TTL.
+            # Give some values a TTL: volatile policies and automatic renewals take only
+            # such keys.
             value = f"v{next(self._jobs)}{rng.choice(('', f' EX {LIFE_S}'))}"
             writes = (
                 *(f"INCR {_COUNTER}", f"RPUSH {_LIST} x", f"SET {_VALUE} {value}"),
@@ -166,9 +167,9 @@ class MajorityClients(ScriptedClients):
         self._counts[call] = count = int(call.reply or 0)
         found = count - (call.commands[0][0] in (b"INCR", b"RPUSH"))
         earlier = [
-            (one, found >= number)
-            for one, number in self._counts.items()
-            if one.key == call.key and one.ended < call.sent
+            (other, found >= number)
+            for other, number in self._counts.items()
+            if other.key == call.key and other.ended < call.sent
         ]
         self._demand_seen(call, earlier)
 
@@ -185,11 +186,12 @@ class MajorityClients(ScriptedClients):
         ]
         written_at = max(tries, default=-math.inf)
         earlier = [
-            (one, one.sent <= written_at)
-            for one in self._values
-            if one.ended < call.sent
+            (acked, acked.sent <= written_at)
+            for acked in self._values
+            if acked.ended < call.sent
         ]
-        # An unanswered try of the shown write ranks by its node's clock.
+        # Excuse a wrong clock: an unanswered try of the shown write ranks by its node's
+        # clock.
         since = min(tries, default=math.inf)
         wrong_clock = self._timeline.find([Cause.WRONG_CLOCK], since=since)
         self._demand_seen(call, earlier, wrong_clock)
@@ -202,19 +204,20 @@ class MajorityClients(ScriptedClients):
     ) -> None:
         """:param earlier: commands for the key, each with whether the reply fits it."""
         gap, missed = None, None
-        for one, fits in earlier:
+        for other, fits in earlier:
             # Of two holders of a lock, either may have got it first.
-            gap = self._gaps.between(min(one.sent, call.sent), call.sent)
-            missed = missed if fits or gap else one
+            gap = self._gaps.between(min(other.sent, call.sent), call.sent)
+            missed = missed if fits or gap else other
         excuse = excuse or (None if missed else gap)
         if self._testbed.verdicts.judges(CHECKER, excuse) and missed:
-            what = f"{call} has got {call.reply!r} after {missed} got {missed.reply!r}"
-            raise Violation(CHECKER, what)
+            text = f"{call} has got {call.reply!r} after {missed} got {missed.reply!r}"
+            raise Violation(CHECKER, text)
 
     def _check_leases(self) -> None:
         """Check that at most one process may begin a write."""
         find, now = self._timeline.find, self._timeline.now
-        # A frozen clock prolongs a lease, and a node that was alone had its own.
+        # Skip these nodes: a frozen clock prolongs a lease, and a node that was alone
+        # had its own lease.
         causes = Cause.PAUSE, Cause.NOT_ADDED
         holders = [
             process.name
@@ -231,7 +234,7 @@ class MajorityClients(ScriptedClients):
         self._rng = None
 
     def conclude(self) -> None:
-        """Check that each node of the healed cluster serves the keys."""
+        """Check that each node of the healed cluster answers for the keys."""
         self.hurry()
         self.finish()
         first = len(self.calls)

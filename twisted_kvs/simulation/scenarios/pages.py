@@ -75,11 +75,11 @@ class PageScenarios:
         testbed.cluster.advance(REPORTED_S)
         uses = "TOUCH key", f"PEXPIRE key {10**9 + draw}", FORMS[key][0]
         crdts.ask(node + 1, rng.choice(uses), key, "x")
-        for evicts in True, rng.random() < 0.3:
+        for may_evict in True, rng.random() < 0.3:
             for form in "DEL key", FORMS[key][0], FORMS[key][-1]:
                 if rng.random() < 0.4:
                     crdts.ask(node, form, key, rng.choice("xy"))
-            if evicts and testbed.cluster.settings.evicts:
+            if may_evict and testbed.cluster.settings.evicts:
                 self._evictions.evict_crdts(node)
         testbed.cluster.advance(1)
         self._injector.heal()
@@ -122,7 +122,7 @@ class PageScenarios:
         testbed.cluster.advance(0.1)
         injector.heal()
         injector.cut(node, node + 1)
-        # Requests still reach it, but it cannot ask.
+        # Requests still reach the node, but it cannot send its own.
         injector.cut_one_way(node, node + 2)
         self._clients.watch(draw, node, True)
         for offset in 2, 0, 0:

@@ -1,9 +1,9 @@
 """
 Scenarios for the replication rules: operations that lead to a rare state.
 
-Exile, a lost write or a full join take several faults in a certain order, which random
-draws seldom hit.  Each scenario is one operation, drawn like any other, with everything
-else going on around it.
+A long removal (exile), a lost write or a full join take several faults in a certain
+order, which random draws seldom hit.  Each scenario is one operation, drawn like any
+other, with everything else going on around it.
 
 Rules: R7, a pull is one atomic delta; R10, floor and full join; R12, stable;
 R15, roles; R26, feed; R28, lost writes.
@@ -89,12 +89,12 @@ class Scenarios:
         self.cluster.advance(0.7)
         self.clients.delete_and_compact(at, key)
         self.cluster.advance(self.cluster.settings.leaving_s + COMPACTED_S)
-        removed = name not in self.cluster.nodes[others[0]].members.view.members
-        alone = self._knows_alone(name)
+        is_removed = name not in self.cluster.nodes[others[0]].members.view.members
+        is_ahead = self._has_only_copy(name)
         self.injector.heal()
         self.injector.join(at, target)
         self.cluster.advance(0.7)
-        self.events["exiled"] += alone and removed
+        self.events["exiled"] += is_ahead and is_removed
 
     @operation
     def lose_only_copy(self, target: int, key: int, found: bool = False) -> None:
@@ -136,11 +136,11 @@ class Scenarios:
         self.injector.heal()
         self.cluster.advance(REPLACED_S)
 
-    def _knows_alone(self, name: Name) -> bool:
+    def _has_only_copy(self, name: Name) -> bool:
         """Return whether a node has a write that no other node has."""
         nodes = self.cluster.nodes
         durable = [node.replica.durable for n, node in nodes.items() if n != name]
-        # They may have given this write up (R28).
+        # Stop at their cuts: they may have given this write up as lost (R28).
         others = [below(one.vv, one.cuts) for one in durable]
         return name in nodes and not leq(
             nodes[name].replica.durable.vv, joined(*others)
@@ -194,7 +194,7 @@ class Scenarios:
     @operation
     def remove_all_replicas(self, at: int, key: int) -> None:
         """
-        All replicas are removed in turn, while they run.
+        All replicas are removed one after the other, while they run.
 
         The nodes that replace them must not serve before they have what all old
         replicas had (R15).

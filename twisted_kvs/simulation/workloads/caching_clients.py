@@ -3,7 +3,8 @@ Redis clients that cache keys until their node invalidates them (R51).
 
 They stay while the next operations of a history write and inject faults.  A cached
 value must be invalidated once the replica that serves the feed shows another value.  A
-proxy may use any replica, so there this holds once all replicas show another value.
+proxy may use any replica, so its clients must be told once all replicas show another
+value.
 
 Rules: R25, staleness; R51, client-side caching.
 """
@@ -60,7 +61,7 @@ class CachingClients:
 
     @operation
     def cache(self, client: int, node: int, other: int, key: int) -> None:
-        """A client caches all keys, while another one writes at some node."""
+        """A client caches all keys, while another client writes at some node."""
         if (process := self._testbed.awake(node)) is None:
             return
         redis = SimulatedRedisClient(self._cluster, process.ports.redis)
@@ -70,7 +71,8 @@ class CachingClients:
         self._send(cache, "", "CLIENT", "TRACKING", "ON")
         self._read(cache, self._clients.keys)
         self._clients.put(client, other, key)
-        # The pull for a first command (R25) would delay those of the next operation.
+        # Wait for the replies: the pull for a first command (R25) would delay the
+        # commands of the next operation.
         self._cluster.advance(
             INVALIDATION_S, until=lambda: not cache.awaited or cache not in self._caches
         )
@@ -78,7 +80,7 @@ class CachingClients:
     def on_time_step(self) -> None:
         """Let the clients receive, and check their caches."""
         for cache in list(self._caches):
-            if not self._stays(cache):
+            if not self._keeps_running(cache):
                 self._leave(cache)
 
     def finish(self) -> None:
@@ -95,13 +97,13 @@ class CachingClients:
     def _leave(self, cache: _Cache) -> None:
         self._caches.remove(cache)
         process, hang_up = cache.process, cache.redis.hang_up
-        runs = process in self._cluster.processes
-        if runs and not self._cluster.network.queue_if_suspended(
+        is_up = process in self._cluster.processes
+        if is_up and not self._cluster.network.queue_if_suspended(
             process.boot_id, hang_up
         ):
             hang_up()
 
-    def _stays(self, cache: _Cache) -> bool:
+    def _keeps_running(self, cache: _Cache) -> bool:
         process, now = cache.process, self._cluster.clock.seconds()
         if process not in self._cluster.processes:
             return False
@@ -117,8 +119,8 @@ class CachingClients:
         for key, since in cache.obsolete_since.items():
             if now - since > INVALIDATION_S:
                 value = cache.values[key]
-                what = f"a client of {process.name} still caches {key} = {value!r}"
-                raise Violation("caches", what)
+                text = f"a client of {process.name} still caches {key} = {value!r}"
+                raise Violation("caches", text)
         return now < cache.until or bool(cache.obsolete_since)
 
     def _receive(self, cache: _Cache) -> bool:

@@ -1,5 +1,5 @@
 """
-HTTP clients: they change nodes, keep their payload, and retry.
+HTTP clients: they change nodes, keep their causal payload, and retry.
 
 The ``Monitor`` checks every answer.
 
@@ -61,7 +61,7 @@ class Clients:
         """When the cluster was last seen to have converged, after all faults."""
         self.readers = Readers(testbed, self._tell)
         self.serial = 0
-        self._ids = 0
+        self._id_count = 0
 
     def may_be_stale(
         self, sent: float, at: Process, writers: Iterable[Name]
@@ -146,10 +146,10 @@ class Clients:
     @operation
     def repeat(self, client: int, node: int) -> None:
         """A client sends an earlier write again with the same request id (R22)."""
-        at = self._serving(self.at(node))
-        able = [s for s in self.sessions if s.repeatable and s.asking is None]
-        if able and at is not None:
-            session = able[client % len(able)]
+        at = self._node_at(self.at(node))
+        idle = [s for s in self.sessions if s.repeatable and s.asking is None]
+        if idle and at is not None:
+            session = idle[client % len(idle)]
             assert session.repeatable is not None
             self._send(session, at, *session.repeatable)
 
@@ -168,15 +168,15 @@ class Clients:
         writes = []
         for at, name in enumerate(names):
             self.serial += 1
-            deletes = at == key % len(names) and self.serial % 3 == 0
-            value = None if deletes else f'"{self.serial}"'.encode()
+            is_delete = at == key % len(names) and self.serial % 3 == 0
+            value = None if is_delete else f'"{self.serial}"'.encode()
             writes.append(Write(name, value))
         self._ask(client, self.at(node), Operation.BATCH, *writes)
 
     def fill_and_flush(self, client: int, node: int) -> None:
         """A client writes and deletes enough keys for a bulk seal."""
-        more = range(len(self.keys), BULK_KEYS_MIN)
-        names = [*self.keys, *[f"flushed{number}" for number in more]]
+        extra = range(len(self.keys), BULK_KEYS_MIN)
+        names = [*self.keys, *[f"flushed{number}" for number in extra]]
         self.serial += len(names)
         writes = [
             Write(one, b'"%d"' % (self.serial - n)) for n, one in enumerate(names)
@@ -220,7 +220,7 @@ class Clients:
     @operation
     def race_compare_and_set(self, client: int, key: int) -> None:
         """Clients at all nodes write one key at once, if it has the same ETag."""
-        node = self._serving(self.at(0))
+        node = self._node_at(self.at(0))
         if node is None:
             return
         name = self.key(key)
@@ -308,7 +308,7 @@ class Clients:
     @operation
     def watch(self, reader: int, node: int, waits: bool) -> None:
         """A reader of the feed disconnects, and resumes at ``node`` if that runs."""
-        self.readers.move(reader, self._serving(self.at(node)), waits=waits)
+        self.readers.move(reader, self._node_at(self.at(node)), waits=waits)
 
     def key(self, number: int) -> str:
         return self.keys[number % len(self.keys)]
@@ -325,7 +325,7 @@ class Clients:
         *writes: Write,
         options: RequestOptions = NO_OPTIONS,
     ) -> None:
-        node = self._serving(at)
+        node = self._node_at(at)
         free = [s for s in self.sessions if s.asking is None]
         if free and (process := node and self.cluster.process(node)):
             # A client of a machine that has split leaves the other groups' keys out.
@@ -335,11 +335,11 @@ class Clients:
                 session = free[client % len(free)]
             # Every other client gives its writes an id, and keeps it when it retries.
             if not operation.reads and self.sessions.index(session) % 2:
-                self._ids += 1
-                options = replace(options, id=f"client-{self._ids}")
+                self._id_count += 1
+                options = replace(options, id=f"client-{self._id_count}")
             self._send(session, process.node, operation, writes, options)
 
-    def _serving(self, at: Name) -> Node | None:
+    def _node_at(self, at: Name) -> Node | None:
         """Return the node that gets a request: one of twins at random; None if down."""
         nodes = [self.cluster.nodes[at]] if at in self.cluster.nodes else []
         if at in self.cluster.twins:
@@ -384,12 +384,12 @@ class Clients:
             if write.expects is not None and write.value is not None:
                 self.monitor.conditions[write.value] = write.expects
         if self.observe is not None:
-            told = ", ".join(
+            listing = ", ".join(
                 f"{w.key}={(w.value or b'-').decode():.20}" for w in writes
             )
-            what = f"{operation.lower()} {told}"
+            action = f"{operation.lower()} {listing}"
             client = self.sessions.index(session)
-            self.observe(f"  client {client} asks {node.me}: {what}")
+            self.observe(f"  client {client} asks {node.me}: {action}")
         if not self.cluster.network.queue_if_suspended(
             process.boot_id, lambda: self._arrive(request)
         ):
@@ -397,7 +397,7 @@ class Clients:
 
     def _arrive(self, request: OpenRequest) -> None:
         waiting = maybeDeferred(self._operate, request)
-        waiting.addBoth(self._answered, request).addErrback(self.testbed.failed)
+        waiting.addBoth(self._on_answer, request).addErrback(self.testbed.failed)
 
     def _operate(self, request: OpenRequest) -> Deferred[Answer]:
         node, payload = request.node, request.node.payloads.decode(request.token)
@@ -411,7 +411,7 @@ class Clients:
         answer = Answers(node).get(request.key, payload, options)
         return answer if isinstance(answer, Deferred) else succeed(answer)
 
-    def _answered(self, result: Answer | Failure, request: OpenRequest) -> None:
+    def _on_answer(self, result: Answer | Failure, request: OpenRequest) -> None:
         is_running = self.cluster.process(request.node) is not None
         if request.session.asking is not request or not is_running:
             return  # Too late: the client has given up, or its node has died.

@@ -53,8 +53,8 @@ class ConcurrentClients:
         self._testbed, self._redis_races = testbed, redis_races
         self._tick = tick or count().__next__
         self._clients: list[_RacingClient] = []
-        self._sent: dict[RacingClient, float] = {}
-        self._unqueued: dict[RacingClient, object] = {}
+        self._sent_at: dict[RacingClient, float] = {}
+        self._queue_errors: dict[RacingClient, object] = {}
         """For each client, the error that a command got between MULTI and EXEC; it says
         why EXEC will be aborted."""
 
@@ -101,7 +101,7 @@ class ConcurrentClients:
 
     def _send(self, client: _RacingClient) -> None:
         cluster = self._testbed.cluster
-        self._sent[client.racer] = cluster.clock.seconds()
+        self._sent_at[client.racer] = cluster.clock.seconds()
         write = partial(client.redis.write, client.racer.send())
         if not cluster.network.queue_if_suspended(client.process.boot_id, write):
             write()
@@ -112,23 +112,23 @@ class ConcurrentClients:
         for reply in client.redis.received():
             call = client.racer.receive(reply)
             if call is None and isinstance(reply, RefusedCommand):
-                self._unqueued[client.racer] = reply
+                self._queue_errors[client.racer] = reply
             elif call is not None:
                 names = {words[0] for c in client.racer.sent for words in c.wire()}
                 self._testbed.monitor.refusals.check(
                     client.process.name,
-                    self._unqueued.pop(client.racer, call.reply),
-                    sent=self._sent[client.racer],
+                    self._queue_errors.pop(client.racer, call.reply),
+                    sent=self._sent_at[client.racer],
                     needs=Requires.NOTHING if names <= _HARMLESS else Requires.DECISION,
                     what=call,
                 )
                 self._testbed.monitor.sites.check_local(
                     client.process.name,
                     call,
-                    sent=self._sent[client.racer],
+                    sent=self._sent_at[client.racer],
                     plain=names <= _HARMLESS,
                 )
-        runs = client.process in self._testbed.cluster.processes
-        if runs and client.redis.closed:
+        is_up = client.process in self._testbed.cluster.processes
+        if is_up and client.redis.closed:
             client.redis.hang_up()
-        return runs and not client.redis.closed
+        return is_up and not client.redis.closed

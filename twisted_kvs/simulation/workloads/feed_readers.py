@@ -4,10 +4,11 @@ Readers of the change feed: they follow a node, leave, and resume at another (R2
 Each keeps a copy of the keys and its last checkpoint, and receives a page after every
 operation of a history.  It is away while its node is dead, suspended or not serving.
 
-Each time that a reader moves, a clone of it stays disconnected.  At the end of
-a history, all of them continue at every replica.
+Each time that a reader changes its node, a clone of it stays disconnected.  At the end
+of a history, all of them continue at every replica.
 
-After a split a reader goes on with the keys of its group, so it needs their graves.
+After a split a reader goes on with the keys of its group, so it needs their graves, the
+records of compacted deletes.
 
 What is checked:
 
@@ -74,7 +75,7 @@ class Readers:
             Reader(1, bytes_max=1),  # So each page has one key.
             Reader(2, prefix="k"),
         )
-        self._away: list[Reader] = []
+        self._clones: list[Reader] = []
 
     def move(self, number: int, node: Node | None, *, waits: bool) -> None:
         """
@@ -85,7 +86,7 @@ class Readers:
         """
         reader = self._readers[number % len(self._readers)]
         if reader.checkpoint is not None:
-            self._away.append(_copy(reader))
+            self._clones.append(_copy(reader))
         self._follow(reader, node, waits=waits)
 
     def _follow(self, reader: Reader, node: Node | None, *, waits: bool) -> None:
@@ -120,9 +121,9 @@ class Readers:
     def read_all(self) -> None:
         """Check that a copy of each reader catches up at every serving replica."""
         nodes = [node for node in self._cluster.nodes.values() if serves(node)]
-        for kept in (*self._readers, *self._away):
+        for original in (*self._readers, *self._clones):
             for node in nodes:
-                reader = _copy(kept)
+                reader = _copy(original)
                 self._follow(reader, node, waits=False)
                 with checking("feed"):
                     assert any(self._read(reader, node) for _ in range(PAGES_MAX)), (
@@ -150,7 +151,7 @@ class Readers:
         is_strict = not self._timeline.destroyed_by
         if page.reset:
             if since is not None and is_strict:
-                self._demand_need(since, node)
+                self._check_reset(since, node)
             reader.copy.clear()
         received = EMPTY if page.reset or since is None else since.seen
         for key, siblings in page.keys:
@@ -176,7 +177,7 @@ class Readers:
         found = {key: self._pages.whole(visible(read(key)), read) for key in keys}
         return {key: value for key, value in found.items() if value}
 
-    def _demand_need(self, since: Checkpoint, node: Node) -> None:
+    def _check_reset(self, since: Checkpoint, node: Node) -> None:
         """Check that a reset was needed: the node cannot resume at the checkpoint."""
         writes, durable = self._oracle.writes.values(), node.replica.durable
         if any(covered(w, since.seen) and not covered(w, durable.vv) for w in writes):

@@ -3,7 +3,8 @@ Redis clients that load, delete and call libraries of functions (R61).
 
 Each load has new code, whose function returns the number of that load.  A call must
 show a change that may have run, and no acknowledged change of the library may have
-begun after that one had ended.  So a partition loses no library, and revives none.
+begun after the shown change had ended.  So a partition loses no library, and revives
+none.
 
 Rule: R61, functions.
 """
@@ -61,7 +62,7 @@ class FunctionClients(ScriptedClients):
         changes = [
             one for one in self.calls if one.key == call.key and one.act is not Act.READ
         ]
-        # A change without a result may still run.
+        # A change without a result never ends: it may still run.
         ends = [
             one.ended if one.answered else math.inf
             for one in changes

@@ -45,7 +45,8 @@ _HTTP_KEY, _COMMIT_KEY = "bait", "beside"
 _WRITES = 5
 """The writes beside a race: one to cause a commit, and then one in each commit."""
 _LARGE_KEYS, _LARGE_BYTES = 5, 6000
-"""What a large step writes besides: enough for a stage, if a knob is turned."""
+"""The number and size of a large step's extra values: enough to be stored as a stage,
+if a knob lowers that limit."""
 _BYTES_PER_S = 2000
 """With this bandwidth, each value of a large step takes over half a second."""
 _READS = "GET key", "MGET keys"
@@ -67,7 +68,7 @@ class OverlappingSteps(ScriptedClients):
         self._nodes: list[int] = []
         self._running: list[Name] = []
         self._race: list[RaceCall] = []
-        self._primary, self._writes = 0, 0
+        self._primary, self._writes_left = 0, 0
         """The index of the primary, and the writes that are left for its commits."""
 
     @operation
@@ -118,7 +119,7 @@ class OverlappingSteps(ScriptedClients):
             self._send(self._draw(_COMMANDS, 1), after_s, None)
         if primary in self._nodes:
             self.connect(primary, self._write_http(primary, rng.uniform(0.01, 0.04)))
-            self._primary, self._writes = primary, _WRITES
+            self._primary, self._writes_left = primary, _WRITES
 
     def on_time_step(self) -> None:
         """Also write if the primary has begun a commit, and let the next one linger."""
@@ -129,9 +130,9 @@ class OverlappingSteps(ScriptedClients):
                 if step._has_begun and not step.snapshot.is_fixed:
                     self._check_snapshot(step.snapshot)
         disk = self._cluster.disks.get(self._testbed.at(self._primary))
-        if self._writes and disk and not disk.lingers:
-            self._writes -= 1
-            disk.lingers = bool(self._writes)
+        if self._writes_left and disk and not disk.lingers:
+            self._writes_left -= 1
+            disk.lingers = bool(self._writes_left)
             self._send([("SET", _COMMIT_KEY, str(self._serial()))], 0, self._primary)
 
     def _check_snapshot(self, snapshot: StepSnapshot) -> None:
@@ -139,10 +140,10 @@ class OverlappingSteps(ScriptedClients):
         # A snapshot that moves on is up to date only during a slice.
         if not snapshot.is_void and (snapshot.is_behind or not snapshot.locks):
             for key in *self._keys, _COMMIT_KEY:
-                for one in snapshot.siblings(key):
+                for seen in snapshot.siblings(key):
                     with checking("order"):
-                        is_old = one.is_seal or covers(snapshot.frontier.vv, one.dot)
-                        assert is_old, f"a long step sees the later write {one}"
+                        is_old = seen.is_seal or covers(snapshot.frontier.vv, seen.dot)
+                        assert is_old, f"a long step sees the later write {seen}"
 
     def _send_long(
         self, after_s: float, computes_s: float, *, is_first: bool = False
@@ -189,7 +190,8 @@ class OverlappingSteps(ScriptedClients):
         error = RefusedCommand(call.error)
         if kind_of(error) != ErrorKind.UNKNOWN:
             step.sent = math.inf
-        # Majority keys are also refused for as long as most members are down.
+        # Skip majority keys: they are also refused for as long as most members are
+        # down.
         if call.node and not self._is_majority:
             self._testbed.monitor.refusals.check(
                 call.node, error, sent=call.sent, needs=Requires.DECISION, what=call
@@ -211,7 +213,7 @@ class OverlappingSteps(ScriptedClients):
     def _wait(self) -> None:
         """Let the race end; after a fault, its clients soon hang up."""
         self._cluster.advance(_EXCUSED_S, until=lambda: not self._clients)
-        self._writes = 0
+        self._writes_left = 0
         if self._clients and not self._excuse():
             self._cluster.advance(_PATIENCE_S, until=lambda: not self._clients)
         for client in tuple(self._clients):

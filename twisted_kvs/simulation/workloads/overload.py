@@ -30,8 +30,8 @@ from .concurrent_clients import ConcurrentClients
 from .redis_races import RedisRaces
 
 CLIENTS_PER_KEY_MAX = 6
-"""The most clients of one key: each without a result may double the search for an
-order."""
+"""The most clients of one key: each client without a result may double the search for
+an order."""
 
 
 class Overload:
@@ -78,15 +78,15 @@ class Overload:
                 racers.append(crowd.add(process, self._script(key, 0, 1)))
         crowd.run(self._on_time_step)
         evicted = testbed.monitor.evictions.any_since
-        kept = [key for key in races if not evicted(since, [key, f"{key}.lock"])]
-        self._check([races[key] for key in kept], since)
+        keys = [key for key in races if not evicted(since, [key, f"{key}.lock"])]
+        self._check([races[key] for key in keys], since)
 
-    def _with_primary_of(self, home: Process, some: list[Process]) -> list[Process]:
-        """Return those of ``some`` whose scripts have one order with ``home``'s."""
+    def _with_primary_of(self, home: Process, nodes: list[Process]) -> list[Process]:
+        """Return those of ``nodes`` whose scripts have one order with ``home``'s."""
         cluster, sites = self._testbed.cluster, self._testbed.monitor.sites
         if cluster.settings.redis_local or not cluster.sites:
-            return some
-        return [one for one in some if sites.are_together(one.name, home.name)]
+            return nodes
+        return [one for one in nodes if sites.are_together(one.name, home.name)]
 
     def _members(self, crowd: ConcurrentClients) -> list[Process]:
         """Return the awake processes, except those that are not added yet."""

@@ -75,9 +75,9 @@ class PubSubClients:
         if not awake:
             return
         self._listen()  # What an earlier round has sent, perhaps in a partition.
-        for one in self._subscriptions.values():
-            if one.redis.closed and one.process in awake:
-                one.redis.hang_up()  # Else its node would go on counting it.
+        for listener in self._subscriptions.values():
+            if listener.redis.closed and listener.process in awake:
+                listener.redis.hang_up()  # Else its node would go on counting it.
         for process in awake:
             for words in SUBSCRIPTIONS[: rng.choice((1, 1, 2))]:
                 self._subscribe(process, words)
@@ -137,17 +137,17 @@ class PubSubClients:
 
     def _listen(self) -> None:
         """Receive this time step's messages, and read the keys that they announce."""
-        for one in self._subscriptions.values():
-            for reply in one.redis.received():
+        for listener in self._subscriptions.values():
+            for reply in listener.redis.received():
                 if not isinstance(reply, list) or not reply[0].endswith(b"message"):
                     continue
-                one.heard.append(text := reply[-1].decode())
+                listener.heard.append(text := reply[-1].decode())
                 self._testbed.verdicts.count("messages: once, in order")
                 message = self._messages.get(text)
-                reader = self._readers.get(one.process)
+                reader = self._readers.get(listener.process)
                 if message and message.key and reader:
                     read = RaceCall((("GET", message.key),))
-                    self._reads.append((message, read, one.process))
+                    self._reads.append((message, read, listener.process))
                     reader.pipelines.append([read])
 
     def _check_round(self, messages: list[Message], began: float) -> None:
@@ -164,11 +164,11 @@ class PubSubClients:
             self._listen()
             healthy = self._healthy(NO_DELIVERY, since)
             return [
-                (one.process.name, message.text)
-                for one in self._listening()
+                (listener.process.name, message.text)
+                for listener in self._listening()
                 for message in sent
-                if {one.process.boot_id, message.origin} <= healthy
-                and message.text not in one.heard
+                if {listener.process.boot_id, message.origin} <= healthy
+                and message.text not in listener.heard
             ]
 
         if missed():
@@ -208,9 +208,9 @@ class PubSubClients:
     def _listening(self) -> list[_Subscription]:
         processes = self._testbed.cluster.processes
         return [
-            one
-            for one in self._subscriptions.values()
-            if one.process in processes and not one.redis.closed
+            listener
+            for listener in self._subscriptions.values()
+            if listener.process in processes and not listener.redis.closed
         ]
 
     def _demand_counted(self, message: Message) -> None:

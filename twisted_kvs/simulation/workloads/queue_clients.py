@@ -182,7 +182,7 @@ class ScriptedClients:
             wait_s = 0 if self._skips_pauses else step
         client.due_at = now + wait_s
         if wait_s < math.inf:
-            # Virtual time jumps from timer to timer.
+            # Add an empty timer: virtual time jumps from timer to timer.
             self._cluster.clock.callLater(wait_s, lambda: None)
         if isinstance(step, QueueCall):
             step.connection, step.node = client.number, client.process.name
@@ -241,7 +241,10 @@ class QueueClients(ScriptedClients):
 
     @operation
     def line_up(self, draw: int) -> None:
-        """Three clients block on one list in turn; later, two elements are pushed."""
+        """
+        Three clients block on one list, one after the other; later, two elements are
+        pushed.
+        """
         rng, trip_s = Random(draw), self._cluster.network.round_trip_s
 
         def trickle() -> Script:
@@ -314,9 +317,9 @@ class QueueClients(ScriptedClients):
         chosen = f"BZPOPMIN {key}" if key == SCORED else rng.choice((pop, pop, move))
         call = call_of(Act.POP, key, f"{chosen} {timeout_s}", left=end == "LEFT")
         call.timeout_s = timeout_s or math.inf
-        moved = yield call
-        if isinstance(moved, bytes):
-            words = [b"LREM", MOVED.encode(), b"1", moved]
+        element = yield call
+        if isinstance(element, bytes):
+            words = [b"LREM", MOVED.encode(), b"1", element]
             yield QueueCall(Act.FINISH, MOVED, [words], jobs=call.jobs)
 
 

@@ -110,18 +110,18 @@ class QueueDrain:
         :param seals: whether the seal of such a key counts, too.
         """
         for process in self._replicas():
-            for one in process.disk.rows():
-                key, is_kept = one.key, seals or one.value
+            for row in process.disk.rows():
+                key, is_kept = row.key, seals or row.value
                 if key[0] in kinds and is_kept and head_of(key) in (*_LISTS, SCORED):
                     return f"{process.name} keeps {key!r}"
         return None
 
     def _rows_left(self, prefix: str) -> list[tuple[str, str]]:
         return [
-            (process.name, one.key)
+            (process.name, row.key)
             for process in self._replicas()
-            for one in process.disk.rows()
-            if one.key.startswith(prefix)
+            for row in process.disk.rows()
+            if row.key.startswith(prefix)
         ]
 
     def _compare_replicas(self) -> None:
@@ -130,7 +130,7 @@ class QueueDrain:
 
         def read() -> Script:
             yield call_of(Act.READ, QUEUE, "READONLY")
-            for key in self._used(_LISTS):
+            for key in self._used_keys(_LISTS):
                 length = yield call_of(Act.READ, key, f"LLEN {key}")
                 listed = yield (call := call_of(Act.READ, key, f"LRANGE {key} 0 -1"))
                 self.testbed.verdicts.count("queues: replicas")
@@ -144,15 +144,16 @@ class QueueDrain:
 
     def _drain(self) -> Script:
         timeline = self.testbed.timeline
-        # A delete leaves the rows to the sweeper; near a fault it would excuse a loss.
+        # Delete the list, so that the sweeper must remove its rows; but not near a
+        # fault, where that would excuse a loss.
         if not timeline.find(Cause, since=timeline.now - SETTLED_S - POLL_S):
             yield call_of(Act.TAKE, QUEUE, f"LRANGE {QUEUE} 0 -1", f"DEL {QUEUE}")
-        for key in self._used((*_LISTS, SCORED)):
+        for key in self._used_keys((*_LISTS, SCORED)):
             pop = "ZPOPMIN" if key == SCORED else "LPOP"
             yield (call := call_of(Act.POP, key, f"{pop} {key} 1000"))
             if call.error:
                 raise Violation("queues", f"an error in a healed cluster: {call}")
 
-    def _used(self, keys: Iterable[str]) -> list[str]:
+    def _used_keys(self, keys: Iterable[str]) -> list[str]:
         named = {w for call in self.workers.calls for c in call.commands for w in c}
         return [key for key in keys if key.encode() in named]

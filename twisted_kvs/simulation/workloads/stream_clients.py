@@ -78,14 +78,14 @@ class StreamClients(ScriptedClients):
 
     def _consume(self, rng: Random, key: str, name: str) -> Script:
         yield _create(key)
-        for claims in False, rng.random() < 0.6:
-            if claims:
+        for is_claim in False, rng.random() < 0.6:
+            if is_claim:
                 idle_ms = rng.choice((0, 100))
                 claim = f"XAUTOCLAIM {key} g {name} {idle_ms} 0 COUNT 2"
                 call = call_of(Act.CLAIM, key, claim)
             else:
-                blocks = rng.choice(("", "BLOCK 200", "BLOCK 1500"))
-                call = _read(key, f"{name} COUNT {rng.choice((1, 2, 3))} {blocks}")
+                block = rng.choice(("", "BLOCK 200", "BLOCK 1500"))
+                call = _read(key, f"{name} COUNT {rng.choice((1, 2, 3))} {block}")
             yield call
             yield rng.choice(PAUSES_S)
             if done := [one for one in ids_in(call) if rng.random() < 0.6]:

@@ -3,7 +3,8 @@ Redis clients that depend on writes which were answered before their commit (R55
 
 The operation ``witness`` starts a client at each node, which writes a new key and reads
 the keys of all these clients.  A client may see a key before any disk has it.  It must
-then keep finding the key while its connection is open and the write is unsettled.
+then keep finding the key while its connection is open and the write is unsettled, that
+is, perhaps not durable yet.
 
 Rule: R55, early answers.
 """
@@ -68,8 +69,8 @@ class Witnesses(ScriptedClients):
         if isinstance(reply, list) and not self._testbed.timeline.find(
             causes, since=since
         ):
-            what = f"WAITAOF at {process.name} gives {reply} for {key}"
-            self._demand(sum(reply) <= self._copies(key), what)
+            problem = f"WAITAOF at {process.name} gives {reply} for {key}"
+            self._demand(sum(reply) <= self._copies(key), problem)
 
     def _copies(self, key: str) -> int:
         writes = self._monitor.oracle.by_key.get(key, ())
@@ -84,6 +85,6 @@ class Witnesses(ScriptedClients):
             covers(settled, one.dot) for one in self._monitor.oracle.by_key.get(key, ())
         )
 
-    def _demand(self, holds: bool, what: str) -> None:
+    def _demand(self, holds: bool, problem: str) -> None:
         if self._testbed.verdicts.judges("journal: witnesses") and not holds:
-            raise Violation("journal", what)
+            raise Violation("journal", problem)

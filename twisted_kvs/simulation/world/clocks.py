@@ -125,12 +125,13 @@ class ProcessClock(SimulatedClock):
     def run_out(self) -> None:
         """Fire the remaining timers of a dead process, each at its own time."""
         self._time, self.behind_s, self._busy_until = Clock(), 0.0, -math.inf
-        ran = set()
+        fired = set()
         for _ in range(CALLS_MAX):
-            # Some timers repeat forever, such as the check of a port's connections.
-            if all(_function(call) in ran for call in self.calls):
+            # Stop once each function has run: some timers repeat forever, such as the
+            # check of a port's connections.
+            if all(_function(call) in fired for call in self.calls):
                 return
-            ran.add(_function(self.calls[0]))
+            fired.add(_function(self.calls[0]))
             self._time.rightNow = self.next_at()
             self.run_due()
 

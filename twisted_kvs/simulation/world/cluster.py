@@ -78,7 +78,7 @@ class Process:
 
 
 class Client:
-    """A blocking client for tests, which sends its latest payload with each request."""
+    """A blocking client for tests, which sends its latest causal payload each time."""
 
     def __init__(self, cluster: SimulatedCluster) -> None:
         self._cluster = cluster
@@ -189,9 +189,9 @@ class SimulatedCluster:
         ran before keeps its disk.
         """
         started = list(names)
-        first = tuple(started if view is None else view)
+        members = tuple(started if view is None else view)
         for name in started:
-            self._start(name, first, self.k_given.get(name, self.k))
+            self._start(name, members, self.k_given.get(name, self.k))
 
     def start_alone(self, name: Name) -> None:
         """Start a node without ``VIEW`` and ``K``, as one that is still to be added."""

@@ -45,12 +45,12 @@ def not_compacted(
             continue
         for key in keys:
             siblings = cluster.disks[node.me].versions(key)
-            won = winner(siblings)
-            deleted = deletes and won is not None and won.is_over(0)
-            # Beside an eviction the pasts decide the winner (R45).
+            shown = winner(siblings)
+            is_deleted = deletes and shown is not None and shown.is_over(0)
+            # Allow pasts beside an eviction: there they decide the winner (R45).
             needs_pasts = any(v.evicted for v in siblings)
             has_history = any(v.past for v in siblings) and not needs_pasts
-            if deleted or has_history:
+            if is_deleted or has_history:
                 return f"{siblings} at {node.me}"
     return None
 

@@ -26,7 +26,7 @@ class SimulatedRedisClient:
         self.transport = StringTransport(hostAddress=at)
         self.protocol = port.buildProtocol(None)
         self.protocol.makeConnection(self.transport)
-        self._at = 0
+        self._offset = 0
         self._has_hung_up = False
 
     @property
@@ -36,7 +36,7 @@ class SimulatedRedisClient:
 
     def is_readable(self) -> bool:
         """Return whether new bytes have come, or the connection is closed."""
-        return self.closed or self._at < len(self.transport.value())
+        return self.closed or self._offset < len(self.transport.value())
 
     def write(self, data: bytes) -> None:
         self.protocol.dataReceived(data)
@@ -47,9 +47,9 @@ class SimulatedRedisClient:
     def received(self) -> list[object]:
         """Return the complete replies that have come since the last call."""
         data, replies = self.transport.value(), []
-        while self._at < len(data):
+        while self._offset < len(data):
             try:
-                reply, self._at = read_reply(data, self._at)
+                reply, self._offset = read_reply(data, self._offset)
             except ValueError:
                 break
             replies.append(reply)
@@ -57,9 +57,9 @@ class SimulatedRedisClient:
 
     def discard_received(self) -> None:
         """Free the bytes of the replies, unless some have not been returned yet."""
-        if self._at == len(self.transport.value()):
+        if self._offset == len(self.transport.value()):
             self.transport.clear()
-            self._at = 0
+            self._offset = 0
 
     def ask(self, *args: str | bytes | int, limit_s: float = 1.5) -> object:
         """Send a command and wait for its reply; an error is returned, not raised."""
@@ -68,16 +68,16 @@ class SimulatedRedisClient:
 
     def answer(self, *, limit_s: float = 1.5) -> object:
         """Let time pass until a reply comes.  Exactly one must, within ``limit_s``."""
-        found: list[object] = []
+        replies: list[object] = []
 
-        def look() -> bool:
-            found.extend(self.received())
-            return bool(found)
+        def has_reply() -> bool:
+            replies.extend(self.received())
+            return bool(replies)
 
-        if not look():
-            self._cluster.advance(limit_s, until=look)
-        assert len(found) == 1, f"replies in {limit_s} s: {found}"
-        return found[0]
+        if not has_reply():
+            self._cluster.advance(limit_s, until=has_reply)
+        assert len(replies) == 1, f"replies in {limit_s} s: {replies}"
+        return replies[0]
 
     def hang_up(self) -> None:
         """Close the connection; safe to call twice."""
