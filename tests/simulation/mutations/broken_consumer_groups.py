@@ -52,8 +52,8 @@ MUTATIONS = (
     Mutation(
         "R50",
         "a lost delivery is not undone",
-        "returned = list(islice(group.returned(), count))",
-        "returned = []",
+        "put_back = list(islice(group.returned(), count))",
+        "put_back = []",
         "tests.resp.test_consumer_groups.BlockingTests.test_a_lost_reply",
     ),
     Mutation(

@@ -34,8 +34,8 @@ MUTATIONS = (
     Mutation(
         "R32",
         "a removal takes concurrent increments with it",
-        "latest.began, latest.last, latest.total, spent.spent_at,",
-        "spent.began, spent.last, spent.total, spent.spent_at,",
+        "latest.began, latest.last, latest.total, removal.spent_at,",
+        "removal.began, removal.last, removal.total, removal.spent_at,",
         "tests.resp.test_crdts.ConflictTests.test_each_row",
     ),
     Mutation(
@@ -158,7 +158,7 @@ MUTATIONS = (
     Mutation(
         "R16",
         "an earlier removal counts as the confirmation of a later one",
-        "theirs.entries[name].n >= view.entries[name].n",
+        "peer_view.entries[name].n >= view.entries[name].n",
         "True",
         "tests.protocol.test_crdts.RemovedNodeTests."
         "test_it_has_confirmed_only_an_earlier_removal",

@@ -71,7 +71,7 @@ MUTATIONS = (
     Mutation(
         "R55",
         "gossip hides early answers from bounded staleness",
-        "answer = replace(answer, early=promised)",
+        "answer = replace(answer, early=early_vv)",
         "pass",
         "tests.resp.test_early_answers.HealthyTests.test_bounded_staleness",
     ),

@@ -135,7 +135,7 @@ MUTATIONS = (
     Mutation(
         "R15",
         "a replica that has resumed marks no answer",
-        "self.serves and not self._has_resumed",
+        "self.serves and not self._serves_stale",
         "self.serves",
         "tests.protocol.test_absences.ResumeTests.test_own_disk",
     ),
@@ -247,8 +247,8 @@ MUTATIONS = (
     Mutation(
         "R45",
         "a lone seal is dropped without raising the floor",
-        "checked, self._floor = upto, join(self._floor, upto)",
-        "checked = upto",
+        "checked_upto, self._floor = upto, join(self._floor, upto)",
+        "checked_upto = upto",
         "tests.core.replica.test_replica.SealTests."
         "test_the_seals_of_a_slice_are_one_batch",
     ),
@@ -353,7 +353,7 @@ MUTATIONS = (
     Mutation(
         "R45",
         "the tombstones of a cache wait for absent members",
-        "if seals and is_over:",
+        "if seals and is_over_budget:",
         "if False:",
         "tests.eviction.test_replicas.PartitionTests.test_space_is_bounded",
     ),

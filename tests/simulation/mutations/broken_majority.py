@@ -22,7 +22,7 @@ MUTATIONS = (
     Mutation(
         "R53",
         "a member votes for a primary that lacks its watermark",
-        "if mark.boot_id != boot_id and not leq(mark.vv, asked.base):",
+        "if mark.boot_id != boot_id and not leq(mark.vv, request.base):",
         "if False:",
         "tests.resp.test_majority_keys.PartitionTests.test_replica_that_was_away",
     ),
@@ -106,8 +106,8 @@ MUTATIONS = (
     Mutation(
         "R45",
         "a read in a partition renews nothing",
-        "await self.renew(wanted)",
-        "del wanted",
+        "await self.renew(batch)",
+        "del batch",
         "tests.eviction.test_sessions.SessionTests.test_in_use",
     ),
     Mutation(

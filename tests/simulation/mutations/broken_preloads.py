@@ -15,7 +15,7 @@ MUTATIONS = (
     Mutation(
         "R8",
         "gossip repeats a large value that is being pushed",
-        "serves and self.large_values.is_under_way(vectors.vv)",
+        "is_serving and self.large_values.is_under_way(vectors.vv)",
         "False",
         "tests.resp.test_large_values.PreloadTests.test_sent_once",
     ),

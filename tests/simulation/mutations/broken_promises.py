@@ -58,8 +58,8 @@ MUTATIONS = (
     Mutation(
         "R53",
         "a witness votes without raising its watermark",
-        "if not leq(asked.upto, mark.vv):",
-        "if not (asked.witness or leq(asked.upto, mark.vv)):",
+        "if not leq(request.upto, mark.vv):",
+        "if not (request.witness or leq(request.upto, mark.vv)):",
         "tests.resp.test_majority_keys.PartitionTests.test_witness_without_data",
     ),
     Mutation(

@@ -36,15 +36,15 @@ MUTATIONS = (
     Mutation(
         "R8",
         "a write leaves before its past is durable",
-        "and leq(last.past, including(had, last.dot))",
+        "and leq(last.past, including(vv, last.dot))",
         "",
         "tests.protocol.test_speculation.HealthyTests.test_a_past_that_is_not_durable",
     ),
     Mutation(
         "R8",
         "a replica takes a speculative push although it has later writes",
-        "leq(has, upto)\n",
-        "True\n",
+        "leq(vv, upto)\n        ",
+        "True\n        ",
         "tests.protocol.test_speculation.CrashTests.test_a_late_push",
     ),
     Mutation(
@@ -71,8 +71,8 @@ MUTATIONS = (
     Mutation(
         "R8",
         "a write that no disk has is acknowledged",
-        "if pushed and pushed.is_stored:",
-        "if pushed:",
+        "if speculation and speculation.is_stored:",
+        "if speculation:",
         "tests.protocol.test_speculation.FullDiskTests.test_no_disk_has_room",
     ),
     Mutation(
@@ -107,7 +107,7 @@ MUTATIONS = (
     Mutation(
         "R8",
         "a read does not wait for its node's own commit",
-        "while replica.is_committing(minted) and",
+        "while replica.is_committing(own_vv) and",
         "while False and",
         "tests.protocol.test_speculation.ReadTests.test_a_session_does_not_go_back",
     ),

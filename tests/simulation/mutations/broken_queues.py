@@ -78,7 +78,7 @@ MUTATIONS = (
     Mutation(
         "R43",
         "a receipt survives a confirmation that has overtaken it",
-        "if derived and all(key.startswith(",
+        "if is_derived and all(key.startswith(",
         "if False and all(key.startswith(",
         "tests.resp.test_queues.ReceiptTests.test_an_early_confirmation",
     ),

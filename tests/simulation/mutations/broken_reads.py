@@ -10,8 +10,8 @@ MUTATIONS = (
     Mutation(
         "R24",
         "a key counts if any of its siblings has a value",
-        "won = visible(siblings, wall_us=max(passed, default=0))",
-        "won = next((v for v in siblings if not v.is_over(0)), None)",
+        "winner = visible(siblings, wall_us=max(passed, default=0))",
+        "winner = next((v for v in siblings if not v.is_over(0)), None)",
         History(
             "put node=n0; advance milliseconds=200; partition members=n0; "
             "put node=n0; advance milliseconds=700; delete client=1 node=n1; "
@@ -324,7 +324,7 @@ MUTATIONS = (
         "test_h25_a_delta_arrives_before_the_cuts",
         also=(
             ("if request.cuts != cuts_id(replica.cuts.known):", "if not request:"),
-            ("return known.known == cuts", "return known is not None"),
+            ("return own_cuts.known == cuts", "return own_cuts is not None"),
         ),
     ),
     Mutation(

@@ -109,7 +109,7 @@ MUTATIONS = (
     Mutation(
         "R14",
         "an answer that lacks writes from its payload is not flagged",
-        "_lamport),\n            fresh=fresh,\n",
+        "_lamport),\n            fresh=is_fresh,\n",
         "_lamport),\n",
         "tests.core.replica.test_replica.ReadTests."
         "test_a_payload_that_is_not_covered_makes_the_answer_stale",
@@ -175,8 +175,8 @@ MUTATIONS = (
     Mutation(
         "R16",
         "of members that remove each other, only the last one stays",
-        "parted = min(twice, default=max(counts))",
-        "parted = max(counts)",
+        "parted_n = min(repeated, default=max(counts))",
+        "parted_n = max(counts)",
         History("remove_each_other alone=n0 dead=n0"),
     ),
     Mutation(
@@ -196,8 +196,8 @@ MUTATIONS = (
     Mutation(
         "R16",
         "a node does not adopt K from its peers",
-        "own_count = own_count.join(count) if mine.entries else count",
-        "own_count = own_count if mine.entries else count",
+        "own_count = own_count.join(count) if own_view.entries else count",
+        "own_count = own_count if own_view.entries else count",
         History("k node=n0 k=3; advance milliseconds=2500"),
     ),
     Mutation(

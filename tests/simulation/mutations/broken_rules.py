@@ -208,7 +208,7 @@ MUTATIONS = (
         "test_h18_no_seal_over_what_was_merely_heard_of",
         also=(
             (
-                "self.writers.begin(replaced, self._vv, writes=len(writes))",
+                "self.writers.begin(preceding, self._vv, writes=len(writes))",
                 "self.writers.first, join(self._vv, self._clock)",
             ),
         ),

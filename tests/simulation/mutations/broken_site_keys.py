@@ -29,8 +29,8 @@ MUTATIONS = (
     Mutation(
         "R48",
         "ordered keys stay at their site",
-        "self._ordered = compiled(settings.ordered_keys)",
-        "self._ordered = None",
+        "self._configured_keys = compiled(settings.ordered_keys)",
+        "self._configured_keys = None",
         "tests.resp.test_site_keys.OrderedTests.test_scripts_and_transactions",
     ),
     Mutation(
@@ -71,8 +71,8 @@ MUTATIONS = (
     Mutation(
         "R49",
         "a trim spares nothing",
-        "kept.stop, late)",
-        "kept.stop)",
+        "kept_range.stop, late)",
+        "kept_range.stop)",
         History(
             "trim_after_heal node=n0; advance milliseconds=2500; "
             "trim_after_heal node=n1 draw=1; advance milliseconds=2500; "

@@ -11,23 +11,23 @@ MUTATIONS = (
     Mutation(
         "R15",
         "a delta that was asked for before a promotion ends the catching up",
-        "if asked_s < self._lagging_since:",
-        "if False:",
+        "elif asked_at < self._lagging_since:",
+        "elif False:",
         "tests.resp.test_catching_up.CatchingUpTests."
         "test_delta_asked_for_before_a_promotion",
     ),
     Mutation(
         "R15",
         "a Hello that this node has not asked for ends the catching up",
-        "vv, view, asked_s=None)",
-        "vv, view, asked_s=float('inf'))",
+        "vv, view, asked_at=None\n            )",
+        "vv, view, asked_at=float('inf'))",
         "tests.resp.test_catching_up.CatchingUpTests.test_late_hello",
     ),
     Mutation(
         "R15",
         "a delta that this node has not asked for ends the catching up",
-        "request.vectors, asked_s=None\n                )",
-        "request.vectors, asked_s=float('inf'))",
+        "request.vectors, asked_at=None\n                )",
+        "request.vectors, asked_at=float('inf'))",
         "tests.resp.test_catching_up.CatchingUpTests.test_late_delta",
     ),
     Mutation(
@@ -187,7 +187,7 @@ MUTATIONS = (
     Mutation(
         "R15",
         "an empty replica never resumes beside an undiallable one",
-        "if is_enough and not self.serves:",
+        "if ends_catch_up and not self.serves:",
         "if False:",
         "tests.protocol.test_undiallable.UndiallableTests.test_a_restart",
     ),

@@ -137,8 +137,8 @@ MUTATIONS = (
     Mutation(
         "R31",
         "the past of a renewal exceeds VV",
-        "if derived and not leq(past, self._vv):",
-        "if derived and not self._vv:",
+        "if is_derived and not leq(past, self._vv):",
+        "if is_derived and not self._vv:",
         History("renew_deleted_value node=n0"),
     ),
     Mutation(
@@ -167,7 +167,7 @@ MUTATIONS = (
     Mutation(
         "R35",
         "a SCAN of database 0 leaves out the marked keys",
-        "else [marked, plain]",
+        "else [encoded, plain]",
         "else [plain]",
         "tests.resp.test_databases.DatabaseTests.test_they_are_apart",
     ),
