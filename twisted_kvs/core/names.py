@@ -99,7 +99,7 @@ def parse_origins(text: str) -> tuple[str, ...]:
     return tuple(_DEFAULT_PORT.sub(r"\1\2", origin) for origin in origins)
 
 
-def name_order(name: Name) -> tuple[object, ...]:
+def name_order(name: str) -> _Order:
     """
     Return the sort key of a name: IPv4 by number, then IPv6 by number, then host names.
     Equal addresses are ordered by port.
@@ -107,7 +107,11 @@ def name_order(name: Name) -> tuple[object, ...]:
     :param name: any text; invalid names come after all valid ones.
     :returns: different names have different keys.
     """
-    return _order(name)
+    # Texts that are too long for a name are not cached: the cache limits the number of
+    # entries, not their bytes.
+    if len(name) > _NAME_CHARACTERS_MAX:
+        return _INVALID, 0, name, 0
+    return _cached_order(name)
 
 
 def split_name(name: Name) -> tuple[str, int]:
@@ -116,7 +120,7 @@ def split_name(name: Name) -> tuple[str, int]:
 
     :raises BadName: if ``name`` is not canonical.
     """
-    if _order(name)[0] == _INVALID:
+    if name_order(name)[0] == _INVALID:
         raise BadName(f"got {quoted(name)}, not in canonical form: {_EXPECTED_FORM}")
     host, _, port = name.rpartition(":")
     return host.strip("[]"), int(port)
@@ -124,7 +128,7 @@ def split_name(name: Name) -> tuple[str, int]:
 
 def is_name(text: str) -> bool:
     """Return whether a text is a node's address (``host:port``) in canonical form."""
-    return _order(text)[0] != _INVALID
+    return name_order(text)[0] != _INVALID
 
 
 @lru_cache(maxsize=_CACHED_NAMES_MAX)
@@ -140,26 +144,18 @@ def is_actor(text: str) -> bool:
 
 def ip_version(name: Name) -> int:
     """Return 4 or 6 for a name with an IPv4 or IPv6 address, 0 for any other text."""
-    return {_V4: 4, _V6: 6}.get(_order(name)[0], 0)
+    return {_V4: 4, _V6: 6}.get(name_order(name)[0], 0)
 
 
 def is_loopback(name: Name) -> bool:
     """Return whether a node's address is a loopback address or ``localhost``."""
-    kind, number, host, _ = _order(name)
+    kind, number, host, _ = name_order(name)
     if kind == _V4:
         return ipaddress.IPv4Address(number).is_loopback
     if kind == _V6:
         address = ipaddress.IPv6Address(number)
         return (address.ipv4_mapped or address).is_loopback
     return kind == _HOST_NAME and host == "localhost"
-
-
-def _order(name: str) -> _Order:
-    # Texts that are too long for a name are not cached: the cache limits the number of
-    # entries, not their bytes.
-    if len(name) > _NAME_CHARACTERS_MAX:
-        return _INVALID, 0, name, 0
-    return _cached_order(name)
 
 
 @lru_cache(maxsize=_CACHED_NAMES_MAX)

@@ -33,7 +33,7 @@ from twisted.logger import Logger
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.view_changes import ViewChange
-from twisted_kvs.core.causality import Name, VersionVector, actor_name, leq
+from twisted_kvs.core.causality import Name, VersionVector, actor_name, lacking, leq
 from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.metrics import Metric, gauge
@@ -572,8 +572,7 @@ class OwnStanding:
         """
         vv = self._must_cover.get(peer)
         if vv and dropped:
-            remaining_vv = {a: n for a, n in vv.items() if dropped.get(a, 0) < n}
-            self._must_cover[peer] = remaining_vv
+            self._must_cover[peer] = lacking(vv, dropped)
 
     def heard_vv(self, peer: Name) -> None:
         """

@@ -17,15 +17,15 @@ import hashlib
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from functools import cached_property
-from typing import Annotated, TypeAlias
+from typing import Annotated
 
 import msgspec
 
 from twisted_kvs.core.causality import COUNTER_MAX, Name
 from twisted_kvs.core.formats.protocol import PROTOCOL_MIN, Protocol
+from twisted_kvs.core.formats.wire import Natural
 from twisted_kvs.core.names import is_name, name_order
 
-_Natural: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=COUNTER_MAX)]
 ID_STEP = 1000
 """The ids that one member returns lie this far apart (R48).  Lua prints numbers in full
 only below 10^14, so a greater distance would leave too few ids."""
@@ -34,12 +34,12 @@ only below 10^14, so a greater distance would leave too few ids."""
 class Member(msgspec.Struct, frozen=True, array_like=True):
     """One node's entry in the view: whether it is a member, and since which change."""
 
-    n: _Natural
+    n: Natural
     """The view's Lamport counter when the node was last added, moved or removed.  In a
     merge the greater wins; at a tie the removal wins."""
     present: bool
     """Whether the node is a member; False after its removal."""
-    first: tuple[_Natural, _Natural]
+    first: tuple[Natural, Natural]
     """The view's Lamport counter when the node was first added, and its index among the
     nodes added then.  Decides the node's number; in a merge the smaller wins."""
 
@@ -247,7 +247,7 @@ class ReplicaCount(msgspec.Struct, frozen=True, array_like=True):
     then the greater K (R16).
     """
 
-    n: _Natural
+    n: Natural
     """Goes up each time a node is started with another K than at its last start."""
     k: Annotated[int, msgspec.Meta(ge=1, le=COUNTER_MAX)]
     """Number of replicas wanted."""

@@ -158,11 +158,10 @@ class Retired:
         known = {**self._generations}
         for name, generation in other._generations.items():
             known.setdefault(name, generation)
-        merged = Retired(known, self.head)
         theirs = other.entries(other.head)
         if leq(self.entries(self.head), theirs):
             return Retired(known, other.head)
-        return merged.retire(theirs)
+        return Retired(known, self.head).retire(theirs)
 
     def pack(self, vector: VersionVector, generation: str) -> VersionVector:
         """

@@ -220,8 +220,7 @@ class Staging:
         if self._commits.staging:
             self._commits.close()
         self._commits.stage(StagePart(self._last_number, (version,)))
-        self._commits.close()
-        self._commits.drop_stage(self._last_number)
+        self._drop(self._last_number)
         return self._commits.close()
 
     def forget_all(self) -> None:

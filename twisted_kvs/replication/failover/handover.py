@@ -32,7 +32,6 @@ from twisted.logger import Logger
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector, leq, meet
-from twisted_kvs.core.errors import PeerError
 from twisted_kvs.core.messages.peer import Committed, Hello, HelloAnswer, TryCommit
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.gossip.exchange import Exchanges
@@ -152,20 +151,11 @@ class Handover:
             self._tell_members()
 
     async def _can_commit(self, name: Name) -> bool:
-        settings = self.runtime.settings
         # Use the peer's protocol version: the cluster's may still wait for the stalled
         # disk.
         if self.members.peer(name).speaks < GIVE_WAY_PROTOCOL:
             return False
-        try:
-            answer = await self.messenger.ask(
-                name,
-                TryCommit(),
-                connect_s=settings.gossip_connect_s,
-                total_s=settings.gossip_progress_s,
-            )
-        except PeerError:
-            return False
+        answer = await self.probes.try_request(name, TryCommit())
         has_room = self.replica_set.of(name).place < 2 * TIER
         return has_room and isinstance(answer, Committed)
 

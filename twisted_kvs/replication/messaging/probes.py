@@ -16,7 +16,7 @@ from twisted.logger import Logger
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import PeerError
-from twisted_kvs.core.messages.peer import Hello, HelloAnswer
+from twisted_kvs.core.messages.peer import Hello, HelloAnswer, PeerAnswer, PeerRequest
 
 from .messenger import Messenger
 
@@ -60,14 +60,18 @@ class Probes:
 
     async def ask(self, peer: Name, hello: Hello) -> HelloAnswer | None:
         """Send a probe that is not shared; return None if there is no proper answer."""
+        answer = await self.try_request(peer, hello)
+        return answer if isinstance(answer, HelloAnswer) else None
+
+    async def try_request(self, peer: Name, request: PeerRequest) -> PeerAnswer | None:
+        """Send a request with the time limits of a probe; return None if it fails."""
         settings = self._runtime.settings
         try:
-            answer = await self._messenger.ask(
+            return await self._messenger.ask(
                 peer,
-                hello,
+                request,
                 connect_s=settings.gossip_connect_s,
                 total_s=settings.gossip_progress_s,
             )
         except PeerError:
             return None
-        return answer if isinstance(answer, HelloAnswer) else None
