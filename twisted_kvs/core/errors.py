@@ -173,7 +173,8 @@ class Overloaded(KVSError):
 
 class KeyLocked(Overloaded):
     """
-    A long step has locked a key of forwarded SETs; send them again as steps (R52).
+    A long step has locked a key that a forwarded SET writes.  The sender must send its
+    SETs again as ordinary steps, which wait for the lock (R52).
     """
 
     code = "key_locked"

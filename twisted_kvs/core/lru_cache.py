@@ -76,7 +76,10 @@ class LruCache(Generic[K, V]):
         return [k for k in keys if k not in self._young and self.get(k) is None]
 
     def put(self, key: K, value: V) -> None:
-        """Cache a value.  Only ``large`` takes a value of more than half the limit."""
+        """
+        Cache a value.  A value of more than half the limit goes to ``large``, if there
+        is such a cache.
+        """
         size = self._size(key, value)
         if size > self._half_bytes:
             # Remove the key's earlier value, which ``get`` would otherwise return.

@@ -138,7 +138,7 @@ class StageTests(ReplicaCase):
             rest = structs.replace(begun, claim=new.upto, floor=floor)
             b.replica.staging.resume(stage, rest)
             assert stage.fence is not None
-            self.assertEqual(stage.fence.listed, listed)
+            self.assertEqual(stage.fence.last_counters, listed)
             self.assertEqual(stage.fence.excludes(new.dot), not listed)
 
     def test_an_older_store_cannot_send_the_rest(self) -> None:

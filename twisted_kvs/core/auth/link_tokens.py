@@ -15,7 +15,7 @@ import msgspec
 from twisted_kvs.core.errors import Unauthorized
 from twisted_kvs.core.keys.link_rules import LinkRules
 
-from .access_tokens import read_claims, sign_claims, token_id
+from .access_tokens import sign_claims, token_id, verified_claims
 
 DAY_S = 86400
 
@@ -43,8 +43,8 @@ class LinkToken(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     def renewed(self, now: float) -> LinkToken:
         """
-        Return the token with a later expiry.  Renewals are equal throughout a day, or
-        throughout a 24th of the lifetime if that is shorter.
+        Return the token with a later expiry.  All renewals of one day give the same
+        token.  For a lifetime below 24 days, that period is a 24th of the lifetime.
         """
         step_s = min(DAY_S, self.days * DAY_S // 24)
         until = now - now % step_s + self.days * DAY_S
@@ -71,7 +71,7 @@ def decode_link_token(
     :param secrets: None at a node that needs no tokens.
     :raises Unauthorized: if the token is invalid or revoked.
     """
-    token = read_claims(text, secrets, _decode)
+    token = verified_claims(text, secrets, _decode)
     if token.sub != token.rules.name:
         raise Unauthorized("the token is signed, but has the rules of another shop")
     if token.sub in revoked or token.id in revoked:

@@ -38,7 +38,7 @@ class Secrets:
 
     def __init__(self, secrets: Sequence[bytes], label: int = 1) -> None:
         """
-        :param secrets: the signing one first; duplicates are ignored.
+        :param secrets: the secret that signs comes first; duplicates are ignored.
         :param label: clusters with the same secrets and different labels have
             independent keys and fingerprints.
         :raises BadConfiguration: if there is no secret, or one is empty.
@@ -47,17 +47,17 @@ class Secrets:
             raise BadConfiguration(
                 "got no secret or an empty one, expected at least one"
             )
-        self._secrets = known = tuple(dict.fromkeys(secrets))
+        self._secrets = roots = tuple(dict.fromkeys(secrets))
         if label != 1:
-            known = tuple(_derive(secret, b"label %d" % label) for secret in known)
-        self.token_keys = tuple(_derive(secret, b"token") for secret in known)
+            roots = tuple(_derive(secret, b"label %d" % label) for secret in roots)
+        self.token_keys = tuple(_derive(secret, b"token") for secret in roots)
         """The HMAC keys for causal payloads and feed checkpoints, one for each
         secret."""
-        self.peer_keys = tuple(_derive(secret, b"peer") for secret in known)
+        self.peer_keys = tuple(_derive(secret, b"peer") for secret in roots)
         """The HMAC keys for messages between nodes, one for each secret."""
         self.fingerprints = tuple(
             _derive(secret, b"fingerprint")[:FINGERPRINT_BYTES].hex()
-            for secret in known
+            for secret in roots
         )
         """Hashes that identify the secrets on disk and in logs, without revealing
         them."""
@@ -84,7 +84,7 @@ class MessageMac:
     """
     A fast HMAC-SHA256 for many messages with the same key and beginning.
 
-    Both are hashed only once (RFC 2104, section 4).
+    The key and the beginning are hashed only once (RFC 2104, section 4).
     """
 
     def __init__(self, key: bytes, beginning: bytes = b"") -> None:

@@ -41,8 +41,8 @@ def digest(
     cuts: VersionVector = EMPTY,
 ) -> bytes:
     """
-    Return the 16-byte hash with which an exchange starts; it includes the cuts, the
-    limits of lost writes (R28).
+    Return the 16-byte hash with which an exchange starts; it includes the cuts, which
+    say where the lost writes of each actor begin (R28).
 
     :param retired: the hash of the known retired actors, ``Retired.log``.
     """

@@ -36,12 +36,12 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
 
     n: Natural
     """The view's Lamport counter when the node was last added, moved or removed.  In a
-    merge the greater wins; at a tie the removal wins."""
+    merge the greater counter wins; at a tie the removal wins."""
     present: bool
     """Whether the node is a member; False after its removal."""
     first: tuple[Natural, Natural]
     """The view's Lamport counter when the node was first added, and its index among the
-    nodes added then.  Decides the node's number; in a merge the smaller wins."""
+    nodes added then.  Decides the node's number; in a merge the smaller pair wins."""
 
     def join(self, other: Member) -> Member:
         """Keep the newer membership state and the older first addition."""
@@ -235,7 +235,7 @@ class View:
 
 
 def _free_offset(name: Name, used: Collection[int]) -> int:
-    """Return the hash of a name, or the next offset after it that is not taken."""
+    """Return the hash of a name as an offset, or the next offset that is not used."""
     first = int.from_bytes(hashlib.blake2b(name.encode(), digest_size=8).digest())
     offsets = ((first + more) % ID_STEP for more in range(ID_STEP))
     return next((one for one in offsets if one not in used), first % ID_STEP)
@@ -286,9 +286,9 @@ class ViewRecord(msgspec.Struct, frozen=True, kw_only=True):
     protocol: Protocol = PROTOCOL_MIN
     """The protocol version that all members have agreed on; it only grows (R29)."""
     assumed: int = 0
-    """The protocol version that this node assumes until the members agree on one: that
-    of the program that created the store. 0 once the node has heard of a member that
-    uses an older one (R29)."""
+    """The protocol version that this node assumes until the members agree on one: the
+    newest version of the program that created the store.  0 once the node has heard of
+    a member that uses an older version (R29)."""
     after_move: bool = False
     """Whether members were moved, or K was raised, while this node had not caught up,
     and it has not served since.  It then waits for the data of all members, silent ones

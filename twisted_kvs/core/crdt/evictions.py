@@ -1,9 +1,10 @@
 """
 What a key remembers of its evicted CRDTs, until every member has the eviction (R45).
 
-An eviction has seen nothing, so it removes no item from a concurrent version.  But it
-carries a deferred delete (``History.deferred``): the state without items that a delete
-would have written instead.  The next versions of the key inherit that state.
+An eviction is written as an empty CRDT whose history has seen no write.  So it removes
+no item from a concurrent version.  But it carries a deferred delete
+(``History.deferred``): the empty state that a delete would have written instead.  The
+next versions of the key inherit that state.
 
 Rule: R45, eviction.
 """
@@ -54,28 +55,28 @@ def apply_deferred(emptied: State) -> None:
         history.leaving, history.sweep, history.deferred = {}, None, []
 
 
-def overtaken(siblings: Sequence[Dated]) -> set[int]:
+def left_out_by_eviction(siblings: Sequence[Dated]) -> set[int]:
     """
     Return the indexes of the siblings that a join leaves out.
 
-    Such a sibling adds nothing to an evicted value, and the evicting side has written
-    the key later, or created it anew.  So a TTL renewal undoes no write or removal that
-    the eviction has forgotten.
+    A sibling is left out if it adds nothing to an evicted value, and the evicting side
+    has written the key later or created it anew.  Otherwise a mere TTL renewal could
+    undo a write or removal that the eviction has forgotten.
 
     :raises ValueDamaged: if a sibling cannot be decoded.
     """
     states = [State.of(*sibling) for sibling in siblings]
-    alive = {at: state for at, state in enumerate(states) if state.items}
+    nonempty = {at: state for at, state in enumerate(states) if state.items}
     ignored = {
         at
         for later, evicting in zip(siblings, states, strict=True)
         if (deferred := evicting.history.deferred)
-        for at, state in alive.items()
+        for at, state in nonempty.items()
         if siblings[at].ts < later.ts or _is_replaced(state, evicting)
         if not _join_with_deletes(state, deferred).items
     }
-    kept = [alive[at].history.seen for at in alive.keys() - ignored]
-    return {at for at in ignored if not _is_needed(alive[at].history.seen, kept)}
+    kept = [nonempty[at].history.seen for at in nonempty.keys() - ignored]
+    return {at for at in ignored if not _is_needed(nonempty[at].history.seen, kept)}
 
 
 def _is_replaced(state: State, evicting: State) -> bool:

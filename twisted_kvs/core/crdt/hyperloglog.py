@@ -32,7 +32,7 @@ other ``_RANK_BITS`` give the value for that register."""
 REGISTERS = 1 << _INDEX_BITS
 _Each: TypeAlias = Callable[[Iterable[int]], Iterable[int]]
 SPARSE_MAX = 500
-"""The most used registers that are run-length encoded; more would take too long."""
+"""With more used registers than this, run-length encoding would take too long."""
 
 _DENSE, _SPARSE = b"HYLL\0", b"HYLL\1"
 _UNCOUNTED = bytes(10) + b"\x80"
@@ -127,10 +127,10 @@ def _murmur(element: bytes, each: _Each) -> int:
     return state ^ state >> 47
 
 
-def union(several: Iterable[bytes]) -> bytes:
+def union(all_registers: Iterable[bytes]) -> bytes:
     """Return the maximum of each register of several HyperLogLogs."""
     maximum = 0
-    for other in map(int.from_bytes, several):
+    for other in map(int.from_bytes, all_registers):
         # All registers at once: the high bit of a byte is borrowed if ``other`` wins.
         kept = ((maximum | _HIGH_BITS) - other) & _HIGH_BITS
         maximum = other ^ (maximum ^ other) & (kept - (kept >> 7))
@@ -153,10 +153,10 @@ def join_strings(values: list[bytes]) -> bytes:
 
 def estimate(registers: bytes) -> int:
     """Return about how many different elements a HyperLogLog was given."""
-    counts, left = [0] * 64, REGISTERS
+    counts, uncounted = [0] * 64, REGISTERS
     for rank in range(64):
-        counts[rank] = registers.count(rank) if left else 0
-        left -= counts[rank]
+        counts[rank] = registers.count(rank) if uncounted else 0
+        uncounted -= counts[rank]
     if counts[0] == REGISTERS:
         return 0
     # Both series are complete within the precision of a float after 60 terms.

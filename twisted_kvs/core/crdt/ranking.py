@@ -77,8 +77,9 @@ class Ranking:
         """
         Hide the blocks of a sorted list from the garbage collector; call after changes.
 
-        The blocks hold only bytes, and so are in no cycle.  Each full collection would
-        otherwise visit all sort keys, which takes 100 ms for a million.
+        The blocks hold only bytes, and so are in no reference cycle.  Each full
+        collection would otherwise visit all sort keys, which takes 100 ms for a
+        million.
         """
         # A private name of sortedcontainers, which has no public way to the blocks.
         blocks = vars(self.entries)["_lists"]

@@ -1,11 +1,11 @@
 """
 Writes the seals (final tombstones) of many keys in bulk, as a single version (R9).
 
-The seals of the keys have the dots just before the dot of this version, but no replica
-stores them.  A replica only removes the versions that the seals replace, and raises its
-floor over these versions.  (The floor is the vector below which history is forgotten.)
-So a ``BulkSeal`` carries the floor of its writer, and a node below that floor cannot
-apply it.
+Each key has a seal with a dot of its own.  These dots come just before the dot of the
+bulk version, but no replica stores the single seals.  A replica only removes the
+versions that the seals replace, and raises its floor over these versions.  (The floor
+is the vector below which history is forgotten.) So a ``BulkSeal`` carries the floor of
+its writer, and a node that lacks writes below that floor cannot apply it.
 
 Rules: R9, delete; R20, retired actors; R29, protocol version.
 """
@@ -37,7 +37,7 @@ class BulkSeal(NamedTuple):
 
     version: Version
     floor: VersionVector
-    """The writer's floor; may have a marker (R20)."""
+    """The writer's floor; may abbreviate retired actors by a marker (R20)."""
     keys: list[str]
     """In the order of their dots.  A key that a split has moved to another group is
     replaced by an empty string."""

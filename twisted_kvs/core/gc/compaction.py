@@ -53,7 +53,7 @@ def stable(
     own: VersionVector, reports: Iterable[VersionVector | None]
 ) -> VersionVector:
     """
-    Return what is stable: the pointwise minimum of all members' vectors (R12).
+    Return the stable writes: the pointwise minimum of all members' vectors (R12).
 
     :param own: this node's durable version vector.
     :param reports: the last reported vector of every other member, None for a member
@@ -79,7 +79,7 @@ def forget_stable(
     remaining: list[Version] = []
     floor: VersionVector = EMPTY
     # CRDT siblings whose merge is empty keep their pasts: compaction finds the key only
-    # by these, and still has to seal it (R32).
+    # by these pasts, and still has to seal it (R32).
     keeps_pasts = len(siblings) > 1 and _is_emptied(winner(siblings))
     # Drop their pasts anyway if a sibling is a tombstone: compaction finds the key by
     # the tombstone, which may stay for months (R28).
@@ -102,7 +102,8 @@ def forget_stable(
 
 def upto_of(versions: Iterable[Version]) -> VersionVector:
     """Return a vector that covers versions and their remaining pasts."""
-    # The writes of an actor come after each other: the last one names the most.
+    # The writes of an actor come after each other: the past of the last one covers the
+    # other pasts.
     last = {one.actor: one for one in sorted(versions, key=attrgetter("counter"))}
     return join(EMPTY, *[one.upto for one in last.values()])
 
@@ -118,13 +119,13 @@ def is_in_doubt(siblings: Antichain) -> bool:
     return has_eviction(siblings) and not all(version.past for version in siblings)
 
 
-def is_sealed_soon(lone: Version) -> bool:
+def is_sealed_soon(version: Version) -> bool:
     """Return whether a version without siblings gets its seal once it is stable."""
-    return lone.value is None and not lone.expires
+    return version.value is None and not version.expires
 
 
-def _is_emptied(winning: Version | None) -> bool:
-    return winning is not None and winning.expires == EMPTIED and merges(winning.value)
+def _is_emptied(won: Version | None) -> bool:
+    return won is not None and won.expires == EMPTIED and merges(won.value)
 
 
 def dropped_seals(before: Antichain, after: Antichain) -> list[tuple[Dot, str]]:
@@ -147,8 +148,8 @@ def awaits_seal(
     Return whether a key may be sealed: it is deleted or expired, and stable (R9, R27).
 
     :param passed_us: a time that the wall clocks of all members have passed.
-    :param cuts: the limits of lost writes.  If there are any, a tombstone with an
-        expiry is kept until it expires (R28).
+    :param cuts: where the lost writes of each actor begin.  If any are lost, a
+        tombstone with an expiry is kept until it expires (R28).
     :param kept_from_us: CRDTs that became empty at or after this time are kept (R34).
     """
     if cuts and any(v.value is None and v.expires > passed_us for v in siblings):
@@ -156,11 +157,11 @@ def awaits_seal(
         # was given up.  If that write returns under a new dot, it would win against a
         # seal (hole H27).
         return False
-    winning = winner(siblings)
+    won = winner(siblings)
     return (
-        winning is not None
-        and winning.is_over(passed_us)
-        and not winning.is_seal
-        and not (winning.ts >= kept_from_us and _is_emptied(winning))
+        won is not None
+        and won.is_over(passed_us)
+        and not won.is_seal
+        and not (won.ts >= kept_from_us and _is_emptied(won))
         and all(leq(version.upto, stable) for version in siblings)
     )

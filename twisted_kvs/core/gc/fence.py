@@ -3,13 +3,13 @@ Decides which versions survive a full join, the resynchronisation of a node that
 missed deletes whose tombstones are already compacted (R10).
 
 Replicas forget history: no replica can tell a node that was away which versions it has
-to remove.  So a full join lists the dots of all versions that are live at the sender,
-together with its ``claim`` (the sender's version vector).  The receiver decides for
-each of its own versions::
+to remove.  So a full join lists the dots of all versions that are live at the sender
+(stored, and not replaced), together with its ``claim`` (the sender's version vector).
+The receiver decides for each of its own versions::
 
-    above the claim               unknown to the sender:                 stays
-    below the claim, listed       live at the sender:                    stays
-    below the claim, not listed   overwritten or deleted at the sender:  removed
+    not covered by the claim    unknown to the sender:                 stays
+    covered, and listed         live at the sender:                    stays
+    covered, but not listed     overwritten or deleted at the sender:  removed
 
 Rule: R10, floor and full join.
 """
@@ -29,7 +29,8 @@ LiveDots: TypeAlias = dict[Actor, list[int]]
 
 class Fence:
     """
-    The live dots that a full join lists, which decide what the receiver removes.
+    The dots of the sender's live versions in a full join.  They decide which versions
+    the receiver removes.
 
     Each dot takes eight bytes.
     """
@@ -43,9 +44,9 @@ class Fence:
         return sum(map(len, self._live.values()))
 
     @property
-    def listed(self) -> dict[Actor, int]:
+    def last_counters(self) -> dict[Actor, int]:
         """For each actor, the counter of the last live dot that was added."""
-        return {actor: listed[-1] for actor, listed in self._live.items() if listed}
+        return {actor: live[-1] for actor, live in self._live.items() if live}
 
     def add_live(self, live: Mapping[Actor, Sequence[int]]) -> None:
         """
@@ -55,13 +56,13 @@ class Fence:
         :raises ValueError: if the dots are out of order.
         """
         for actor, counters in live.items():
-            listed = self._live.setdefault(actor, array("q"))
-            last = listed[-1] if listed else 0
+            known = self._live.setdefault(actor, array("q"))
+            last = known[-1] if known else 0
             for counter in counters:
                 if counter <= last:
                     raise ValueError("dots of a full join are not in ascending order")
                 last = counter
-            listed.extend(counters)
+            known.extend(counters)
 
     def excludes(self, dot: Dot) -> bool:
         """

@@ -1,8 +1,8 @@
 """
 The number of keys in each Redis database, which a store keeps up to date (R24).
 
-A key counts while a listing shows it.  So rows, receipts and keys whose winner is a
-tombstone or has expired do not count.
+A key is counted while a listing shows it.  So internal keys are not counted, nor are
+keys whose winner is a tombstone or has expired.
 
 Rule: R24, lists.
 """
@@ -76,8 +76,8 @@ def shown_after(siblings: Antichain, passed: Collection[int]) -> list[Shown]:
     """
     Return the key and expiry of siblings if a listing shows them after ``passed``.
 
-    A store uses this instead of one time, because it may stop between two values that
-    expire together.
+    A store calls this instead of ``shown_at``, because its scan of expired values may
+    stop between two values that expire at the same time.
 
     :param passed: those expiry times of the siblings that have passed.  A store looks
         at a key again only at these times, so no other time may change the result.

@@ -89,7 +89,8 @@ class Retired:
     ) -> None:
         """
         :param generations: by name, parents before their children.
-        :param head: the name of the current generation, which includes all others.
+        :param head: the name of the current generation, which has the actors of all
+            other generations.
         """
         self._generations = dict(generations or {})
         self.head = head
@@ -194,14 +195,14 @@ class Retired:
         """
         if not has_marker(vector):
             return vector
-        listed, bases = as_dict(vector), []
+        entries, bases = as_dict(vector), []
         for actor in vector:
             generation = actor.removeprefix(MARKER)
             if generation != actor and self.knows(generation):
-                del listed[actor]
+                del entries[actor]
                 bases += [self._base(generation)] if generation else []
-        layered = [Layered(base, lacking(listed, base.entries)) for base in bases]
-        return join(*layered) or listed
+        layered = [Layered(base, lacking(entries, base.entries)) for base in bases]
+        return join(*layered) or entries
 
     def encode(self) -> bytes:
         """

@@ -1,6 +1,6 @@
 """
-The bytes that versions take in a store, and those that count for the cap, the limit on
-the size of the data (R45).
+Measures versions: how many bytes they take in a store, and how many of these count for
+the cap, the limit on the size of the data (R45).
 
 Rules: R45, eviction; R46, absent members.
 """
@@ -19,8 +19,8 @@ from twisted_kvs.core.versions import Version
 TOMBSTONE_BYTES = 100
 """About what a tombstone takes on disk beside its key."""
 Sized: TypeAlias = tuple[int, int, bool]
-"""A sibling's timestamp, its bytes unless it has expired, and whether it is a CRDT or
-``Version.is_freed``."""
+"""A sibling's timestamp; its bytes, 0 if it has expired; and whether it is a CRDT or a
+value whose bytes were freed."""
 
 
 class Usage(Struct, frozen=True, array_like=True, gc=False):
@@ -59,7 +59,7 @@ def value_bytes(key: str, length: int) -> int:
 
 def counted_bytes(siblings: Sequence[Sized]) -> int:
     """
-    Return the bytes that a key counts for the cap: those of its latest sibling.
+    Return the bytes that a key counts for the cap: the size of its latest sibling.
 
     For a CRDT, the largest sibling counts, as an estimate of the join.  The largest
     also counts if a sibling's bytes were freed, because a write with an earlier

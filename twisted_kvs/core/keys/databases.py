@@ -31,7 +31,7 @@ def is_encoded(key: str) -> bool:
 
 
 def encoded_key(database: int, name: bytes) -> str:
-    """Return the encoded key of a name; a prefix of the name gives one of the key."""
+    """Return the encoded key of a name; a prefix of it gives a prefix of the key."""
     return chr(database or DATABASES) + name.decode("latin-1").replace("\0", _NUL)
 
 
@@ -65,13 +65,13 @@ def in_words(key: str) -> str:
     return f"{quoted} in database {database}"
 
 
-def beginnings(database: int, begins: bytes) -> list[str]:
+def beginnings(database: int, name_prefix: bytes) -> list[str]:
     """
     Return the stored prefixes to scan, in key order, for the Redis keys of ``database``
-    whose names start with ``begins``.
+    whose names start with ``name_prefix``.
     """
-    plain = begins.decode(errors="ignore")
-    encoded = encoded_key(database, begins)
+    plain = name_prefix.decode(errors="ignore")
+    encoded = encoded_key(database, name_prefix)
     return [encoded] if database or is_encoded(plain) else [encoded, plain]
 
 
@@ -82,8 +82,8 @@ def ranges_of(prefix: str) -> tuple[str, ...]:
     An encoded prefix stands for all names of its database that start with it.  In
     database 0 these lie in two ranges: encoded and ordinary keys.
     """
-    database, begins = database_and_name(prefix)
-    plain = text_of(begins) if is_encoded(prefix) and not database else None
+    database, name_prefix = database_and_name(prefix)
+    plain = text_of(name_prefix) if is_encoded(prefix) and not database else None
     return (prefix,) if plain is None else (prefix, plain)
 
 

@@ -56,7 +56,10 @@ class Rule(msgspec.Struct, frozen=True):
         return self.kind in ("push", "send")
 
     def name_at(self, shop: str) -> bytes:
-        """Return the prefix or list at the head office of ``shop``, or in a shop."""
+        """
+        Return the name of the prefix or list at the head office of ``shop``.  If
+        ``shop`` is empty, return its name in the shop.
+        """
         is_renamed = shop and self.kind in ("push", "receive")
         return (f"{shop}:{self.name}" if is_renamed else self.name).encode()
 
@@ -103,7 +106,7 @@ def is_record(key: str) -> bool:
 
 
 def _fault(rule: Rule) -> str | None:
-    """Return what was expected in place of an invalid rule."""
+    """Return what was expected instead of an invalid rule; None if it is valid."""
     name = rule.name
     faults = {
         f"a database below {DATABASES}, or 0/ before the name": rule.db >= DATABASES,

@@ -63,15 +63,15 @@ class Losses(PeerMessage, frozen=True, tag="Losses"):
 
 def newest(lists: Sequence[Losses], limit: int = LOSSES_MAX) -> Losses:
     """Merge lists, and keep the newest losses that the limits allow."""
-    kept, counts, free_bytes = list[Loss](), Counter[str](), BYTES_MAX
+    kept, count_by_key, free_bytes = list[Loss](), Counter[str](), BYTES_MAX
     dropped_ts = max([one.dropped_ts for one in lists])
     for loss in sorted({loss for one in lists for loss in one.losses}, reverse=True):
         if len(kept) == limit or free_bytes < loss.size:
             return Losses(kept, max(dropped_ts, loss.ts))
-        if counts[loss.key] == OF_KEY_MAX:
+        if count_by_key[loss.key] == OF_KEY_MAX:
             dropped_ts = max(dropped_ts, loss.ts)
         else:
             kept.append(loss)
-            counts[loss.key] += 1
+            count_by_key[loss.key] += 1
             free_bytes -= loss.size
     return Losses(kept, dropped_ts)

@@ -141,7 +141,7 @@ def _changes(
 def _part_changes(
     message: msgspec.Struct, name: str, fields: tuple[str, ...], convert: _Conversion
 ) -> dict[str, Any]:
-    """Like ``_changes``, for the fields of the struct in the message's ``name``."""
+    """Like ``_changes``, for the struct in the field ``name`` of a message."""
     part = getattr(message, name)
     changes = _changes(part, fields, convert)
     return {name: msgspec.structs.replace(part, **changes)} if changes else {}

@@ -46,7 +46,10 @@ def path_of(name: bytes) -> str:
 
 
 def following(path: str) -> str:
-    """Return the shortest path that begins where a path ends; empty after the last."""
+    """
+    Return the shortest path whose range of hashes begins where the range of ``path``
+    ends; empty after the last path.
+    """
     path = path.rstrip(DIGITS[-1])
     return path and path[:-1] + DIGITS[int(path[-1]) + 1]
 
@@ -79,7 +82,10 @@ def is_empty_page(value: bytes) -> bool:
 def quarters(
     page: State, depth: int, path: Callable[[bytes], str] = path_of
 ) -> dict[str, State]:
-    """Divide a page by the next digit; each part has seen what the page has seen."""
+    """
+    Split a page in four by the next digit of the paths; each part inherits the page's
+    ``seen`` and ``horizon``.
+    """
     old = page.history
     parts = {
         digit: State(

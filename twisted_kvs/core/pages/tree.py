@@ -1,9 +1,12 @@
 """
 Reads the pages of one collection (R47).
 
-Invariant: a name shows the join (R32) of the root and of all pages on its path, in all
-trees of the head.  Pages of different depths may overlap, so a split needs no
-agreement.  A leaf is a path below which there is no page.
+The head is the record under the collection's own key.  It names one or more trees of
+pages, and may hold a root page.
+
+Invariant: the value of an item is the join (R32) of the root and of all pages on the
+item's path, in all trees of the head.  Pages of different depths may overlap, so a
+split needs no agreement.  A leaf is a path below which there is no page.
 
 Rules: R32, join; R46, absent members; R47, pages.
 """
@@ -36,14 +39,14 @@ class NotReady(Overloaded):
 
 
 class RowIndex(NamedTuple):
-    """Finds the rows of the durable state, or of the applied one."""
+    """Finds the rows of the durable state, or of the applied state."""
 
     stored: Callable[[str, int], list[str]] = lambda first, count: []
     """Lists keys of the store, as ``VersionReader.keys`` does."""
-    pending: Callable[[], Iterable[str]] = tuple
+    pending: Callable[[], Iterable[str]] = lambda: ()
     """Returns the keys for which the store may differ from this state."""
     commit: Callable[[], int] | None = None
-    """Returns the number of the durable state; None for the applied one."""
+    """Returns the number of the last durable commit; None for the applied state."""
 
     def listed(self, prefix: str, first: str) -> Iterator[str]:
         """Yield the stored keys with a prefix, in order from the key ``first``."""
@@ -141,10 +144,10 @@ class PageTree:
 
     def paths(self, first: str = "", under: str = "") -> Iterator[str]:
         """Yield the paths of pages in order, from ``first`` to the end of ``under``."""
-        listed = [self.stored_paths(prefix, first) for prefix in self._prefixes]
+        stored = [self.stored_paths(prefix, first) for prefix in self._prefixes]
         indexes = range(bisect_left(self.unstored, first), len(self.unstored))
         unstored = map(self.unstored.__getitem__, indexes)
-        for path, _ in groupby(heapq.merge(*listed, unstored)):
+        for path, _ in groupby(heapq.merge(*stored, unstored)):
             if not path.startswith(under):
                 return
             if self.at(path):

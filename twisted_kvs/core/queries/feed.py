@@ -1,9 +1,10 @@
 """
 The change feed: which keys have changed since a reader's checkpoint (R26).
 
-A node keeps nothing for a reader that is away.  Each answer (``FeedPage``) shows
-the current durable state, and its checkpoint says what the reader has then received.
-Any node whose version vector covers the checkpoint can continue from there.
+A node keeps nothing for a reader that is away.  Each answer is a batch of changed keys,
+called a page (``FeedPage``).  It shows the current durable state, and its checkpoint
+says what the reader has then received.  Any node whose version vector covers the
+checkpoint can continue from there.
 
 A feed begins with a listing of all keys, in their order.  Then the feed scans the
 changes again and again.  Each scan reports the changed keys in the order of dots, up to
@@ -66,7 +67,7 @@ class FeedPage(NamedTuple):
     """Whether the reader has caught up with this node; otherwise more pages follow."""
     upto: VersionVector
     """For the reader's causal payload: covers every version examined and its past, also
-    those of keys without a value."""
+    for keys without a value."""
 
 
 class FeedCursor(NamedTuple):
@@ -120,8 +121,10 @@ class Feed:
             where ``done`` and ``seen`` are the durable version vector.
         :param values: False: the reader needs no values, so ``UNREAD`` may replace
             them.
-        :param hidden: whether the listing has keys whose values a deletion hides.
-        :param lists: False: the reader keeps no copy, so it is never reset.
+        :param hidden: whether the listing also has keys whose values have lost to a
+            concurrent delete.
+        :param lists: whether the feed may begin with a listing of all keys.  If False,
+            the reader keeps no copy of the keys, and is never reset.
         :param everywhere: whether the prefix stands for names in all databases (R35).
         :param bytes_max: limit for the keys and values of a page; a larger value comes
             alone.
@@ -137,7 +140,7 @@ class Feed:
         self._database_prefixes = tuple(filter(is_encoded, self.prefixes))
         self._since = since
         self._values = values
-        self._is_listed = has_any_value if hidden else visible
+        self._belongs_in_listing = has_any_value if hidden else visible
         self._keeps_copy = lists
         self._bytes_max = bytes_max
         self._examined_max = examined_max
@@ -154,7 +157,7 @@ class Feed:
         return self._since is not None and not leq(self._since.seen, vv)
 
     def continues(self, durable: Frontier) -> bool:
-        """Return whether a node knows all changes since the checkpoint."""
+        """Return whether this node can report all changes since the checkpoint."""
         since = self._since
         if since is None or self.lacks(durable.vv):
             return False
@@ -178,8 +181,8 @@ class Feed:
 
     def jump_to(self, place: FeedCursor) -> None:
         """
-        Take the new cursor of another feed, whose last result this feed's reader has
-        shared.
+        Move to the cursor of another feed, after this feed's reader was sent the last
+        page of that feed.
         """
         self._since, self._scan_end = place
 
@@ -199,7 +202,8 @@ class Feed:
 
     def read(self, antichains: PendingSiblings, durable: Frontier) -> FeedPage:
         """
-        Return the next page, read in this turn.  Ask only a serving replica (R15).
+        Return the next page, read in this turn.  Call this only at a replica that has
+        caught up (R15).
         """
         vv, since = durable.vv, self._since
         # A reader below ``Frontier.horizon`` may have missed compacted deletes, and
@@ -221,12 +225,12 @@ class Feed:
         else:
             after, upto = self._list(antichains, since.after, page)
             since = since._replace(after=after)
-        live = since.after is None and leq(vv, since.done)
-        if live:
+        is_caught_up = since.after is None and leq(vv, since.done)
+        if is_caught_up:
             # Give the same vectors to all readers that have received everything.
             since = since._replace(done=vv, seen=vv)
         self._since = since
-        return FeedPage(reset, list(page.keys.items()), since, live, upto)
+        return FeedPage(reset, list(page.keys.items()), since, is_caught_up, upto)
 
     def _list(
         self, antichains: PendingSiblings, after: str, page: _PageBuilder
@@ -236,10 +240,10 @@ class Feed:
         the end; and the version vector of what was read.
         """
         all_read: list[Antichain] = []
-        for key, siblings in self._following(antichains, after):
+        for key, siblings in self._keys_after(antichains, after):
             if len(all_read) == self._examined_max or (
                 # Skip a deleted key: the reader has no copy of it.
-                self._is_listed(siblings)
+                self._belongs_in_listing(siblings)
                 and not page.add(key, siblings, values=self._values)
             ):
                 return after, join_upto(all_read)
@@ -247,13 +251,13 @@ class Feed:
             after = key
         return None, join_upto(all_read)
 
-    def _following(
+    def _keys_after(
         self, antichains: PendingSiblings, after: str
     ) -> Iterator[tuple[str, Antichain]]:
-        listed = antichains.lister(values=self._values)
+        list_from = antichains.lister(values=self._values)
         for prefix in self.prefixes:
             first = max(prefix or self._first_key, after + "\0")
-            for key, siblings in listed(outside(first)):
+            for key, siblings in list_from(outside(first)):
                 if not key.startswith(prefix):
                     break
                 yield key, siblings
@@ -298,7 +302,10 @@ class Feed:
         return done
 
     def _is_changed_by(self, row: str, dot: Dot, heads: Antichain) -> bool:
-        """Whether a row may change a value although no write of its head follows."""
+        """
+        Whether the write of a row may change a large value although no write of the
+        value's own key (its head) follows.
+        """
         # A page of a collection may arrive after another actor's head has replaced the
         # head that was written with it (R47).
         if any(is_paged(head.value) and head.actor != dot[0] for head in heads):

@@ -46,14 +46,14 @@ class LinkedKeys:
         """Read the rules of the shops from a replica's store, if they have changed."""
         version = [entry.dot for entry in antichains.durable(SHOPS_VERSION)]
         if version != self._version:
-            listed = antichains.lister(deleted=False)(SHOPS)
-            stored = takewhile(lambda entry: entry[0].startswith(SHOPS), listed)
+            entries = antichains.lister(deleted=False)(SHOPS)
+            stored = takewhile(lambda entry: entry[0].startswith(SHOPS), entries)
             shown = filter(None, [visible(siblings) for _, siblings in stored])
             self.set_shops([entry.value for entry in shown])
             self._version = version
 
     def set_shops(self, stored: Iterable[bytes | None]) -> None:
-        """Replace the shops by those with these stored rules."""
+        """Replace the known shops; ``stored`` has the encoded rules of each shop."""
         self._lists: set[tuple[int, bytes]] = set()
         self._prefixes: dict[int, dict[tuple[int, bytes], str]] = {}
         """The prefixes by their length.  Each has the reason why clients may not write
@@ -93,10 +93,10 @@ class LinkedKeys:
     def __contains__(self, key: str) -> bool:
         if not self.any:
             return False
-        named = database_and_name(key)
-        return named in self._lists or bool(self._reasons(*named))
+        db_and_name = database_and_name(key)
+        return db_and_name in self._lists or bool(self._reasons(*db_and_name))
 
     def refusal(self, key: str) -> OwnedByLink | None:
-        """Return the error for a client that writes a key; None if it may."""
+        """Return the error for a client that writes a key; None if it may write it."""
         reason = max(self._reasons(*database_and_name(key)), default="")
         return OwnedByLink(f"{in_words(key)} {reason}") if reason else None

@@ -19,7 +19,7 @@ from twisted_kvs.core.versions import Antichain, Version, winner
 FIELD_BYTES_MAX = 200
 """Limit for the bytes of a field's name in a ``Loss``."""
 ITEMS: dict[ValueKind, What] = {ValueKind.HASH: "field", ValueKind.ZSET: "score"}
-"""The collections in which one write of an item hides another."""
+"""The collections in which one write of an item can lose to another."""
 
 
 def lost_versions(siblings: Antichain, won: Version) -> Iterator[Loss]:
@@ -30,13 +30,13 @@ def lost_versions(siblings: Antichain, won: Version) -> Iterator[Loss]:
     """
     writes = [v for v in siblings if not (v.is_seal or v.evicted or v.is_freed)]
     last = winner(tuple([v for v in siblings if not merges(v.value)]))
-    shown = kind_of(won.value or b"")
+    shown_kind = kind_of(won.value or b"")
     for write in writes:
         kind = kind_of(write.value or b"")
         # A counter and a string are joined; see ``lost_items``.
-        fits = kind is shown or (kind.is_string and shown.is_string)
+        is_same_type = kind is shown_kind or (kind.is_string and shown_kind.is_string)
         lost_to: LostTo
-        if not (fits or write.is_over(0) or won.is_over(0)):
+        if not (is_same_type or write.is_over(0) or won.is_over(0)):
             rival, lost_to = won, "type"
         elif last in writes and not merges(write.value) and write.value != last.value:
             rival, lost_to = last, "write" if last.value else "delete"
@@ -45,7 +45,8 @@ def lost_versions(siblings: Antichain, won: Version) -> Iterator[Loss]:
         else:
             continue
         has_expired = write.value and write.is_over(rival.ts)
-        # A restore writes the hidden siblings of a backup under one actor (R21).
+        # Skip the losing siblings from a backup: a restore writes them under the actor
+        # of their winner (R21).
         if not (has_expired or write.actor == rival.actor):
             what: What = "write" if write.value else "delete"
             yield Loss(
@@ -66,7 +67,7 @@ def lost_items(
     key: str, joined: State, origin: Callable[[bytes], str]
 ) -> Iterator[Loss]:
     """
-    Yield the writes that a joined string, hash, sorted set or page hides.
+    Yield the writes that have lost within a joined string, hash, sorted set or page.
 
     :param origin: returns the node that made an entry of a cell.
     """
@@ -75,13 +76,13 @@ def lost_items(
     for name in filter(joined.has_cell, joined.items):
         cell = joined.cell(name)
         won, *others = cell.entries or [b""]
-        hidden = [e for e in others if _differ(e[TAG_BYTES:], won[TAG_BYTES:])]
+        losers = [e for e in others if _differ(e[TAG_BYTES:], won[TAG_BYTES:])]
         if cell.base(joined.kind) is None:
             # Increments cannot be added to a text.
             shares = cell.shares.items()
-            hidden += [make_tag(s.last, by) for by, s in shares if s.last > s.spent_at]
+            losers += [make_tag(s.last, by) for by, s in shares if s.last > s.spent_at]
         field = name[:length].decode(errors="backslashreplace")
-        for e in hidden:
+        for e in losers:
             ts = int.from_bytes(e[:STAMP_BYTES])
             yield Loss(ts, key, what, field, "write", origin(e), origin(won))
 

@@ -39,8 +39,8 @@ class Frontier(msgspec.Struct, frozen=True, gc=False):
     retired: Retired = NO_RETIRED
     """The retired actors, which markers abbreviate in messages and payloads (R20)."""
     dropped: VersionVector = {}
-    """Own writes that this node dropped on becoming a proxy, after all replicas had
-    them (R15)."""
+    """The writes that this node made, and dropped on becoming a proxy, after all
+    replicas had them (R15)."""
     horizon: VersionVector = {}
     """The vector above which the change feed knows every delete.  A reader whose
     checkpoint does not cover it must start over (R26)."""
@@ -64,7 +64,10 @@ class Frontier(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def closed(self) -> VersionVector:
-        """``vv`` if it is causally closed, as it usually is; else the empty vector."""
+        """
+        ``vv`` if it is causally closed (it covers the past of each of its writes), as
+        it usually is; else the empty vector.
+        """
         return self.vv if leq(self.clock, self.vv) else EMPTY
 
     def expand(self, payload: Payload) -> Payload:
@@ -135,7 +138,7 @@ class Stage:
     executed: list[Executed] = field(default_factory=list)
     """The requests that made the delta's versions, to recognise retries."""
     staged: dict[Actor, int] = field(default_factory=dict)
-    """What has been received so far; a resumed delta leaves it out."""
+    """Covers the versions received so far; a resumed delta leaves them out."""
     last: Actor | None = None
     """The actor of the last version received; the sender lists one actor after the
     other."""
@@ -143,6 +146,6 @@ class Stage:
     """Whether a full join was just resumed from a new snapshot, so that the sender
     lists its live dots anew."""
     folded: bool = False
-    """``Delta.folded`` of the snapshot with which the list of live dots began."""
+    """``Delta.folded`` of the sender's snapshot from which the first live dots came."""
     cuts: VersionVector = field(default_factory=dict)
     """The sender's cuts; the stage is applied only if this node has the same (R28)."""

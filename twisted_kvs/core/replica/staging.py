@@ -105,8 +105,9 @@ class Staging:
         Continue an interrupted stage from a later snapshot of the sender, which leaves
         out ``stage.staged``.
 
-        A full join keeps its list of live dots and continues it, if a node that had
-        finished this full join could take the new snapshot as an ordinary delta.
+        A full join keeps its list of live dots, and continues that list, on one
+        condition: a node that had finished this full join could take the new snapshot
+        as an ordinary delta.  Otherwise the list begins anew.
 
         :raises BadPeerMessage: if the delta could hide deletes, or the sender's vector
             or floor has gone back.  The caller must then ``drop`` the stage.
@@ -151,7 +152,7 @@ class Staging:
             _add_live_dots(stage, live)
             # All versions are staged now: the sender lists live dots last.
             stage.staged = dict(stage.claim)
-        if self._commits.filling:
+        if self._commits.has_stage_part:
             self._commits.close()
         part = StagePart(stage.number, tuple(versions), live or {}, stage.relists)
         self._commits.stage(part)
@@ -170,7 +171,7 @@ class Staging:
         self.parts_stored += 1
         return self._commits.number
 
-    def void(self, stage: Stage, vv: VersionVector) -> bool:
+    def is_void(self, stage: Stage, vv: VersionVector) -> bool:
         """
         Return whether a stage must be discarded: this node no longer has writes that
         the delta's base assumes (hole H5), or has dropped all its data meanwhile.
@@ -201,7 +202,7 @@ class Staging:
             self._drop(number)
 
     def _drop(self, number: int) -> None:
-        if self._commits.staging:
+        if self._commits.has_stage_change:
             self._commits.close()
         self._commits.drop_stage(number)
 
@@ -217,7 +218,7 @@ class Staging:
         version = Version(actor, COUNTER_PROBE, "space", value, 0, {})
         self._last_number += 1
         # A pending drop is committed first, since it may make the room.
-        if self._commits.staging:
+        if self._commits.has_stage_change:
             self._commits.close()
         self._commits.stage(StagePart(self._last_number, (version,)))
         self._drop(self._last_number)
@@ -257,7 +258,7 @@ def check_floor(delta: Delta) -> None:
     Raise ``BadPeerMessage`` if a delta could make this node miss deletes.
 
     The sender has no tombstones below its floor.  So a delta whose base does not cover
-    that floor must be a full join whose claim does (R10).
+    that floor must be a full join whose claim covers the floor (R10).
     """
     if not leq(delta.floor, delta.claim if delta.full else delta.base):
         raise BadPeerMessage(

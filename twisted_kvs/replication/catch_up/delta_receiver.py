@@ -2,7 +2,7 @@
 Applies the deltas of peers, each completely or not at all (R7).
 
 The parts of a large delta become a stage: they are stored, but invisible until one
-small commit makes all of them valid.
+small commit makes all of them visible.
 
 Rules: R7, a pull is one atomic delta; R15, roles; R28, lost writes.
 """
@@ -71,7 +71,9 @@ class DeltaReceiver:
 
     @property
     def wants_parts(self) -> bool:
-        """Whether to ask for a multi-part delta; it costs its sender a snapshot."""
+        """
+        Whether to ask for a multi-part delta, for which the sender keeps a snapshot.
+        """
         return self.receiving_from is None and not self.committer.pauses_deltas
 
     def may_take(self, peer: Name, delta: Delta) -> bool:
@@ -85,10 +87,11 @@ class DeltaReceiver:
         """
         Apply a delta, after fetching its other parts if it has any.
 
-        :param asked_at: when this node asked for the delta; None if it did not (R15).
+        :param asked_at: when this node asked for the delta; None if it did not ask
+            (R15).
         :returns: whether it was applied and is durable; False if this node lacks writes
-            of its base, disagrees about lost writes, must evict outdated values first,
-            or is receiving another multi-part delta.
+            that the delta's base assumes, disagrees about lost writes, must evict
+            outdated values first, or is receiving another multi-part delta.
         :raises KVSError: if the peer stopped sending or the disk is full; nothing is
             applied then.
         """
@@ -160,29 +163,29 @@ class DeltaReceiver:
 
         :returns: False if the sender has closed its snapshot before the last part.
         """
-        versions, live, more, index = delta.versions, None, bool(delta.session), 0
-        listed = stage.fence.listed if stage.fence else {}
+        versions, live, has_more, index = delta.versions, None, bool(delta.session), 0
+        listed = stage.fence.last_counters if stage.fence else {}
         while True:
-            stored = ensureDeferred(self._store(stage, versions, live))
+            storing = ensureDeferred(self._store(stage, versions, live))
             index += 1
-            fetched = None
-            if more:
+            answer = None
+            if has_more:
                 request = NextPart(session=delta.session, index=index, listed=listed)
-                fetched = await self._ask_for(peer, request)
-            await stored
+                answer = await self._ask_for(peer, request)
+            await storing
             self.received = stage.versions
             # A node that has become a proxy meanwhile would discard all parts.
-            if fetched is None or not self.replica.holds_all:
+            if answer is None or not self.replica.holds_all:
                 return True
-            if isinstance(fetched, Refused) and fetched.status == EXPIRED:
+            if isinstance(answer, Refused) and answer.status == EXPIRED:
                 return False
-            if isinstance(fetched, KVSError):
-                raise fetched
-            if not isinstance(fetched, PartAnswer):
+            if isinstance(answer, KVSError):
+                raise answer
+            if not isinstance(answer, PartAnswer):
                 raise BadPeerMessage(
-                    f"{peer} did not send the next part of a delta: {fetched!r:.200}"
+                    f"{peer} did not send the next part of a delta: {answer!r:.200}"
                 )
-            versions, live, more = fetched.versions, fetched.live, fetched.more
+            versions, live, has_more = answer.versions, answer.live, answer.more
 
     async def _store(
         self, stage: Stage, versions: list[Version], live: LiveDots | None
@@ -219,7 +222,8 @@ class DeltaReceiver:
         """
         Request a part of a delta from a peer, and retry if no answer comes.
 
-        :returns: the answer, or a failure, so that the caller can await a commit first.
+        :returns: the answer or the error.  The error is not raised, so that the caller
+            can wait for its commit first.
         """
         settings = self.runtime.settings
         tries = 0

@@ -1,5 +1,6 @@
 """
-What the head of a stream holds of its consumer groups, and how that merges (R50).
+How a stream stores its consumer groups in its head, the record under its key, and how
+they merge (R50).
 
 A consumer group has a ``Cursor``, which says which entries it has been given.  Each
 writer keeps its copy of the cursor as an item of its own.  So a merge keeps all copies,
@@ -57,7 +58,9 @@ _unpack_cursor = msgspec.msgpack.Decoder(Cursor).decode
 
 
 def hash_of(name: bytes) -> bytes:
-    """Return what stands for the name of a group or consumer in items and rows."""
+    """
+    Return what stands for the name of a consumer group or consumer in items and rows.
+    """
     return hashlib.blake2b(name, digest_size=HASH_BYTES).digest()
 
 

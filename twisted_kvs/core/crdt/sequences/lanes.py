@@ -26,13 +26,13 @@ LANE = b"l"
 """The first byte of a lane's name, which is also its name among the items of a CRDT.
 The writer's id, the end of the list and the number of elements per row follow."""
 LANE_MARK = bytes(TAG_BYTES)
-"""Takes the place of a lane's tag: lanes merge by their runs."""
+"""Replaces the tag in the mark of a lane: lanes merge by their runs."""
 ENDLESS = 2**64
-"""Above the number of every element; ends an open run."""
+"""A number above that of every element; it ends a run that has no upper limit."""
 _PER_ROW = (64, 64), (256, 16), (1280, 4)
 """Pairs of the largest element size in bytes and the elements per row.  A larger
-element has its own row.  A push rewrites its row, so rows stay near one page of the
-disk."""
+element has its own row.  A push rewrites its row, so rows stay near the size of one
+disk block."""
 
 Runs: TypeAlias = list[int]
 """Ranges of element numbers, ascending, as a flat list: start, stop, start, and so
@@ -111,14 +111,14 @@ def join_lanes(states: list[State]) -> dict[bytes, Lane]:
     for name in sorted({name for lanes in by_sibling for name in lanes}):
         edges = [lanes[name].edge for lanes in by_sibling if name in lanes]
         last_push = max([edge[-TAG_BYTES:] for edge in edges])
-        spared = [
+        run_lists = [
             [*(lanes[name].runs if name in lanes else ()), one.history.unseen(name)]
             for lanes, one in zip(by_sibling, states, strict=True)
             # Skip a sibling that garbage-collected the lane before the last push: it
             # would treat the new elements as removed (R34).
             if name in one.history.lanes or one.history.has_seen(last_push)
         ]
-        runs = without(_common(spared), max([one[-1] for one in spared]), ENDLESS)
+        runs = without(_common(run_lists), max([one[-1] for one in run_lists]), ENDLESS)
         if runs:
             joined[name] = Lane(min(edges) if grows_left(name) else max(edges), runs)
     return joined

@@ -29,7 +29,7 @@ also keeps a stream without entries from counting as deleted."""
 _MIDDLE = 2**63
 _CONTEXT_WRITERS_MAX = 8
 """A causal context names at most this many other writers, the latest ones, in 16 bytes
-each.  The remaining writers are summarized by one stamp, the highest of theirs."""
+each.  One stamp stands for the remaining writers: the highest of their stamps."""
 
 
 def tag_of(position: bytes) -> tuple[int, bytes]:
@@ -54,7 +54,7 @@ def between(low: bytes, high: bytes, ending: bytes) -> bytes:
     Return a position between two neighbours, for LINSERT.
 
     The position lies near the newer neighbour.  That leaves room for a series of
-    insertions at one place; otherwise each position would be one bit longer than the
+    insertions at one point; otherwise each position would be one bit longer than the
     last.
 
     :param ending: the causal context and the tag.

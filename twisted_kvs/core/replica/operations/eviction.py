@@ -3,10 +3,10 @@ The versions by which a replica evicts keys, or frees the space of expired value
 
 Invariant: an eviction replaces only what its node has, and loses entirely against a
 concurrent write.  The eviction of a plain value ranks just below the value, so that a
-write which the value has beaten stays hidden.  The eviction also names the value, so
+write which has lost to the value still loses.  The eviction also names the value, so
 that a write which has replaced the value wins with any timestamp.  The eviction of a
-CRDT is a value that has seen nothing, so it removes no item from a concurrent version;
-see ``crdt/evictions.py``.
+CRDT is an empty CRDT whose history has seen no write, so it removes no item from a
+concurrent version; see ``crdt/evictions.py``.
 
 Rules: R3, write; R9, delete; R12, stable; R45, eviction; R46, absent members;
 R47, pages.
@@ -81,8 +81,8 @@ def free_expired(replica: Replica, keys: list[str], passed_us: int) -> list[Vers
     for siblings in map(replica.antichains.applied, keys):
         won = visible(siblings) if count_siblings(siblings) == 1 else None
         if won and won.value and won.is_over(passed_us) and may_free(won.value):
-            freed = won.key, pack_freed(won.value, won.expires), EMPTIED
-            removals.append((freed, won.ts, _evicted_versions(siblings)))
+            write = won.key, pack_freed(won.value, won.expires), EMPTIED
+            removals.append((write, won.ts, _evicted_versions(siblings)))
     return _remove(replica, removals)
 
 
@@ -91,13 +91,15 @@ def empty_head(replica: Replica, key: str) -> list[Version]:
     siblings = replica.antichains.applied(key)
     if won := visible(siblings):
         (draft := replica.editor.begin(siblings, won.ts)).empty()
-        emptied = key, draft.close(), draft.state.expires
-        return _remove(replica, [(emptied, won.ts, ())])
+        write = key, draft.close(), draft.state.expires
+        return _remove(replica, [(write, won.ts, ())])
     return []
 
 
 def seal(replica: Replica, keys: list[str]) -> list[Version]:
-    """Seal keys at once (R9), also while the replica lacks writes."""
+    """
+    Write seals (final tombstones) at once (R9), also while the replica lacks writes.
+    """
     return _remove(replica, [((key, None, 0), SEAL_TS, ()) for key in keys])
 
 
@@ -107,23 +109,24 @@ def _remove(replica: Replica, removals: list[_Removal]) -> list[Version]:
     versions = []
     for write, ts, evicted in removals:
         past, vv = replica.replaced([write[0]]), replica.applied.vv
-        # Skip a write that would replace missing writes: under the second actor, it
-        # comes after all that this actor has named (R3).
+        # Skip a write that would replace missing writes.  It would get the second
+        # actor, and so come after the past of that actor's last write (R3).
         if leq(past, vv) or leq(replica.writers.second.upto, join(past, vv)):
             versions += replica.put_dated([(write, ts, evicted)])
     return versions
 
 
 def _eviction(replica: Replica, shown: Version, stable: VersionVector) -> _Removal:
-    key, below = shown.key, max(shown.ts - 1, 0)
+    key, ts_below = shown.key, max(shown.ts - 1, 0)
     siblings = replica.antichains.applied(key)
     if has_crdt(siblings):
         value = replica.editor.forgetting(shown)
-        return (key, value, EMPTIED), below, ()
-    # No older write can follow a stable value, so the first phase of R9 is not needed.
+        return (key, value, EMPTIED), ts_below, ()
+    # Write a seal (a final tombstone) at once if every member has the value: no older
+    # write can still arrive (R9).
     if len(siblings) == 1 and leq(shown.upto, stable):
         return (key, None, EMPTIED), SEAL_TS, ()
-    return (key, None, 0), below, _evicted_versions(siblings)
+    return (key, None, 0), ts_below, _evicted_versions(siblings)
 
 
 def _evicted_versions(siblings: Antichain) -> Evicted:

@@ -37,7 +37,7 @@ def hidden_versions(siblings: Antichain) -> tuple[list[Version], int]:
     if won is None or len(siblings) == 1 or not has_any_value(siblings):
         return [], 0
     # Versions that differ only in their TTL (R31), or are copies of one write (R28),
-    # count as one: the one that expires last.
+    # count as one version.  Keep the one that expires last.
     distinct = {
         (version.ts, version.value): version
         for version in sorted(siblings, key=lambda one: (not one.expires, one.expires))
@@ -92,8 +92,8 @@ def put_hidden(
     minted = []
     for won in winners:
         key = won.version.key
-        losing = [loser for loser in hidden.get(key, ()) if _loses(loser, won.version)]
-        for rank_offset, loser in enumerate(losing, start=1):
+        losers = [loser for loser in hidden.get(key, ()) if _loses(loser, won.version)]
+        for rank_offset, loser in enumerate(losers, start=1):
             ts = max(won.version.ts - rank_offset, 0)
             version = writer.mint((key, loser.value, loser.expires), ts=ts, past=past)
             replica.add_concurrent(version)

@@ -87,7 +87,10 @@ class LongBatch:
         renewed: Mapping[str, int],
         edited: Collection[str],
     ) -> None:
-        """Add the next write to ``versions``; see ``Replica.put_together``."""
+        """
+        Create the version of the next write, and add it to ``versions``; see
+        ``Replica.put_together``.
+        """
         siblings = self.snapshot.siblings(key := write[0])
         version = new_version(
             self._minter,
@@ -98,13 +101,15 @@ class LongBatch:
             version_ts=renewed.get(key, self.ts),
             past=self._past,
         )
-        if staying := [old for old in siblings if not covers(self._past, old.dot)]:
-            version = shown_among(version, staying)
+        if concurrent := [old for old in siblings if not covers(self._past, old.dot)]:
+            version = shown_among(version, concurrent)
         self.versions.append(version)
         self._version, self.size = version, self.size + len(version.value or b"")
 
     def store(self) -> int:
-        """Move ``versions`` to the stage; return the commit that stores them."""
+        """
+        Move ``versions`` to the invisible stage; return the commit that stores them.
+        """
         assert self._stage is not None
         versions, self.versions, self.size = self.versions, [], 0
         return self._replica.staging.add(

@@ -45,7 +45,8 @@ class ReturnedWrites:
         replaced.
         """
         applied, copies = self._replica.antichains.applied, list[Version]()
-        # Copy a bulk seal's seals singly: its copy lists no keys for the feed.
+        # Copy each seal of a bulk seal by itself: the copy of the bulk seal would list
+        # no keys for the change feed.
         for bulk in filter(is_bulk, applied(key)):
             for seal in BulkSeal.of(bulk).seals():
                 copies += [] if applied(seal.key) else self._copy(seal.key, (seal,))

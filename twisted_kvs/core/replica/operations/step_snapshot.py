@@ -8,7 +8,7 @@ changes.
 
 Plain HTTP writes, replication and compaction wait for no lock.  If they change a locked
 key, the snapshot stops advancing.  The step is then like a replica in a partition: its
-writes are concurrent with theirs.
+writes are concurrent with these changes.
 
 Rules: R7, a pull is one atomic delta; R52, long steps.
 """
@@ -52,9 +52,12 @@ class StepSnapshot:
         """Show the present, for a step that begins again; the locks stay."""
         self._locked = dict.fromkeys(self._locked, False)
         self._stages: set[int] = set()
-        """The unfinished stages that the snapshot has seen from their first part on
-        (R7)."""
+        """The unfinished stages (large deltas, stored but not yet visible) that the
+        snapshot has seen from their first part on (R7)."""
         self.is_behind = self.is_void = self.is_fixed = False
+        """``is_behind``: a locked key has changed, so the snapshot stops advancing.
+        ``is_void``: the snapshot is invalid, and the step must begin again.
+        ``is_fixed``: the step has begun to create its versions."""
         self._advance()
         if not self.locks:
             # A read shows the durable state.
@@ -95,8 +98,8 @@ class StepSnapshot:
         )
 
     def _merged(self, stored: list[str], first: str, count: int) -> list[str]:
-        # No cursor of the store may stay open over a pause, so each batch of keys is a
-        # query.
+        # Each batch of keys needs its own query, because no cursor of the store may
+        # stay open while the step pauses.
         pending = [key for key in self._present.pending_keys() if key >= first]
         former = islice(self._former.irange(first), count)
         return sorted({*stored, *pending, *former})[:count]
@@ -136,7 +139,7 @@ class StepSnapshot:
     def holds(self, key: str) -> bool:
         if is_internal(key):
             return (head_of(key) if key[0] == ROWS else key) in self._locked
-        return key in self._locked or any(fits(key) for fits in self._patterns.values())
+        return key in self._locked or any(test(key) for test in self._patterns.values())
 
     def unlock(self) -> None:
         self._locked, self._patterns = {}, {}

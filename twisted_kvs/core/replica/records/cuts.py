@@ -48,7 +48,9 @@ def cuts_id(cuts: VersionVector) -> int:
 
 
 class Cuts:
-    """The cuts that one replica has adopted (``known``), and those it has heard of."""
+    """
+    The cuts that one replica has adopted (``known``), and the cuts it has heard of.
+    """
 
     def __init__(self, on_change: Callable[[], None]) -> None:
         """:param on_change: called after each change, which the next commit stores."""
@@ -75,11 +77,11 @@ class Cuts:
     def hear(self, theirs: VersionVector) -> None:
         self.heard = earliest(self.heard, theirs)
 
-    def admit(
+    def may_apply(
         self, theirs: VersionVector, claim: VersionVector, vv: VersionVector
     ) -> bool:
         """
-        Return whether a peer's versions may be applied: both must have the same cuts.
+        Return whether a peer's versions may be applied: both nodes need the same cuts.
 
         :param claim: the vector that covers the peer's versions.
         """

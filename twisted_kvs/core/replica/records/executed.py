@@ -44,8 +44,8 @@ of the old primary."""
 
 def shortened(replies: list[bytes], long_bytes_max: int = 0) -> list[bytes]:
     """
-    Return the replies; empty those above ``KEPT_BYTES_MAX`` that do not fit into
-    ``long_bytes_max`` together.
+    Return the replies, with long ones replaced by empty bytes.  A reply above
+    ``KEPT_BYTES_MAX`` stays only while such replies fit into ``long_bytes_max``.
     """
     kept = []
     for reply in replies:
@@ -172,17 +172,17 @@ class ExecutedRequests:
         would undo the later write.
         """
         requests: list[Executed] = []
-        writes = 0
+        write_count = 0
         for actor, of_actor in self._indexed.items():
             known, upto = base.get(actor, 0), claim.get(actor, 0)
             if upto <= known:
                 continue
             for counter in reversed(of_actor):
-                if counter <= known or writes >= SENT_MAX:
+                if counter <= known or write_count >= SENT_MAX:
                     break
                 if counter <= upto:
                     requests.append(of_actor[counter])
-                    writes += len(requests[-1].statuses) + len(
+                    write_count += len(requests[-1].statuses) + len(
                         requests[-1].list_reads or ()
                     )
         return requests

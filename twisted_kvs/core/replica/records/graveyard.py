@@ -12,7 +12,8 @@ replica's floor (R10) if there are too many graves, or if keys were removed with
 grave.
 
 Invariant: graves are removed one commit after ``horizon`` has risen above them.  The
-store may show a commit before it is published, and until then the old horizon counts.
+store may show a commit before the node knows that it is durable, and until then the
+node uses the old horizon.
 
 Rules: R9, delete; R20, retired actors; R26, feed.
 """
@@ -53,8 +54,8 @@ class Graveyard:
         because every commit stores it."""
         self._clear(0)
 
-    def _clear(self, graves: int) -> None:
-        self._grave_count = graves
+    def _clear(self, grave_count: int) -> None:
+        self._grave_count = grave_count
         self._new: list[Change] = []
         self._lacks_graves = self._horizon_rose = False
 
@@ -100,10 +101,10 @@ class Graveyard:
         if not (self._new or self._lacks_graves or self._horizon_rose):
             return None
         new, is_emptied = self._new, self._horizon_rose
-        graves = len(new) if is_emptied else self._grave_count + len(new)
+        grave_count = len(new) if is_emptied else self._grave_count + len(new)
         limit = max(self._graves_min, self._reader.count() // VERSIONS_PER_GRAVE)
-        must_rise = self._lacks_graves or graves > limit
-        self._clear(graves)
+        must_rise = self._lacks_graves or grave_count > limit
+        self._clear(grave_count)
         if must_rise:
             self.horizon = floor
             self.packed_horizon = retired.shortest(floor)

@@ -27,15 +27,16 @@ class MajorityWrites(NamedTuple):
 
     def _covering(self, state: ReplicaState) -> WireVector:
         """
-        Return a vector that covers the writes of majority keys in a state record; its
-        whole VV if the record was stored with other key patterns.
+        Return a vector that covers the writes of majority keys in a state record; if
+        the record was stored with other key patterns, return its whole version vector.
         """
         mark, vector = state.majority_writes or (None, {})
         return vector if mark == self.patterns_mark else state.vv
 
     def visible(self, state: ReplicaState) -> VersionVector:
         """
-        Return a vector that covers these writes, except those that are only staged.
+        Return a vector that covers the writes of majority keys, except writes in a
+        stage that is not visible yet.
         """
         return meet(self._covering(state), state.vv)
 

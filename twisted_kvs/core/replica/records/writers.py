@@ -2,10 +2,10 @@
 The actors under which one process writes (R1, R3).
 
 Each write of an actor causally follows the actor's previous write, and so everything
-that the previous one followed.  If a client's causal payload names writes that are
-missing here, the client's writes follow these missing ones, and get the second actor.
-Otherwise all later writes, also those of other clients, would replace the missing ones
-without a trace.
+that the previous write followed.  If a client's causal payload names writes that are
+missing here, the client's writes must follow these missing writes.  They get a second
+actor.  Otherwise all later writes, also from other clients, would follow the missing
+writes, and replace them without a trace.
 
 Rules: R1, identity; R3, write; R21, batches; R28, lost writes; R52, long steps.
 """
@@ -111,7 +111,7 @@ class Writers:
         return any(writer.counter for writer in self._all)
 
     def is_unsent(self, version: Version) -> bool:
-        """Return whether a version is an own write that no peer is known to have."""
+        """Return whether this process made a version that no peer is known to have."""
         return any(
             version.actor == writer.actor and version.counter > writer.known
             for writer in self._all
