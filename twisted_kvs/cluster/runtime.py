@@ -69,8 +69,8 @@ class Runtime:
     """Returns whether a key belongs to this node's group; None: every key does."""
     auth_marks: Callable[[], Sequence[bytes]] = lambda: NO_AUTH_FILE
     """Returns fingerprints of this node's auth file, to detect peers with a different
-    file.  The first is sent as ``Header.auth``.  The other fingerprints are what a node
-    with the same file sends if it signs with another of the cluster's secrets."""
+    file.  The first is sent as ``Header.auth``.  A node with the same file sends one of
+    the other fingerprints if it signs with another of the cluster's secrets."""
     now: Callable[[], float] = field(init=False)
     """Returns monotonic seconds."""
     turn: TurnBudget = field(init=False)
@@ -96,7 +96,7 @@ class Runtime:
         return Moment(self.now() - ago_s, self.wall_us() - ago_s * 1e6)
 
     def passed_s(self, since: Moment) -> float:
-        """Return the seconds since a moment, by the clock that shows more."""
+        """Return the seconds since a moment, by the clock that has advanced further."""
         return max(
             self.now() - since.steady_s, (self.wall_us() - since.wall_us) / 1e6, 0.0
         )

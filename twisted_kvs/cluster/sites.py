@@ -19,7 +19,7 @@ from twisted_kvs.core.cluster.round_trip import RoundTrip
 from .runtime import Runtime
 
 ROUND_TRIP_MAX_S = 0.3
-"""The most that each round trip to a peer adds to a time limit."""
+"""Each round trip to a peer extends a time limit by at most this many seconds."""
 CONNECT_TRIPS = 2
 """Round trips until a new connection can be used: one for TCP, one for TLS."""
 ANSWER_TRIPS = CONNECT_TRIPS + 1
@@ -57,15 +57,16 @@ class Sites:
             for name in [n for n in known if n not in names and n != self._runtime.me]:
                 del known[name]
 
-    def extra_replicas(self, live: Sequence[Name], k: int) -> list[Name]:
+    def extra_replicas(self, alive: Sequence[Name], k: int) -> list[Name]:
         """
-        List the first live member of each site that has none of the first ``k``.
+        List one more replica for each site that has none of the first ``k`` live
+        members: the first live member of that site.
 
-        :param live: the live members, in view order.
+        :param alive: the members believed alive, in view order.
         """
-        sites = [self.of(name) for name in live]
+        sites = [self.of(name) for name in alive]
         return [
-            live[at]
+            alive[at]
             for at, site in enumerate(sites)
             if site and at >= k and sites.index(site) == at
         ]
@@ -98,7 +99,9 @@ class Sites:
         return self._round_trips[peer].seconds or 0.0
 
     def is_far(self, peer: Name) -> bool:
-        """Whether the round trip to a peer is too long to confirm a write (R3)."""
+        """
+        Whether a round trip to a peer takes longer than a write waits for it (R3).
+        """
         seconds = self._round_trips[peer].seconds or 0.0
         return seconds > self._runtime.settings.push_ack_s
 
@@ -112,8 +115,9 @@ class Sites:
 
     def delay_s(self, peer: Name) -> float:
         """
-        Return what each round trip to a peer adds to a time limit: nothing unless
-        ``is_far``, because the limits in ``Settings`` allow for short round trips.
+        Return the seconds that each round trip to a peer adds to a time limit.  That is
+        0 unless ``is_far``, because the limits in ``Settings`` allow for short round
+        trips.
         """
         if not self.is_far(peer):
             return 0.0

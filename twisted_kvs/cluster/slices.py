@@ -21,7 +21,7 @@ _T = TypeVar("_T")
 SLICE_S, REST_S = 0.005, 0.0
 """The length of a slice, and the shortest pause before the next slice."""
 WAIT_S = 0.002
-"""The pause of work that waits for something."""
+"""The pause between two checks, while the work waits for something."""
 LOOK_US = 200
 """``pause`` reads the clock only after this many microseconds of estimated work."""
 
@@ -42,22 +42,24 @@ class Slices:
     async def run(self, work: Callable[[], _T]) -> _T:
         """Return the result of a function that calls ``pause`` often."""
         task = greenlet(work)
-        answer = task.switch()
+        pause_or_result = task.switch()
         while not task.dead:
-            await self._next_turn(answer)
-            answer = task.switch()
-        return cast(_T, answer)
+            await self._next_turn(pause_or_result)
+            pause_or_result = task.switch()
+        return cast(_T, pause_or_result)
 
-    def pause(self, us: float) -> None:
-        """In ``run``: end the slice if work of so many microseconds would exceed it."""
-        self._unchecked_us += us
+    def pause(self, work_us: float) -> None:
+        """
+        End the slice if the next piece of work would exceed it; only inside ``run``.
+        """
+        self._unchecked_us += work_us
         if self._unchecked_us >= LOOK_US:
             self._unchecked_us = 0.0
-            if self._clock.seconds() + us / 1e6 >= self._began_at + SLICE_S:
+            if self._clock.seconds() + work_us / 1e6 >= self._began_at + SLICE_S:
                 self.end_slice(REST_S)
 
     def end_slice(self, seconds: float = WAIT_S) -> None:
-        """In ``run``: end the slice."""
+        """End the slice, and pause for ``seconds``; only inside ``run``."""
         reactor = getcurrent().parent
         assert reactor is not None
         reactor.switch(seconds)
@@ -65,12 +67,12 @@ class Slices:
             reactor.switch(WAIT_S)
 
     async def wait_for_time(self) -> None:
-        """Outside ``run``: end the slice if it is used up."""
+        """End the slice if its time is used up; only outside ``run``."""
         if self._clock.seconds() >= self._began_at + SLICE_S:
             await self.wait(REST_S)
 
     async def wait(self, seconds: float = WAIT_S) -> None:
-        """Outside ``run``: end the slice."""
+        """End the slice, and pause for ``seconds``; only outside ``run``."""
         await self._next_turn(seconds)
         while not self.may_go_on():
             await self._next_turn(WAIT_S)

@@ -21,8 +21,8 @@ TURN_BUDGET_S = 0.03
 """Long enough for a pipeline of 500 commands, which should share one commit."""
 PAUSE_FRACTION, PAUSE_MAX_S = 0.1, 0.01
 """After a reactor turn that took over twice its budget, commands pause for this
-fraction of the turn's duration, up to the maximum.  An answer to a peer needs several
-turns, none of which should wait for a Lua script."""
+fraction of the turn's duration, up to the maximum.  The pause is for answers to peers:
+each needs several turns, and none of these turns should wait for a Lua script."""
 LAG_WINDOW_S = 2.0
 """Seconds for which a reactor turn that exceeded its budget counts as lag."""
 
@@ -33,7 +33,8 @@ class TurnBudget:
     def __init__(self, clock: IReactorTime) -> None:
         self._clock, self._now = clock, clock.seconds
         self._after_poll = getattr(clock, "call_after_poll", None)
-        """Saves a timer in each turn; see ``service/reactor_patches.py``."""
+        """The reactor's hook to call a function after its next poll, if it has one.  It
+        saves a timer in each turn; see ``service/reactor_patches.py``."""
         self._began_at: float | None = None
         """When the first work of this turn began; None if the budget is unused."""
         self._queue: deque[Callable[[], object]] = deque()
