@@ -128,13 +128,13 @@ class OwnStanding:
 
     @property
     def is_fresh(self) -> bool:
-        """Whether this node's answers need no stale mark."""
+        """Whether this node's answers need not be marked as stale."""
         return self.serves and not self._serves_stale
 
     def is_write_fresh(self, *, was_fresh: bool) -> bool:
         """
-        Whether a write's answer needs no stale mark.  If this node has become a proxy
-        since the write, its freshness at the time of the write counts.
+        Whether the answer to a write need not be marked as stale.  If this node has
+        become a proxy since the write, its freshness at the time of the write counts.
         """
         return self.is_fresh if self._members.is_replica else was_fresh
 
@@ -215,7 +215,8 @@ class OwnStanding:
                 replica.membership.set_has_served(False)
                 self._was_proxy = True
         elif not replica.holds_all or self.was_replica is False:
-            # A demoted node may still have its data, but lacks what was written since.
+            # Catch up again: a demoted node may still have its data, but lacks what was
+            # written since.
             replica.set_holds_all(True)
             self._committer.kick()
             self.pulling = True
@@ -254,10 +255,10 @@ class OwnStanding:
         is_behind = self._is_behind()
         if members.alone and not is_behind and self._search_waiters is None:
             replica = self._replica
-            views = replica.membership.record, replica.membership.durable
+            applied, durable = replica.membership.record, replica.membership.durable
             # Remember the commit only if the view is not durable yet: a rollback can
             # undo a view change, but not the writes of the journal (R55).
-            is_stored = views[0].entries == views[1].entries
+            is_stored = applied.entries == durable.entries
             self._alone_commit = 0 if is_stored else replica.last_commit
             self._serve("it is the only member")
         elif self._search_waiters is not None or self._replica_set.serving_peers():
@@ -280,9 +281,9 @@ class OwnStanding:
 
     def _is_behind(self) -> bool:
         """
-        Whether to wait for a node that may have writes which this replica lacks.  Only
-        nodes that may still answer count; after a reordering of the view, all members
-        do.
+        Whether to wait for a node that may have writes which this replica lacks.  It
+        waits only for nodes that may still answer; after the view was reordered, it
+        waits for all members.
         """
         # After the view was reordered, wait for silent members, too: all were alive at
         # that time, and the former replica may be partitioned now.
@@ -349,7 +350,7 @@ class OwnStanding:
         if is_lagging and change.moved and not self._members.removed:
             self._replica.membership.set_after_move(True)
         if change.joined:
-            # What this node has served so far was not the data of this cluster.
+            # Forget that this node has served: it did not have this cluster's data.
             self._replica.membership.set_has_served(False)
         self._committer.kick()
         if change.joined or (is_lagging and (change.removed or change.moved)):
@@ -367,7 +368,7 @@ class OwnStanding:
         the peer (R15), or resumes if it cannot connect to the peer.
 
         :param standing: the peer's standing when it made the delta.
-        :param asked_at: when this node asked for the delta; None if it did not.
+        :param asked_at: when this node asked for the delta; None if it did not ask.
         """
         members = self._members
         if not (self.is_catching_up or self._serves_stale):
@@ -379,12 +380,14 @@ class OwnStanding:
             others = members.first if members.k > 1 else members.peers
             knows_who_serves = members.me in members.first and peer in others
             if asked_at is None and members.peer(peer).undiallable:
-                # No answer will come, and this node may have no data of its own.
+                # Accept this delta, although it was not requested: no request can reach
+                # the peer, and this node may have no data of its own.
                 if ends_catch_up and not self.serves:
                     self._serve(f"it has the writes of {peer}, which it cannot ask")
                     self._serves_stale = True
             elif asked_at is None:
-                # Ask only if it helps: else two lagging nodes would never stop.
+                # Ask only if it helps, or two lagging nodes would ask each other
+                # forever.
                 if ends_catch_up or (knows_who_serves and not self._may_serve_first):
                     self._gossip_soon()
             elif asked_at < self._lagging_since:
@@ -438,11 +441,11 @@ class OwnStanding:
             hold_s = self._runtime.settings.start_hold_s
             self._search_timeout.start(hold_s, self._end_search)
 
-        def ended(_: None) -> None:
+        def on_ended(_: None) -> None:
             if search == self._search_count:
                 self._end_search()
 
-        self._request_gossip(nodes_to_ask).addCallback(ended)
+        self._request_gossip(nodes_to_ask).addCallback(on_ended)
 
     def _request_gossip(self, peers: frozenset[Name]) -> Deferred[None]:
         ended: Deferred[None] = Deferred()
@@ -531,8 +534,8 @@ class OwnStanding:
         if not replica.holds_all:
             self._may_drop = self._was_long_replicated()
             return True
-        own_only = all(actor_name(a) == members.me for a in replica.applied.vv)
-        if not self._served_since_promotion and own_only:
+        is_all_own = all(actor_name(a) == members.me for a in replica.applied.vv)
+        if not self._served_since_promotion and is_all_own:
             replica.set_holds_all(False)
             self._committer.kick()
             return False

@@ -34,7 +34,7 @@ from .peer_state import PeerState
 
 @define(eq=False, repr=False, slots=False)
 class ReplicaSet:
-    """Holds the ``PeerState`` of each peer, and answers questions about them all."""
+    """Holds the ``PeerState`` of each peer, and answers questions about all peers."""
 
     _runtime: Runtime
     _members: Members
@@ -102,8 +102,8 @@ class ReplicaSet:
 
     def serving_peers(self) -> list[Name]:
         """
-        List the other live, serving replicas in view order, without those that are
-        skipped after a failed message.
+        List the other replicas that are alive and have caught up (are serving), in view
+        order.  Leave out replicas that are avoided after a failed message.
         """
         members = self._members
         return [
@@ -172,12 +172,12 @@ class ReplicaSet:
 
     def learn_report(self, peer: Name, vectors: Vectors) -> None:
         """
-        Accept a peer's vectors as its report, if this node has all that they cover
-        (R12).
+        Accept a peer's vectors as its report for compaction, if this node has all
+        writes that they cover (R12).
 
         Without this condition, writes that the peer made earlier could still be under
-        way (hole H17).  This node must also have the writes that the peer has dropped,
-        because all replicas had them, while this node was away.
+        way (hole H17).  This node must also have the writes that the peer has dropped.
+        All replicas had these writes, but this node may have been away then.
         """
         if self.keeps(vectors.vv) and self.keeps(vectors.dropped):
             state, report = self.of(peer), vectors.vv

@@ -68,8 +68,7 @@ class AppliedPush(NamedTuple):
     commit: int
     """The replica's commit that stores it."""
     before: VersionVector
-    """The sender's durable state; it has the whole causal past of each of its
-    writes."""
+    """The sender's durable version vector; it covers the causal past of its writes."""
     after: VersionVector
     last_dot: Dot
     applied_at: float
@@ -99,7 +98,7 @@ class Speculation:
         self.unanswered.add(peer)
 
     def push_ends(self, peer: Name, outcome: object) -> None:
-        """Record the answer to any push to a peer, or its error."""
+        """Record a peer's answer to a push of any kind, or the error of that push."""
         if peer in self.unanswered:
             self.unanswered.remove(peer)
             # Ignore errors: the transport may have tried twice, and succeeded once.
@@ -165,8 +164,8 @@ class SpeculativeWrites:
         """
         Return the writes of this node's store that a read at the primary must see.
 
-        The primary's own speculative push is left out, or all reads would wait for the
-        primary's disk.
+        The primary's own speculative push is left out.  Otherwise all reads would wait
+        for the primary's disk.
         """
         vv, push = self._replica.durable.closed, self.last_push
         is_last = push and push.sender == primary and vv == push.after

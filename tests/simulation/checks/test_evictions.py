@@ -65,6 +65,6 @@ class ForgottenTests(ClusterCase):
 
     def test_without_a_record(self) -> None:
         """Nothing is excused if no replica has recorded what it has forgotten."""
-        self.patch(AbsenceCompaction, "_record", lambda *_: None)
+        self.patch(AbsenceCompaction, "_store_bypass", lambda *_: None)
         with self.assertRaisesRegex(Violation, "has brought .* back"):
             self.check(self.forget("volatile-lru"))

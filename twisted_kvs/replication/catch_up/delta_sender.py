@@ -52,7 +52,7 @@ from twisted_kvs.storage.sqlite.store import SqliteStorage
 
 NUMBER_BITS = 48
 EXPIRED = 404
-"""The status that refuses the next part because its snapshot was closed."""
+"""The status with which the sender refuses a part after it has closed its snapshot."""
 
 
 @dataclass(slots=True)
@@ -62,7 +62,7 @@ class _Transfer:
     peer: Name
     snapshot: SqliteSnapshot
     known: VersionVector
-    """What the peer has already; the delta omits it."""
+    """The writes that the peer has already; the delta omits them."""
     cursor: Cursor | None
     index: int
     used_at: float
@@ -117,10 +117,10 @@ class DeltaSender:
         """Make a delta; between sites, ``one_part`` allows only a small one (R41)."""
         if self._replica_set.bypassed_by():
             return None
-        crosses = crosses_sites(self._members, peer)
-        scale = PART_SCALE if crosses and not one_part else 1
+        is_cross_site = crosses_sites(self._members, peer)
+        scale = PART_SCALE if is_cross_site and not one_part else 1
         delta = self.make(peer, base, one_part=one_part, staged=staged, scale=scale)
-        if delta is not None and crosses and one_part:
+        if delta is not None and is_cross_site and one_part:
             return delta if is_small(delta) else None
         return delta
 
@@ -134,7 +134,7 @@ class DeltaSender:
         scale: int = 1,
     ) -> Delta | None:
         """
-        Make a delta of the durable versions that a peer lacks; if the peer is behind
+        Make a delta of the durable versions that a peer lacks.  If the peer is behind
         this node's floor (the vector below which history is forgotten), make a full
         join: a delta that also lists the dots of all live versions (R10).
 
@@ -163,12 +163,12 @@ class DeltaSender:
             # The base of a proxy's delta has only its own actors (R13).
             has_all = state.holds_all
             base = peer_vv if has_all else restrict(peer_vv, sorted(frontier.vv))
-            full = not leq(frontier.floor, base)
+            is_full = not leq(frontier.floor, base)
             known = join(base, staged)
-            if one_part and (full or self._lacks_many(snapshot, known)):
+            if one_part and (is_full or self._lacks_many(snapshot, known)):
                 return None
             versions, cursor = self._missing_versions(snapshot, known, START, scale)
-            if cursor is None and not full:
+            if cursor is None and not is_full:
                 return self._delta(base, frontier, versions)
             if one_part or not self._may_start_transfer(peer):
                 return None
@@ -184,18 +184,18 @@ class DeltaSender:
             cursor,
             0,
             self._runtime.now(),
-            START if full else None,
+            START if is_full else None,
             scale=scale,
         )
-        what = "missing writes and deletions" if full else "missing writes"
+        what = "missing writes and deletions" if is_full else "missing writes"
         self._log.debug("sending {what} to {peer}, in parts", what=what, peer=peer)
         delta = self._delta(base, frontier, versions)
         folded = not snapshot.result.unfolded
-        return replace(delta, session=self._last_number, full=full, folded=folded)
+        return replace(delta, session=self._last_number, full=is_full, folded=folded)
 
     def _lacks_many(self, snapshot: SqliteSnapshot, known: VersionVector) -> bool:
         """
-        Whether a peer lacks more versions than fit into a part, by their dots alone.
+        Whether a peer lacks more versions than fit into a part; reads only dots.
 
         Without this check, each exchange with a peer that is far behind would read a
         part in vain.
@@ -212,19 +212,19 @@ class DeltaSender:
         """
         Whether this node may start sending another multi-part delta.
 
-        At the limit, drop a delta that its receiver has probably given up: the receiver
-        has or asks for another delta, or has not continued for ``gossip_progress_s``.
-        Of several such deltas, drop the least recently used.
+        At the limit, drop a delta that its receiver has probably given up: the same
+        peer is fetching or requesting another delta, or has not asked for a part for
+        ``gossip_progress_s``.  Of several such deltas, drop the least recently used.
         """
         settings = self._runtime.settings
         if self.open_transfers < settings.delta_sessions_max:
             return True
         idle_before = self._runtime.now() - settings.gossip_progress_s
-        sending = {n: one for n, one in self._transfers.items() if not one.ended}
-        receivers = [peer, *(one.peer for one in sending.values())]
+        unfinished = {n: one for n, one in self._transfers.items() if not one.ended}
+        receivers = [peer, *(one.peer for one in unfinished.values())]
         abandoned = [
             (transfer.used_at, number)
-            for number, transfer in sending.items()
+            for number, transfer in unfinished.items()
             if receivers.count(transfer.peer) > 1 or transfer.used_at < idle_before
         ]
         if not abandoned:
@@ -261,7 +261,7 @@ class DeltaSender:
             transfer.snapshot.close()
         return part
 
-    def _part(self, transfer: _Transfer, listed: VersionVector) -> PartAnswer:
+    def _part(self, transfer: _Transfer, listed_vv: VersionVector) -> PartAnswer:
         """Return the next part: first versions, then, in a full join, the live dots."""
         if transfer.cursor is not None:
             versions, transfer.cursor = self._missing_versions(
@@ -271,7 +271,7 @@ class DeltaSender:
         assert transfer.dots_cursor is not None
         dots_max = self._runtime.settings.delta_part_dots_max
         live, transfer.dots_cursor = transfer.snapshot.live(
-            transfer.dots_cursor, dots_max=dots_max, listed=listed
+            transfer.dots_cursor, dots_max=dots_max, listed=listed_vv
         )
         return PartAnswer(versions=[], more=not transfer.ended, live=live)
 

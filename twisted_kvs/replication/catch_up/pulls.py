@@ -131,8 +131,8 @@ class Pulls:
 
     async def _pull_with_lock(self, peer: Name) -> bool:
         """
-        Pull missing writes within this site, then the remaining ones from the peer's
-        site (R41).
+        Take this site's fetch lock.  Then pull missing writes from the nodes of this
+        site, and the remaining writes from the peer at the other site (R41).
         """
         settings = self.runtime.settings
         connect_s = settings.gossip_connect_s

@@ -3,7 +3,8 @@ Joining a cluster: a new node asks its seeds, the members named by ``KVS_JOIN``,
 it (R37).
 
 A node that ``VIEW`` names may found the cluster.  Without a stored view it cannot tell
-a new cluster from one that has grown since, so it asks its seeds, too.
+a new cluster from a cluster that has grown since ``VIEW`` was written, so it asks its
+seeds, too.
 
 Invariant: a joining node gives itself a view only if ``VIEW`` names it, and every seed
 has answered that it has no view.  Otherwise a member adds it, as for ``update_view``,

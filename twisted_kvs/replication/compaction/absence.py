@@ -1,8 +1,8 @@
 """
-The compaction that goes on while members are away, without them (R46).
+The compaction that can go on while some members are away (R46).
 
-An absent member may have any version, so everything stays that a merge with its
-versions can need.  Seals, the tombstones that only replace older versions (R9), are
+An absent member may have any version, so a replica keeps all that a merge with such a
+version can need.  Seals, the tombstones that only replace older versions (R9), are
 dropped, and so are the bytes of expired plain values.  The tombstones of evicted plain
 values stay until they exceed their budget; then a Bloom filter of their keys replaces
 them.
@@ -43,8 +43,8 @@ from twisted_kvs.storage.committer import Committer
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 
 EVICTIONS_SHARE, FILTER_SHARE = 4, 64
-"""The cap divided by these numbers: the budget for the tombstones of evictions, and the
-size of the filter."""
+"""The tombstones of evictions may take the cap divided by ``EVICTIONS_SHARE``.  The
+Bloom filter takes the cap divided by ``FILTER_SHARE``."""
 FILTER_BYTES_MIN, FILTER_BYTES_MAX = 4096, 16 * 2**20
 """A byte holds about one key with 2 % of false positives."""
 
@@ -54,14 +54,14 @@ class Absence(NamedTuple):
 
     members: frozenset[Name]
     stable: VersionVector
-    """What all other members have reported (R12)."""
+    """The writes that all present members have reported (R12)."""
     passed_us: int
-    """A time that the clocks of the other members have passed."""
+    """A time that the clocks of the present members have passed."""
 
 
 @define(eq=False, repr=False, slots=False)
 class AbsenceCompaction:
-    """Removes what no merge with the versions of absent members can need."""
+    """Removes the data that is not needed to merge the versions of absent members."""
 
     _log = Logger()
 
@@ -79,7 +79,8 @@ class AbsenceCompaction:
         """How many keys this node would have shown if their values were not freed."""
         self._dead: frozenset[Name] = frozenset()
         self._bypassed_at: dict[Name, float] = {}
-        """When this process last forgot evictions without each member."""
+        """For each member: when this process last dropped tombstones of evictions
+        without waiting for it."""
         self._reset()
 
     def _reset(self) -> None:
@@ -88,7 +89,8 @@ class AbsenceCompaction:
         self._scanned: VersionVector = EMPTY
         self._sealed_until: VersionVector = EMPTY
         self._filter: bytearray | None = None
-        self._were_sealed = False
+        self._peer_sealed = False
+        """Whether another replica has sealed tombstones of evictions."""
         self._evicted_bytes = self._evicted_us = 0
         """The size of the tombstones of evictions between ``_sealed_until`` and
         ``_scanned``, and their latest timestamp."""
@@ -103,13 +105,13 @@ class AbsenceCompaction:
         if not self._dead or self._actor != self._replica.actor:
             self._reset()
 
-    def slices(self, absence: Absence, *, seals: bool) -> Iterator[int]:
+    def slices(self, absence: Absence, *, is_sealer: bool) -> Iterator[int]:
         """
         Do the work of one pass in slices; yield how many versions each has read.
 
-        :param seals: whether this node is the one that writes seals (R9).
+        :param is_sealer: whether this node is the one that writes seals (R9).
         """
-        if seals:
+        if is_sealer:
             yield from self._free_expired(absence)
         settings, storage = self._runtime.settings, self._storage
         budget = self._cap // EVICTIONS_SHARE or settings.tombstone_bytes_min
@@ -128,8 +130,8 @@ class AbsenceCompaction:
             yield len(summaries)
         is_over_budget = min(self._evicted_bytes, storage.usage.tombstones) > budget
         peers = map(self._replica_set.of, self._members.peers - absence.members)
-        if seals and is_over_budget:
-            self._record(absence, budget)
+        if is_sealer and is_over_budget:
+            self._store_bypass(absence, budget)
             for _, summaries in versions_between(
                 storage.by_counter, self._sealed_until, self._scanned
             ):
@@ -137,10 +139,10 @@ class AbsenceCompaction:
                 seal(self._replica, [one.key for one in evictions])
                 yield len(summaries)
             self._sealed_until, self._evicted_bytes = self._scanned, 0
-        elif self._were_sealed and not seals and any(one.bypass for one in peers):
+        elif self._peer_sealed and not is_sealer and any(one.bypass for one in peers):
             # Store the record here, too: a returning member may meet this replica
             # first.
-            self._record(absence, budget)
+            self._store_bypass(absence, budget)
 
     def committed(self, commit: Commit) -> None:
         """Note the changes of a durable commit."""
@@ -150,11 +152,11 @@ class AbsenceCompaction:
             self._rewind(commit)
         # If another replica has sealed the tombstones of evictions, remember their
         # keys.
-        if self._dead and self._cap and (gone := commit.removed):
-            sealed = {one.key for one in commit.insert if one.is_seal}
-            evictions = [v for v in gone if v.key in sealed and is_evicting(v)]
+        if self._dead and self._cap and (removed := commit.removed):
+            sealed_keys = {one.key for one in commit.insert if one.is_seal}
+            evictions = [v for v in removed if v.key in sealed_keys and is_evicting(v)]
             self._remember(evictions)
-            self._were_sealed |= bool(evictions)
+            self._peer_sealed |= bool(evictions)
 
     def _count_freed_early(self, commit: Commit) -> None:
         durable = self._replica.antichains.durable
@@ -189,7 +191,7 @@ class AbsenceCompaction:
             yield len(due)
 
     def _clock_us(self, name: Name) -> float:
-        """Return a member's last known clock plus the time since; infinite if none."""
+        """Estimate a member's wall clock from its last message; infinite if unknown."""
         silent_s = self._runtime.now() - self._members.peer(name).heard_at
         return (self._replica_set.of(name).wall_us or inf) + silent_s * 1e6
 
@@ -234,12 +236,12 @@ class AbsenceCompaction:
             )
             self._filter = bytearray(self._replica.forgotten or size)
         for one in evictions:
-            # The eviction of a CRDT hides no write, and needs no entry.
+            # The eviction of a CRDT wins against no write, and needs no entry.
             if one.evicted and self._filter is not None:
                 add_key(self._filter, one.key)
                 self._evicted_us = max(self._evicted_us, one.ts)
 
-    def _record(self, absence: Absence, budget: int) -> None:
+    def _store_bypass(self, absence: Absence, budget: int) -> None:
         """Store the filter and the absent members, before the tombstones are sealed."""
         replica = self._replica
         last = replica.bypass or DroppedEvictions(members=[], had={}, until_us=0)
@@ -261,7 +263,7 @@ class AbsenceCompaction:
             bytes(self._filter or b""),
         )
         self._bypassed_at |= dict.fromkeys(absence.members, self._runtime.now())
-        self._were_sealed = False
+        self._peer_sealed = False
 
     def still_absent(self, bypass: DroppedEvictions) -> DroppedEvictions | None:
         """

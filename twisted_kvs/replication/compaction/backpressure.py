@@ -1,5 +1,6 @@
 """
-Backpressure: seals and bulk deletes wait for replicas that fall behind.
+Backpressure: seals (compaction's final tombstones) and bulk deletes wait for replicas
+that fall behind.
 
 Rule: R6, knowledge, applied and durable.
 """
@@ -16,8 +17,8 @@ from twisted_kvs.replication.primary import TIER
 from twisted_kvs.replication.replica_set import ReplicaSet
 
 LAG_MAX, STALLED_S = 2000, 10.0
-"""How many writes a replica with a full disk may lack before deletes wait for it, and
-for how long they wait while it stores none."""
+"""Deletes wait for a replica with a full disk if it lacks more than ``LAG_MAX`` writes.
+They stop waiting if it stores no write for ``STALLED_S``."""
 
 
 @define(eq=False, repr=False, slots=False)
@@ -73,9 +74,9 @@ class Backpressure:
         Whether a near replica will soon lack more of this node's writes than fit into
         one part of a delta.
 
-        Gossip would then stage the writes that are being pushed, so that the replica
-        stores them twice.  A replica that lacks more than a whole queue of pushes does
-        not count: it pulls anyway.
+        Gossip would then send a multi-part delta with the writes that are being pushed,
+        and the replica would store them twice.  A replica that lacks more than a whole
+        queue of pushes does not count: it pulls anyway.
         """
         members, settings = self._members, self._runtime.settings
         return any(

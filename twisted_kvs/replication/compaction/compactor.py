@@ -96,8 +96,8 @@ class Compactor:
         )
         self.keep_pace = self._passes.keep_pace
         self._unreported: dict[Name, tuple[VersionVector, float]] = {}
-        """For each member that is behind: a vector of this node that the member has not
-        reported, and since when this node has that vector."""
+        """For each member that is behind: an earlier version vector of this node, which
+        the member has not reported yet, and the time when it was noted."""
         self._blocking_logged: set[Name] = set()
         self._missing: dict[Actor, tuple[int, float]] = {}
         """For each actor with missing writes: up to which counter, and since when."""
@@ -120,15 +120,15 @@ class Compactor:
     @property
     def stable(self) -> VersionVector:
         """
-        The writes that every member has reported; compaction stays below it (R12).
+        The writes that every member has reported; compaction changes only these (R12).
         """
         return self._stable_without(frozenset())
 
     def _stable_without(self, absent: frozenset[Name]) -> VersionVector:
-        members, of = self._members, self._replica_set.of
+        members, state_of = self._members, self._replica_set.of
         if (vv := self._replica.held_back) is None:
             vv = self._replica.durable.vv
-        peers = [of(peer) for peer in sorted(members.peers - absent)]
+        peers = [state_of(peer) for peer in sorted(members.peers - absent)]
         # Find the oldest report: a member may have fetched a removed node's writes
         # after its last report.
         reported_at = min((peer.reported_at for peer in peers), default=None)
@@ -193,7 +193,7 @@ class Compactor:
         self._next_pass_at = now + self._runtime.settings.compact_interval_s
         if not self._passes.may_run:
             return
-        seals, passed_us, absence = self._writes_seals(), self._passed_us(), None
+        is_sealer, passed_us, absence = self._writes_seals(), self._passed_us(), None
         self.absences.prepare()
         if not dead.isdisjoint(self.blocked_by()):
             absence = Absence(dead, self._stable_without(dead), self._passed_us(dead))
@@ -203,11 +203,10 @@ class Compactor:
         # so no key is read again.
         if absence is None and now < self._backoff_ends:
             return
-        last = self._storage.expiring(Expiry(passed_us + 1, START), versions_max=1)
-        goal = CompactionGoal(
-            self.stable, seals, last[0][0] if last and seals else None, absence
-        )
-        if seals:
+        expired = self._storage.expiring(Expiry(passed_us + 1, START), versions_max=1)
+        due = expired[0][0] if expired and is_sealer else None
+        goal = CompactionGoal(self.stable, is_sealer, due, absence)
+        if is_sealer:
             # Retire also under constant writes: each restart leaves an actor behind.
             self._retire(goal.stable)
             self.rows.start(goal.stable, absence)
@@ -264,7 +263,7 @@ class Compactor:
     def _ended_writers(self, stable_vv: VersionVector) -> set[bytes]:
         """
         Return the processes that have ended, and whose writes every member has
-        confirmed, as CRDTs name them.
+        confirmed.  Each is given as the prefix of its writer ids in CRDTs.
         """
         applied = self._replica.applied
         final_vv = meet(applied.retired.entries(applied.retired.head), stable_vv)
@@ -273,7 +272,7 @@ class Compactor:
         return _processes(ended) - _processes(writing)
 
     def _may_run(self, actor: Actor) -> bool:
-        """Whether a retired actor may still write, as that of a removed node can."""
+        """Whether a retired actor may still write; a removed node's actor can."""
         name, members = actor_name(actor), self._members
         if name == members.me:
             return actor in all_actors(self._replica.actor)
@@ -377,7 +376,8 @@ class Compactor:
     def _note_missing_writes(self) -> None:
         replica, now = self._replica, self._runtime.now()
         vv, clock = replica.durable.vv, replica.durable.clock
-        # Only on replicas: a proxy has always heard of more writes than it stores.
+        # Look for missing writes only on a replica: a proxy has always heard of more
+        # writes than it stores.
         lags = replica.holds_all and not leq(clock, vv)
         missing = {a for a, n in clock.items() if vv.get(a, 0) < n} if lags else set()
         for actor in self._missing.keys() - missing:

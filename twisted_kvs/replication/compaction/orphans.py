@@ -21,8 +21,8 @@ import msgspec
 from twisted_kvs.core.causality import Actor, VersionVector
 
 MANY = 16
-"""A key with this many orphans, such as an often rebuilt set, remembers where the sweep
-can skip to."""
+"""For a key with this many orphans, such as an often rebuilt set, the sweeper remembers
+up to which row it can skip."""
 _pack = msgspec.msgpack.Encoder().encode
 _unpack = msgspec.msgpack.Decoder(tuple[dict[int, int], int, str]).decode
 
@@ -38,7 +38,7 @@ class Orphan(NamedTuple):
 
 
 class Orphans:
-    """Orphans by the prefix of their key's rows, and their name."""
+    """The orphans, each found by the prefix of its key's rows and by its own name."""
 
     def __init__(self) -> None:
         self._packed: dict[bytes, bytes] = {}
@@ -89,7 +89,7 @@ class Orphans:
         actors += [actor for actor in orphan.found_at if actor not in actors]
         counters = {actors.index(actor): n for actor, n in orphan.found_at.items()}
         packed = _pack((counters, orphan.size, orphan.last_counted[len(prefix) :]))
-        # A copy, because the encoder's result keeps its spare capacity.
+        # Store a copy, because the encoder's result keeps its spare capacity.
         self._packed[digest] = bytes(memoryview(packed))
         self.size += orphan.size
 
@@ -106,5 +106,5 @@ class Orphans:
 
 
 def _digest(prefix: str, name: bytes) -> bytes:
-    # 15 bytes still fit into an object of 48.
+    # Use 15 bytes: the most that fit into a Python object of 48 bytes.
     return blake2b(prefix.encode() + name, digest_size=15).digest()

@@ -6,8 +6,8 @@ has nearly all writes.  So clients do not wait for a large transfer.  Then it re
 and passes on the remaining writes.
 
 A primary that keeps running moves to the back of the failover order instead.  It does
-so in favour of a healthy replica at the site of the view's first member (R39), and if a
-second primary cannot connect to it (R23).
+so in two cases: a healthy replica waits at the preferred site, which is the site of the
+view's first member (R39); or a second primary cannot connect to this one (R23).
 
 A primary whose disk stalls cannot pass on its last writes.  It leaves the failover
 order without them, as if it had crashed, but only if the successor shows that its own
@@ -24,6 +24,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred, succeed
 from twisted.internet.task import deferLater
@@ -52,15 +53,25 @@ from .takeover import Takeover
 STALLED_S = 20.0
 """A handover fails if it makes no progress for this long."""
 GIVE_WAY_PROTOCOL = 10
-"""The protocol version that a successor needs, to show that its disk works."""
+"""From this protocol version on, a successor can show that its disk works."""
 QUICK_S = 0.1
 """A successor that catches up within this time and two round trips is close enough."""
 RETURN_S, RETURN_MAX_S = 15.0, 960.0
-"""How long a replica of the preferred site must be healthy before it gets the role.
-Each handover doubles this time, so that the role does not flap with a node that keeps
-crashing.  It is reset after twice ``RETURN_MAX_S`` without a handover."""
+"""The failback delay: how long a replica of the preferred site must be healthy before
+it gets the role.  Each handover doubles this time, so that the role does not flap with
+a node that keeps crashing.  It is reset after twice ``RETURN_MAX_S`` without a
+handover."""
 _POLL_S = 0.005, 0.1
 """The shortest and the longest pause between two checks of the successor's progress."""
+
+
+class _Candidate(NamedTuple):
+    """The replica that is to get the role of primary."""
+
+    identity: object
+    """Its name, its boot id and its place (rank) in the failover order; or None."""
+    since: float
+    """Since when ``identity`` is unchanged."""
 
 
 @dataclass(eq=False, repr=False)
@@ -81,62 +92,63 @@ class Handover:
     exchanges: Exchanges
 
     def __post_init__(self) -> None:
-        self._during_drain: Deferred[None] = succeed(None)
-        self._led_orders: dict[PrimaryOrder, None] = {}
-        """The failover orders whose next primary needs this node's writes."""
+        self._drain_handover: Deferred[None] = succeed(None)
+        self._orders_to_hand_over: dict[PrimaryOrder, None] = {}
+        """The failover orders, of the cluster or of sites, whose next primary needs
+        this node's writes."""
         self._successors: dict[PrimaryOrder, Name] = {}
-        self._passing_role: Deferred[None] = succeed(None)
-        self._giving_way: Deferred[None] = succeed(None)
+        self._role_handover: Deferred[None] = succeed(None)
+        self._stall_handover: Deferred[None] = succeed(None)
         self._is_stopping = False
-        self._candidate: tuple[object, float] = None, 0.0
-        """The name, boot id and place of the replica that is to get the role, and since
-        when these are unchanged."""
+        self._candidate = _Candidate(None, 0.0)
         self._wait_s, self._passed_role_at = RETURN_S, -math.inf
         self._started_at = self.runtime.now()
 
     def beat(self) -> None:
         """Hand over if another replica should be the primary; call it in each round."""
-        if self.committer.is_stalled and self._giving_way.called:
-            self._giving_way = ensureDeferred(self._give_way())
+        if self.committer.is_stalled and self._stall_handover.called:
+            self._stall_handover = ensureDeferred(self._step_down_for_stall())
         order, now, successor = self.primary_order, self.runtime.now(), None
         for name in order.queue()[1:2] if order.is_primary else ():
             peer, place = self.members.peer(name), self.replica_set.of(name).place
-            is_due = place // PRIORITY_SIZE == NEXT and not order.is_preferred()
-            if peer.failed_since is None and (is_due or order.undiallable_by()):
+            is_failback = place // PRIORITY_SIZE == NEXT and not order.is_preferred()
+            if peer.failed_since is None and (is_failback or order.undiallable_by()):
                 successor = name, peer.boot_id, place
-        if successor != self._candidate[0]:
-            self._candidate = successor, now
+        if successor != self._candidate.identity:
+            self._candidate = _Candidate(successor, now)
         if now - self._passed_role_at > 2 * RETURN_MAX_S:
             self._wait_s = RETURN_S
-        # A cluster that has just started need not wait long.  If there are two
-        # primaries, do not wait at all.
-        wait_s = min(self._wait_s, self._candidate[1] - self._started_at)
+        # Wait no longer than this node had run when the candidate appeared, so that a
+        # new cluster fails back soon.  If there are two primaries, do not wait at all.
+        wait_s = min(self._wait_s, self._candidate.since - self._started_at)
         wait_s = 0.0 if order.undiallable_by() else wait_s
         is_busy = self._is_stopping or order.is_handing_over
-        if successor and not is_busy and now - self._candidate[1] >= wait_s:
+        if successor and not is_busy and now - self._candidate.since >= wait_s:
             self._wait_s = min(max(RETURN_S, 2 * wait_s), RETURN_MAX_S)
-            self._passing_role = ensureDeferred(self._pass_role(successor[0]))
-            self._passing_role.addErrback(lambda end: end.trap(CancelledError))
+            self._role_handover = ensureDeferred(self._pass_role(successor[0]))
+            self._role_handover.addErrback(lambda error: error.trap(CancelledError))
 
     async def _pass_role(self, successor: Name) -> None:
-        order, state = self.primary_order, self._candidate
+        order, candidate = self.primary_order, self._candidate
         obstacle = await self._close_gap([order])
-        if not obstacle and order.is_primary and self._candidate is state:
+        if not obstacle and order.is_primary and self._candidate is candidate:
             self._log.info(
                 "handing the role of primary over to {successor}", successor=successor
             )
             order.move(BACK)
             self._tell_members()
-        self._candidate, self._passed_role_at = (None, 0.0), self.runtime.now()
+        self._candidate = _Candidate(None, 0.0)
+        self._passed_role_at = self.runtime.now()
 
-    async def _give_way(self) -> None:
+    async def _step_down_for_stall(self) -> None:
+        """Step down while this node's disk stalls, if the successors can commit."""
         me, order = self.members.me, self.primary_order
         commit = self.replica.durable_commit
-        led = [
+        led_orders = [
             o for o in order.with_sites() if o.first == me or o.last_decision > commit
         ]
         successors = sorted(
-            {n for o in led for n in [n for n in o.queue() if n != me][:1]}
+            {n for o in led_orders for n in [n for n in o.queue() if n != me][:1]}
         )
         can_commit = successors and all(
             [await self._can_commit(name) for name in successors]
@@ -151,11 +163,12 @@ class Handover:
             self._tell_members()
 
     async def _can_commit(self, name: Name) -> bool:
-        # Use the peer's protocol version: the cluster's may still wait for the stalled
-        # disk.
+        # Use the peer's protocol version.  The agreed version may be out of date,
+        # because raising it needs a commit on the stalled disk.
         if self.members.peer(name).speaks < GIVE_WAY_PROTOCOL:
             return False
         answer = await self.probes.try_request(name, TryCommit())
+        # Replicas in the last tier cannot store the writes of their peers.
         has_room = self.replica_set.of(name).place < 2 * TIER
         return has_room and isinstance(answer, Committed)
 
@@ -167,16 +180,16 @@ class Handover:
     def begin(self) -> None:
         """Hand over during the drain, if another replica of this site can take over."""
         self._is_stopping = True
-        self._passing_role.cancel()
+        self._role_handover.cancel()
         self._successors.clear()
         others = set(self.primary_order.queue()) - {self.members.me}
         if not all(map(self.members.sites.is_remote, others)):
-            self._during_drain = ensureDeferred(self._hand_over(may_return=True))
-            self._during_drain.addErrback(lambda end: end.trap(CancelledError))
+            self._drain_handover = ensureDeferred(self._hand_over(may_return=True))
+            self._drain_handover.addErrback(lambda error: error.trap(CancelledError))
 
     async def finish(self) -> None:
-        """Hand over for good; peers must reach this node until the call returns."""
-        self._during_drain.cancel()
+        """Do the final handover.  Keep the port for peers open until this returns."""
+        self._drain_handover.cancel()
         if not self.members.alone:
             try:
                 await self._hand_over(may_return=False)
@@ -185,16 +198,19 @@ class Handover:
                 raise
 
     async def _hand_over(self, *, may_return: bool) -> None:
+        """:param may_return: whether this node may become the primary again."""
         order, takeover, runtime = self.primary_order, self.takeover, self.runtime
         orders = order.with_sites()
+        # With ``KVS_REDIS_LOCAL`` and no site, a replica runs Redis commands without a
+        # primary.  So it passes its writes on as a primary does.
         runs_commands = self.members.sites.is_solitary and self.members.is_replica
         for one in orders:
             if one.is_first() or one.last_decision or runs_commands:
-                self._led_orders[one] = None
+                self._orders_to_hand_over[one] = None
         obstacle = await self._close_gap([one for one in orders if one.is_primary])
         order.resign(may_return=may_return)
         probes = self._tell_members()
-        obstacle = obstacle or await self._pass_writes(list(self._led_orders))
+        obstacle = obstacle or await self._pass_writes(list(self._orders_to_hand_over))
         if obstacle and not may_return:
             self._log.warn(
                 "the handover has failed, so this stop is a node failure: {obstacle}; "
@@ -233,37 +249,42 @@ class Handover:
     ) -> str | None:
         """Gossip until the successors have all writes so far; else return why not."""
         runtime, committer = self.runtime, self.committer
-        replica, of = self.replica, self.replica_set.of
+        replica, state_of = self.replica, self.replica_set.of
         commit, began = replica.last_commit, runtime.now()
         written: VersionVector | None = None
-        progress: tuple[object, float] = None, began
+        last_progress: tuple[object, float] = None, began
         committer.kick()
         while names := self._find_successors(orders):
             # After a failed commit, pass on the writes that are durable.
             is_stored = replica.durable_commit >= commit
             if written is None and (is_stored or committer.is_failing):
                 written = replica.durable.vv
-            cause, state = "its disk", list[object]([replica.durable_commit])
+            waiting_for, marker = "its disk", list[object]([replica.durable_commit])
             if written is not None:
-                if not (names := [n for n in names if not leq(written, of(n).vv)]):
+                if not (
+                    names := [n for n in names if not leq(written, state_of(n).vv)]
+                ):
                     return None
-                if all(of(name).place >= 2 * TIER for name in names):
+                if all(state_of(name).place >= 2 * TIER for name in names):
                     return f"the disk of {names[0]} is full"
-                cause = names[0]
-                state = [(of(n).parts_stored, meet(written, of(n).vv)) for n in names]
+                waiting_for = names[0]
+                marker = [
+                    (state_of(n).parts_stored, meet(written, state_of(n).vv))
+                    for n in names
+                ]
                 for name in names:
                     self.exchanges.start(name)
             now = runtime.now()
-            if state != progress[0]:
-                progress = state, now
-            if now >= min(progress[1] + STALLED_S, until):
-                return f"{cause} has made no progress for {STALLED_S:.0f} s"
+            if marker != last_progress[0]:
+                last_progress = marker, now
+            if now >= min(last_progress[1] + STALLED_S, until):
+                return f"{waiting_for} has made no progress for {STALLED_S:.0f} s"
             pause_s = min(_POLL_S[0] + (now - began) / 10, _POLL_S[1])
             await deferLater(runtime.clock, pause_s)
         # No successor is left.  That is no failure if it happens at once, as when nodes
         # are stopped together.
-        is_deserted = runtime.now() - began > self.takeover.probe_s()
-        return "no other replica takes its writes" if is_deserted else None
+        lost_successor = runtime.now() - began > self.takeover.probe_s()
+        return "no other replica takes its writes" if lost_successor else None
 
     def _find_successors(self, orders: list[PrimaryOrder]) -> list[Name]:
         """

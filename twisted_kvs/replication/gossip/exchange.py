@@ -137,18 +137,18 @@ class Exchanges:
             targets.append(random_peer)
         suspects = set(members.liveness.suspects(now))
         for name in members.liveness.quiet(now):
-            suspect = name in suspects
-            wait = settings.suspect_dial_s if suspect else settings.probe_after_s / 2
+            is_dead = name in suspects
+            wait = settings.suspect_dial_s if is_dead else settings.probe_after_s / 2
             if name in members.peers and now - self._started_at.get(name, -1e9) >= wait:
                 targets.append(name)
         # Measure the round trips to new peers soon: until then, the time limits are too
         # short for a far peer.
         targets += filter(members.sites.may_be_far, sorted(members.peers - suspects))
         if now >= self._next_removed_at:
-            unaware = self._removed_shuffle.draw(members.unaware(), self.runtime.rng)
-            if unaware is not None:
+            removed = self._removed_shuffle.draw(members.unaware(), self.runtime.rng)
+            if removed is not None:
                 self._next_removed_at = now + settings.suspect_dial_s
-                targets.append(unaware)
+                targets.append(removed)
         for name in self.idle_peers.thin_out(targets) + detours(members):
             self.start(name)
 
@@ -193,7 +193,7 @@ class Exchanges:
         try:
             outcome = await self._exchange_with(peer)
         except PeerUnreachable:
-            # Not logged here, but once, when the peer is believed dead.
+            # Log nothing here: one line is logged when the peer is believed dead.
             outcome = Outcome.UNREACHABLE
         except DiskFull:
             outcome = Outcome.DISK_FULL
@@ -249,7 +249,9 @@ class Exchanges:
     async def _swap_deltas(
         self, peer: Name, header: Header, vectors: Vectors
     ) -> Outcome:
-        """Send a peer the writes that it lacks, and take those that this node lacks."""
+        """
+        Send a peer the writes that it lacks, and take the writes that this node lacks.
+        """
         messenger, replica = self.messenger, self.replica
         is_cross_site = crosses_sites(self.members, peer)
         delta, is_too_large = self._delta_for(peer, header, vectors)
@@ -286,12 +288,12 @@ class Exchanges:
         state = replica_set.of(peer)
         before = members.last_loss, state.reported_at
 
-        def pulled(_: bool) -> None:
+        def on_pulled(_: bool) -> None:
             if (members.last_loss, state.reported_at) == before:
                 replica_set.learn_report(peer, vectors)
 
         connect_s = self.runtime.settings.gossip_connect_s
-        self.pulls.pull(peer, connect_s=connect_s, large=True).addCallback(pulled)
+        self.pulls.pull(peer, connect_s=connect_s, large=True).addCallback(on_pulled)
 
     def _is_wiped_ex_member(self, peer: Name, peer_view: View) -> bool:
         """
@@ -345,15 +347,14 @@ class Exchanges:
         vectors = None if is_equal else self.messenger.vectors(peer)
         # A node with a full disk does not compete for the site's lock: it would fetch
         # in vain, and hold up its site.
-        competes = request.fetches and not self.committer.falls_behind
-        objects = competes and self.pulls.site_lock.objects(peer)
+        may_object = request.fetches and not self.committer.falls_behind
+        objects = may_object and self.pulls.site_lock.objects(peer)
         return HelloAnswer(header, vectors, objects, poll_me=self.polls.expects(peer))
 
     def heard_hello(self, peer: Name, request: Hello) -> None:
         """
-        Record that the sender of a ``Hello`` has the same data as this node, if their
-        digests are equal, and whether the sender announces work that will block its
-        event loop.
+        Learn from a ``Hello``.  If the digests are equal, the sender has the same data
+        as this node.  The sender may also announce work that will block its event loop.
         """
         if request.blocks:
             self.members.expect_silence(peer)
@@ -367,7 +368,9 @@ class Exchanges:
             )
 
     async def answer_exchange(self, peer: Name, request: Exchange) -> ExchangeAnswer:
-        """Apply the writes that the peer has sent, and return those that it lacks."""
+        """
+        Apply the writes that the peer has sent, and return the writes that it lacks.
+        """
         messenger = self.messenger
         self._learn(peer, request.vectors)
         if request.delta is not None:
@@ -416,8 +419,8 @@ class Exchanges:
         self.standing.view_changed(self.view_changes.adopt(view, vectors.replica_count))
         if not self.lost_writes.learn(peer, vectors.cuts):
             if self.members.view.removed(peer):
-                # The peer has not confirmed its removal until its last version vector
-                # is known (R34).
+                # Keep the peer's old view: its removal counts as confirmed only when
+                # its last version vector is known (R34).
                 self.members.peer(peer).view = known_view
             return False
         replica_set.of(peer).heard_clock(vectors)
@@ -442,8 +445,8 @@ class Exchanges:
         asked_at: float | None,
     ) -> None:
         """
-        Record that a peer's digest equals this node's: the peer has exactly the writes
-        ``vv``, which counts as an empty delta.
+        Record that a peer's digest equals the digest of this node: the peer has exactly
+        the writes ``vv``, which counts as an empty delta.
 
         :param view: the view that went into the digest; the peer may not know a later
             one (R15).

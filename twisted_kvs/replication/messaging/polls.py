@@ -46,13 +46,15 @@ class Polls:
     _messenger: Messenger
     _protocol: CommonProtocol
     _answer: Callable[[Name, int, Pull | NextPart], Deferred[PeerAnswer]]
-    """Answers a request of a peer with some boot id, as if the peer had dialled."""
+    """Called with a peer, its boot id and its request.  Answers the request as if the
+    peer had sent it directly."""
 
     def __attrs_post_init__(self) -> None:
         self._calls: dict[Name, Call | Poll] = {}
         """The call to each peer, or the poll that has just brought its answer."""
         self._waits: dict[Name, Deferred[None]] = {}
-        """Either a peer's poll waits for a call, or the call for its answer."""
+        """The wait for each peer: its poll waits for a call, or a call waits for its
+        answer."""
         self._fetched: dict[Name, Call] = {}
         """The last call that a poll of each peer has fetched."""
         self._polled = set[Name]()
@@ -65,7 +67,10 @@ class Polls:
     async def ask(
         self, peer: Name, request: Pull | NextPart, *, connect_s: float, total_s: float
     ) -> PeerAnswer:
-        """Do as ``Messenger.ask``, but by a call if the peer is expected to poll."""
+        """
+        Send a request like ``Messenger.ask``.  If the peer is expected to poll, hand
+        the request to its poll instead.
+        """
         messenger, calls, now = self._messenger, self._calls, self._runtime.now
         if peer in calls or not self.expects(peer):
             return await messenger.ask(

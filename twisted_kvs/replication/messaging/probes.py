@@ -2,8 +2,8 @@
 Probes of peers: a single ``Hello`` message, in which two nodes exchange their state
 headers.
 
-Both nodes learn each other's place in the failover order of the primary (R23), and the
-sender learns whether it reaches the peer.
+Both nodes learn each other's place (rank) in the failover order of the primary (R23),
+and the sender learns whether it reaches the peer.
 
 Rule: R23, the primary.
 """
@@ -40,7 +40,8 @@ class Probes:
 
     def start(self, peer: Name, *answered: Deferred[bool]) -> None:
         """
-        Probe a peer unless a probe is under way; ``answered`` fire with the result.
+        Probe a peer unless a probe is under way; the Deferreds in ``answered`` fire
+        with whether it has answered.
         """
         if peer in self._waiting:
             self._waiting[peer] += answered

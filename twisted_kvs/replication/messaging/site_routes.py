@@ -34,13 +34,13 @@ SMALL_BYTES = 16 * 1024
 ENTRY_BYTES = 64
 """The rough size of a version without key and value, or of a request's record."""
 PART_SCALE = 4
-"""The parts of a delta have this many times the bytes between sites, where the
+"""Between sites, the parts of a delta are this many times as large, because the
 connection is unused for a round trip after each part."""
 LOCK_RETRY_S = 0.1
 """How often a node asks its site again for the lock."""
 HEARTBEAT = 0.25
-"""The gateways of idle sites gossip in the first round after this fraction of
-``dead_after_s``."""
+"""The gateways of idle sites gossip again once this fraction of ``dead_after_s`` has
+passed."""
 SITE_SILENT, MEMBER_SILENT = 0.55, 0.7
 """A node gossips with all members of an idle site at once if all of them have been
 silent for ``SITE_SILENT`` times ``dead_after_s``, or any member for ``MEMBER_SILENT``
@@ -75,14 +75,15 @@ def neighbours(members: Members) -> list[Name]:
 
 def detours(members: Members) -> list[Name]:
     """
-    List the members to gossip with in every round, because the connection to a live
-    member at another site fails: signs of life must pass up to two other nodes in time.
+    List the members to gossip with in every round while the connection to a live member
+    at another site fails.  Its signs of life must then arrive in time by way of up to
+    two other nodes.
     """
-    live = [name for name in sorted(members.alive()) if crosses_sites(members, name)]
-    working = [name for name in live if members.peer(name).failed_since is None]
-    if working == live:
+    remote = [name for name in sorted(members.alive()) if crosses_sites(members, name)]
+    reachable = [name for name in remote if members.peer(name).failed_since is None]
+    if reachable == remote:
         return []
-    one_per_site = {members.sites.of(name): name for name in working}
+    one_per_site = {members.sites.of(name): name for name in reachable}
     return [*one_per_site.values(), *neighbours(members)]
 
 
@@ -94,7 +95,7 @@ class SiteFetchLock:
     ) -> None:
         self._runtime, self._members, self._messenger = runtime, members, messenger
         self._probes = Probes(runtime, messenger)
-        self._asking = self._yielded = self._is_held = False
+        self._is_asking = self._has_yielded = self._is_held = False
 
     async def take(self) -> bool:
         """
@@ -102,7 +103,7 @@ class SiteFetchLock:
         """
         runtime = self._runtime
         until = runtime.now() + runtime.settings.gossip_progress_s
-        while self._asking or self._is_held or not await self._ask():
+        while self._is_asking or self._is_held or not await self._ask():
             if runtime.now() >= until:
                 return False
             await deferLater(runtime.clock, LOCK_RETRY_S)
@@ -111,14 +112,14 @@ class SiteFetchLock:
     async def _ask(self) -> bool:
         hello = Hello(self._messenger.header(), fetches=True)
         near = neighbours(self._members)
-        self._asking, self._yielded = True, False
+        self._is_asking, self._has_yielded = True, False
         try:
             answers = await gatherResults(
                 [ensureDeferred(self._probes.ask(n, hello)) for n in near]
             )
         finally:
-            self._asking = False
-        self._is_held = not (self._yielded or any(a and a.objects for a in answers))
+            self._is_asking = False
+        self._is_held = not (self._has_yielded or any(a and a.objects for a in answers))
         return self._is_held
 
     def release(self) -> None:
@@ -129,8 +130,8 @@ class SiteFetchLock:
         Whether to refuse ``asker`` the lock: this node has it, or is asking for it too
         and has not yielded to a node whose name sorts first.
         """
-        self._yielded |= asker < self._members.me
-        return self._is_held or (self._asking and not self._yielded)
+        self._has_yielded |= asker < self._members.me
+        return self._is_held or (self._is_asking and not self._has_yielded)
 
 
 class _LastExchange(NamedTuple):
@@ -153,27 +154,27 @@ class IdleRemotePeers:
     def __attrs_post_init__(self) -> None:
         self._state: object = None
         self._changed_at = math.inf
-        self._exchanged: dict[Name, _LastExchange] = {}
+        self._latest: dict[Name, _LastExchange] = {}
 
     def exchanged(self, peer: Name, began_at: float, digest: bytes) -> None:
         """Record a successful exchange that this node has started."""
         if crosses_sites(self._members, peer):
-            self._exchanged[peer] = _LastExchange(began_at, digest)
+            self._latest[peer] = _LastExchange(began_at, digest)
 
     def has_no_news(self, peer: Name, digest: bytes) -> bool:
         """
         Whether neither an idle peer nor this node has changed since their exchange.
         """
-        return peer in self._idle_peers() and self._exchanged[peer].digest == digest
+        return peer in self._idle_peers() and self._latest[peer].digest == digest
 
     def to_inform(self, peer: Name) -> list[Name]:
         """
         List the members of this site that get an idle peer's signs of life at once.
 
-        By the next round the signs may be so old that the members would probe the other
-        site themselves.
+        They cannot wait for the next round: by then the signs may be so old that the
+        members would probe the other site themselves.
         """
-        is_idle = peer in self._exchanged and peer in self._idle_peers()
+        is_idle = peer in self._latest and peer in self._idle_peers()
         return neighbours(self._members) if is_idle else []
 
     def thin_out(self, targets: list[Name]) -> list[Name]:
@@ -199,7 +200,7 @@ class IdleRemotePeers:
         site_is_silent = min(silent_s) >= dead_after_s * SITE_SILENT
         if site_is_silent or max(silent_s) >= dead_after_s * MEMBER_SILENT:
             return peers
-        ages_s = {name: now - self._exchanged[name].at for name in peers}
+        ages_s = {name: now - self._latest[name].at for name in peers}
         due = [n for n in peers if members.is_replica and ages_s[n] >= REFRESH_S]
         near, rank = neighbours(members), members.view.order.index
         if all(rank(members.me) < rank(name) for name in near):
@@ -213,7 +214,7 @@ class IdleRemotePeers:
     def _idle_peers(self) -> list[Name]:
         """List the live members at other sites that know this node's present state."""
         members = self._members
-        if not self._exchanged or members.removed:
+        if not self._latest or members.removed:
             return []
         self._note_changes()
         # Give news the time to reach all members, and to change their reports (R12).
@@ -221,7 +222,7 @@ class IdleRemotePeers:
         return [
             name
             for name in members.view.order
-            if self._exchanged.get(name, _LastExchange()).at >= since
+            if self._latest.get(name, _LastExchange()).at >= since
         ]
 
     def _note_changes(self) -> None:
@@ -241,4 +242,4 @@ class IdleRemotePeers:
         )
         if state != self._state or is_behind or has_failures or members.leaving():
             self._state, self._changed_at = state, self._runtime.now()
-            self._exchanged.clear()
+            self._latest.clear()

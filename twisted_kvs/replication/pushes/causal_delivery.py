@@ -3,7 +3,8 @@ Causal delivery of the writes that another site pushes (R39).
 
 Pushes of different nodes overtake each other.  A client that saw a write before the
 writes that it depends on would wait for another site with its next read, and so would
-all Redis clients of its node.  So the push waits, and not the clients.
+all Redis clients of its node.  So the receiver delays such a push, and the clients need
+not wait.
 
 Rules: R21, batches; R39, sites; R52, long steps.
 """
@@ -48,8 +49,8 @@ def _count_ready(versions: Sequence[Version], vv: VersionVector) -> int:
     """Count the leading versions of a push whose past is in ``vv`` or in the push."""
     known = vv
     for version in versions:
-        # A version after a gap does not count; a long Redis command that is stored in
-        # parts leaves a gap (R52).
+        # Ignore a version after a gap in the counters; a long Redis command that is
+        # stored in parts leaves a gap (R52).
         if known.get(version.actor, 0) == first_counter(version) - 1:
             known = including(known, version.dot)
     # The writes of a batch have one past, so they are never divided (R21).
