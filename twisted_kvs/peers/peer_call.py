@@ -11,6 +11,7 @@ Rule: R29, protocol version.
 from __future__ import annotations
 
 import hashlib
+import os
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
@@ -40,7 +41,7 @@ from twisted_kvs.metrics import Traffic
 from .api import Reply
 from .connections import Lost, PeerConnection, PeerConnections, PeerPool, Upload
 from .deadlines import Alarm, Deadlines
-from .envelope import Envelope, Signer, peer_path
+from .envelope import NONCE_BYTES, Envelope, Signer, peer_path
 from .frames import REQUEST_BYTES_MAX
 from .gate import PeerWarnings
 from .sockets.addresses import AddressBook
@@ -70,7 +71,6 @@ class Wiring:
     """Limit for making a connection, even if the request that needed it has ended."""
     progress_s: float
     """A request fails if nothing was sent or received for this long."""
-    new_nonce: Callable[[], bytes]
     connections: PeerConnections
     traffic: Traffic
     certificates: Certificates | None
@@ -173,7 +173,7 @@ class PeerCall:
         self._request, signature = wiring.signer.sign_request(
             question.peer,
             question.body,
-            nonce=wiring.new_nonce(),
+            nonce=os.urandom(NONCE_BYTES),
             version=question.version,
         )
         peer, path = question.peer, peer_path(question.version)

@@ -29,8 +29,9 @@ from twisted.internet.task import LoopingCall, deferLater
 from twisted.logger import globalLogBeginner
 
 from twisted_kvs.core.errors import KVSError
-from twisted_kvs.groups.connections import GroupConnection, GroupConnections, Procedure
+from twisted_kvs.groups.connections import GroupConnections, Procedure
 from twisted_kvs.limits.admission import PortState
+from twisted_kvs.peers.sockets.tls import OneProtocol
 from twisted_kvs.service.configuration.options import Configuration
 from twisted_kvs.service.lifecycle import ANSWER_S, Close, KVSService, one_line
 from twisted_kvs.service.log.queue import LogQueue
@@ -86,22 +87,12 @@ class SharedPort(Service):
         return maybeDeferred(self._port.stopListening)
 
 
-class _ConnectionFactory(Factory):
-    noisy = False
-
-    def __init__(self, connection: GroupConnection) -> None:
-        self._connection = connection
-
-    def buildProtocol(self, addr: object) -> GroupConnection:
-        return self._connection
-
-
 def _adopt_sockets(reactor: Any, connections: GroupConnections) -> None:
     """Take over the sockets that the launcher has given to this process."""
     for group, connection in connections.by_group.items():
         with socket.socket(fileno=GROUP_SOCKET_FD + group) as end:
             end.setblocking(False)
-            factory = _ConnectionFactory(connection)
+            factory = OneProtocol(connection)
             reactor.adoptStreamConnection(end.fileno(), end.family, factory)
 
 

@@ -17,8 +17,8 @@ import resource
 import signal
 import socket
 import sys
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, suppress
 from itertools import combinations
 from pathlib import Path
 from typing import Any
@@ -153,7 +153,10 @@ class Launcher(Service):
             {0: "w", 1: "r", 2: "r"} for _ in self._layouts
         ]
         try:
-            with _blocking_signals(), ExitStack() as stack:
+            with ExitStack() as stack:
+                # Block these signals for now, so that the children inherit the mask.
+                old_mask = signal.pthread_sigmask(signal.SIG_BLOCK, BLOCKED)
+                stack.callback(signal.pthread_sigmask, signal.SIG_SETMASK, old_mask)
                 for a, b in combinations(range(len(files)), 2):
                     near, far = map(stack.enter_context, socket.socketpair())
                     files[a][GROUP_SOCKET_FD + b] = near.fileno()
@@ -251,18 +254,6 @@ class Launcher(Service):
         if self._kill_timer is not None:
             self._kill_timer.cancel()
             self._kill_timer = None
-
-
-@contextmanager
-def _blocking_signals() -> Iterator[None]:
-    """
-    Block ``BLOCKED`` while children are spawned, so that they start with that mask.
-    """
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, BLOCKED)
-    try:
-        yield
-    finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
 def _import_path() -> str:

@@ -291,15 +291,13 @@ class RedisSession(SessionPast):
         """Make one request of SETs, all or none; the last one of each key counts."""
         last = tuple({write.key: write for write in writes}.values())
         operation = _BATCH if len(last) > 1 else _PUT
-        options, losses = self._options(), self._unsettled.losses
+        sites, losses = self._door.members.sites, self._unsettled.losses
+        seen, is_ordered = self._unsettled.for_request(), not sites.is_solitary
+        options = RequestOptions(ordered=is_ordered, site=sites.own, early=seen)
         writing = self._writes.change(
             operation, last, self.past, options, waits=True, client_left=client_left
         )
         return writing.addCallback(self._written, losses, len(writes))
-
-    def _options(self) -> RequestOptions:
-        sites, seen = self._door.members.sites, self._unsettled.for_request()
-        return RequestOptions(ordered=not sites.is_solitary, site=sites.own, early=seen)
 
     def write_and_read(
         self,
