@@ -42,7 +42,8 @@ LATE_S = 1.0
 """A call that has waited this long is refused: its client may have given up, and
 written at another node."""
 CALL_S = 2.5
-"""The default timeout: ``LATE_S``, and the second in which a node answers."""
+"""The default timeout: it allows for ``LATE_S``, and for the second in which a node
+answers."""
 EXPIRY_CHECK_S = 0.25
 UNSENT_BYTES_MAX = 64 * MIB
 """If the other process has left this much unread, calls in both directions fail."""
@@ -70,7 +71,8 @@ class _Message(msgspec.Struct, array_like=True, gc=False):
     """The number of the call; negated in its answer, and 0 if the call needs no
     answer."""
     name: str
-    """The name of the procedure; in an answer the code of an error, or empty."""
+    """The name of the procedure; an answer has the code of its error here, or
+    nothing."""
     sent: float
     """When the message was sent; all processes of a machine have the same clock."""
     content: msgspec.Raw
@@ -99,7 +101,7 @@ class GroupConnection(Protocol):
     _log = Logger()
 
     def __init__(self, clock: IReactorTime, group: int, served: _Procedures) -> None:
-        self._clock, self._group, self._served = clock, group, served
+        self._clock, self._group, self._procedures = clock, group, served
         self._numbers = count(1)
         self._open_calls: dict[int, _OpenCall] = {}
         self._timer = Timer(clock)
@@ -192,7 +194,7 @@ class GroupConnection(Protocol):
                 raise Overloaded("overloaded: the request has waited too long")
             if number and self._unsent_bytes > UNSENT_BYTES_MAX:
                 raise self._overloaded_error()
-            procedure, function = self._served[message.name]
+            procedure, function = self._procedures[message.name]
             result = function(procedure.decode_argument(message.content))
         except Exception:
             self._refuse(Failure(), number)
@@ -236,11 +238,11 @@ class GroupConnections:
 
     def __init__(self, clock: IReactorTime, slot_range: SlotRange) -> None:
         self.slot_range, self.groups = slot_range, range(slot_range.groups)
-        self._served: _Procedures = {}
+        self._procedures: _Procedures = {}
         self.relay_ids = count(slot_range.number, slot_range.groups)
         """Yields ids for relayed commands; they are unique on the machine."""
         self.by_group = {
-            group: GroupConnection(clock, group, self._served)
+            group: GroupConnection(clock, group, self._procedures)
             for group in self.groups
             if group != slot_range.number
         }
@@ -251,20 +253,20 @@ class GroupConnections:
         self, procedure: Procedure[_A, _R], function: Callable[[_A], _R | Awaitable[_R]]
     ) -> None:
         """Register a procedure's function; its ``KVSError`` is raised at the caller."""
-        self._served[procedure.name] = procedure, function
+        self._procedures[procedure.name] = procedure, function
 
     def call(
         self, group: int, procedure: Procedure[_A, _R], argument: _A
     ) -> Deferred[_R]:
         """Call the process of a group, which may be this one."""
         if group == self.slot_range.number:
-            return maybeDeferred(self._served[procedure.name][1], argument)
+            return maybeDeferred(self._procedures[procedure.name][1], argument)
         return self.by_group[group].call(procedure, argument)
 
     def notify(self, group: int, procedure: Procedure[_A, None], argument: _A) -> None:
         """Send a one-way call to a group; it is never refused for overload or delay."""
         if group == self.slot_range.number:
-            self._served[procedure.name][1](argument)
+            self._procedures[procedure.name][1](argument)
         else:
             self.by_group[group].send(0, procedure.name, argument)
 

@@ -3,9 +3,10 @@ Merges the change feeds of all groups of a machine into one (G6).
 
 Each group sends its feed in batches (``GroupBatch``), which are interleaved whole.
 
-Invariants: a checkpoint has a part for each group, and says ``live`` only if all parts
-do.  If the feed of one group resets, all feeds do, and the reader sees one reset.  For
-each reader, at most one unread batch of each group is buffered.
+Invariants: a checkpoint has a part for each group, and says ``live`` (the reader has
+caught up) only if all parts do.  If the feed of one group resets, all feeds do, and the
+reader sees one reset.  For each reader, at most one unread batch of each group is
+buffered.
 
 Rule: G6, several keys.
 """
@@ -48,7 +49,9 @@ class OpenFeed(NamedTuple):
     """A random id of the reader, chosen by the process that has the client."""
     watch_options: WatchOptions
     token: str
+    """The reader's encoded causal payload for this group."""
     ends: bool
+    """Whether the feed ends when the reader has caught up."""
 
 
 class GroupBatch(NamedTuple):
@@ -193,12 +196,12 @@ class MergedFeed:
         call.addBoth(lambda result: batches.put((group, result)))
         if len(self._checkpoints) < len(self._groups):
             return batch.lines
-        last, glue = self._checkpoints.items(), self._parts.combine
+        latest, combine = self._checkpoints.items(), self._parts.combine
         end = CheckpointLine(
-            checkpoint=glue({n: line.checkpoint for n, line in last}, CHECKPOINT),
-            live=all(line.live for _, line in last),
-            causal_payload=glue({n: line.causal_payload for n, line in last}),
-            stale=any(line.stale is True for _, line in last) or msgspec.UNSET,
+            checkpoint=combine({n: line.checkpoint for n, line in latest}, CHECKPOINT),
+            live=all(line.live for _, line in latest),
+            causal_payload=combine({n: line.causal_payload for n, line in latest}),
+            stale=any(line.stale is True for _, line in latest) or msgspec.UNSET,
         )
         return batch.lines + to_json(end)
 

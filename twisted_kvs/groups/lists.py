@@ -42,6 +42,7 @@ class LoadedBatch(NamedTuple):
     """One batch of a bulk load for one group, with that group's causal payload."""
 
     token: str
+    """The encoded causal payload."""
     writes: tuple[Write, ...]
     hidden: dict[str, tuple[Hidden, ...]]
     name: str
@@ -64,12 +65,12 @@ def serve_lists(connections: GroupConnections, node: NodeApi) -> None:
     async def list_keys(argument: tuple[str, RequestOptions]) -> tuple[Listed, str]:
         encoded, options = argument
         payload = node.payloads.decode(encoded)
-        listed = await node.reads.route_read(Operation.KEYS, "", payload, options)
-        if isinstance(listed, Rejected):
-            raise listed.error
-        assert isinstance(listed, Listed), listed
-        return replace(listed, payload=EMPTY_PAYLOAD), node.tokens.encode(
-            listed.payload
+        listing = await node.reads.route_read(Operation.KEYS, "", payload, options)
+        if isinstance(listing, Rejected):
+            raise listing.error
+        assert isinstance(listing, Listed), listing
+        return replace(listing, payload=EMPTY_PAYLOAD), node.tokens.encode(
+            listing.payload
         )
 
     async def load(batch: LoadedBatch) -> tuple[BatchResult, str, bool]:
@@ -98,25 +99,28 @@ class AllGroups:
         connections: GroupConnections,
         parts: GroupParts,
         tokens: Sequence[str],
-        client_left: Callable[[], bool] = bool,
+        client_left: Callable[[], bool],
     ) -> None:
         """:raises KVSError: if a causal payload is invalid, or has too many groups."""
         self._connections, self._parts = connections, parts
-        self._tokens, self._client_left = parts.split_payloads(tokens), client_left
+        self._payloads, self._client_left = parts.split_payloads(tokens), client_left
         self.stale = False
 
     def token(self) -> str:
-        return self._parts.combine(self._tokens)
+        return self._parts.combine(self._payloads)
 
     def _advance(self, group: int, sent: str, received: str) -> None:
-        if (current := self._tokens.get(group, "")) != sent:
+        if (current := self._payloads.get(group, "")) != sent:
             # Join both payloads: another batch of the load was answered meanwhile.
             both = [self._parts.combine({group: part}) for part in (current, received)]
             received = self._parts.split_payloads(both).get(group, "")
-        self._tokens[group] = received or current
+        self._payloads[group] = received or current
 
     async def list_page(self, options: RequestOptions) -> Listed:
-        """Return a page of keys merged from the groups; ``token`` has the payload."""
+        """
+        Return a page of keys merged from the groups.  Afterwards ``token`` returns the
+        causal payload for it.
+        """
         selection, slot_range = options.selection, self._connections.slot_range
         queries = dict.fromkeys(range(slot_range.groups), options)
         if selection.keys:
@@ -124,7 +128,7 @@ class AllGroups:
                 group: replace(options, selection=replace(selection, keys=keys))
                 for group, keys in _by_group(slot_range, selection.keys, str).items()
             }
-        sent = {group: self._tokens.get(group, "") for group in queries}
+        sent = {group: self._payloads.get(group, "") for group in queries}
         calls = [
             self._connections.call(n, LIST_KEYS, (sent[n], queries[n])) for n in queries
         ]
@@ -148,7 +152,7 @@ class AllGroups:
         if self._client_left():
             raise Overloaded("the client no longer waits")
         group = self._connections.slot_range.owner(slot_of_key(writes[0].key))
-        batch = LoadedBatch(self._tokens.get(group, ""), writes, dict(hidden), name)
+        batch = LoadedBatch(self._payloads.get(group, ""), writes, dict(hidden), name)
         written, encoded, stale = await self._connections.call(group, LOAD, batch)
         self._advance(group, batch.token, encoded)
         self.stale |= stale

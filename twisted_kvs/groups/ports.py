@@ -44,6 +44,7 @@ class ConnectedGroups(NamedTuple):
     def pass_on(
         self, request: HttpRequest, keys: Iterable[str]
     ) -> Deferred[Answer] | None:
+        """Relay a request to the group that owns the keys; None if this group does."""
         slots = {slot_of_key(key): key for key in keys}
         if len(slots) > 1:
             one, other, *_ = map(in_words, slots.values())
@@ -58,8 +59,9 @@ class ConnectedGroups(NamedTuple):
         return relay_commands(self.connections, owner, request)
 
     def all_keys(
-        self, tokens: Sequence[str], client_left: Callable[[], bool] = bool
+        self, tokens: Sequence[str], client_left: Callable[[], bool] = lambda: False
     ) -> AllGroups:
+        """:param tokens: the encoded causal payloads that the client has sent."""
         return AllGroups(self.connections, self.parts, tokens, client_left)
 
     async def watch(
@@ -79,7 +81,8 @@ def make_ports(
     Return the factories of the group's port and the public port; also register this
     group's procedures for the other groups.
 
-    :param port: has the routes of this group, with ``ConnectedGroups``.
+    :param port: the HTTP port with this group's routes.  Its API reaches the other
+        groups through ``ConnectedGroups``.
     """
     serve_relayed(connections, port)
     serve_lists(connections, node)
@@ -87,6 +90,6 @@ def make_ports(
     GroupFeeds(connections, node)
     router = GroupRouter(connections, port.match, machine_operations(connections))
     number, groups = connections.slot_range
-    line = f"{GROUPS_HEADER}: {groups}; {node.me}"
-    own = port.with_routes(router.match_own, f"{line}; {number}\r\n")
-    return own, port.with_routes(router.match_public, f"{line}\r\n")
+    header_line = f"{GROUPS_HEADER}: {groups}; {node.me}"
+    own = port.with_routes(router.match_own, f"{header_line}; {number}\r\n")
+    return own, port.with_routes(router.match_public, f"{header_line}\r\n")

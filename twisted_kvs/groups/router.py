@@ -2,7 +2,8 @@
 Routes HTTP requests at a machine with several groups (G2).
 
 Both HTTP ports of a group's process answer for all keys.  The routes for operators
-answer for the whole machine at the public port, and one group at that group's own port.
+answer for the whole machine at the public port, and for one group at that group's own
+port.
 
 Rule: G2, groups.
 """

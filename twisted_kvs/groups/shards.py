@@ -208,5 +208,8 @@ def shards_of(
 
 
 def _with_port_offset(address: Address, distance: int) -> Address:
-    """Return the Redis address of a higher group: their ports are consecutive (G2)."""
+    """
+    Return the Redis address of the group whose number is higher by ``distance``.  The
+    groups have consecutive ports (G2).
+    """
     return address[0], address[1] + distance

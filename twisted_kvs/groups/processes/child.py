@@ -38,12 +38,12 @@ from twisted_kvs.service.log.queue import LogQueue
 
 from .layout import GroupLayout, PortRange
 
-GROUP_SOCKET_FD = 3
-"""A child's socket to the process of group ``n`` has this file descriptor plus
-``n``."""
+FIRST_GROUP_FD = 3
+"""In a child, the socket to group ``n`` has the descriptor ``FIRST_GROUP_FD + n``."""
 HURRY = signal.SIGUSR2
-"""The signal that stops a child without a drain.  A second SIGTERM cannot mean that: an
-init system may send one to all processes, and the launcher sends its own."""
+"""The signal that stops a child without a drain.  A second SIGTERM cannot be used for
+this, because a normal stop may already deliver two: one from the init system, and one
+from the launcher."""
 BLOCKED = signal.SIGINT, signal.SIGUSR1, signal.SIGHUP
 """A child starts with these signals blocked.  SIGINT and SIGUSR1 stay blocked: they are
 for the launcher, though a terminal sends Ctrl-C to all processes."""
@@ -54,7 +54,7 @@ not hang."""
 
 _IS_CLOSING: Procedure[None, bool] = Procedure("stays", None, bool, limit_s=2.5)
 """Asks whether a process is still closing its client connections.  The process waits
-briefly for them before it answers."""
+briefly for them before it answers.  "stays" is the name on the wire."""
 
 
 class GroupProcess(NamedTuple):
@@ -70,13 +70,15 @@ class SharedPort(Service):
     Listens on the public port; the kernel divides its connections among the groups.
     """
 
-    def __init__(self, reactor: Any, http: PortRange, factory: Factory) -> None:
-        self._reactor, self._http, self._factory = reactor, http, factory
+    def __init__(self, reactor: Any, ports: PortRange, factory: Factory) -> None:
+        self._reactor, self._http_ports, self._factory = reactor, ports, factory
         self._port: Any = None
 
     def privilegedStartService(self) -> None:
         """:raises BadConfiguration: if the port cannot be opened."""
-        with self._http.listen(self._http.ports[0], shared=True) as listening:
+        with self._http_ports.listen(
+            self._http_ports.ports[0], shared=True
+        ) as listening:
             listening.setblocking(False)
             self._port = self._reactor.adoptStreamPort(
                 listening.fileno(), listening.family, self._factory
@@ -90,7 +92,7 @@ class SharedPort(Service):
 def _adopt_sockets(reactor: Any, connections: GroupConnections) -> None:
     """Take over the sockets that the launcher has given to this process."""
     for group, connection in connections.by_group.items():
-        with socket.socket(fileno=GROUP_SOCKET_FD + group) as end:
+        with socket.socket(fileno=FIRST_GROUP_FD + group) as end:
             end.setblocking(False)
             factory = OneProtocol(connection)
             reactor.adoptStreamConnection(end.fileno(), end.family, factory)
@@ -103,7 +105,8 @@ def close_together(
     Return a function that closes this process's client connections, and waits until the
     processes of the other groups have closed theirs.
 
-    Until then the last requests at those processes may need the node of this group.
+    This node must keep running while those processes finish their requests, which they
+    may relay to it.
     """
     is_closed = False
 
@@ -136,11 +139,12 @@ def run_child(
 
     :raises SystemExit: with one line, if it cannot start.
     """
-    # Not ``sys.stdin``: Python aborts at its exit if a thread is blocked in there.
-    launcher = os.fdopen(0, "rb", closefd=False)
-    layout: GroupLayout = pickle.load(launcher)  # noqa: S301 - from the launcher
+    # Open the launcher's pipe without ``sys.stdin``: Python aborts at its exit if a
+    # thread is blocked in a read of that object.
+    pipe = os.fdopen(0, "rb", closefd=False)
+    layout: GroupLayout = pickle.load(pipe)  # noqa: S301 - from the launcher
     # Use a thread, because the node's start or a slow disk may block the reactor.
-    Thread(target=_follow_launcher, args=[launcher, log], daemon=True).start()
+    Thread(target=_follow_launcher, args=[pipe, log], daemon=True).start()
     style = replace(layout.configuration.log, form="json")
     observers = [style.observer(sys.stdout, log)]
     globalLogBeginner.beginLoggingTo(observers, redirectStandardIO=False)
@@ -159,10 +163,13 @@ def run_child(
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
 
 
-def _follow_launcher(launcher: IO[bytes], log: LogQueue) -> None:
-    """Read the launcher's totals of dropped log lines, and end with the launcher."""
+def _follow_launcher(pipe: IO[bytes], log: LogQueue) -> None:
+    """
+    Read the launcher's counts of dropped log lines.  Exit this process when the
+    launcher closes the pipe.
+    """
     try:
-        for line in launcher:
+        for line in pipe:
             log.note_launcher(int(line))
     finally:
         os._exit(1)
@@ -172,8 +179,8 @@ def _install_signal_handlers(service: KVSService, reactor: Any) -> None:
     """
     Install the handlers for stopping and for reloading files.
 
-    Before this call, SIGTERM and ``HURRY`` kill the process, which has answered
-    nothing.
+    Before this call, SIGTERM and ``HURRY`` kill the process at once.  That is safe,
+    because it has not answered a request yet.
     """
 
     def stop() -> None:
@@ -185,9 +192,9 @@ def _install_signal_handlers(service: KVSService, reactor: Any) -> None:
         service.end_waits()
         stop()
 
-    calls = {signal.SIGTERM: stop, HURRY: hurry, signal.SIGHUP: service.read_again}
-    for number in calls:
+    actions = {signal.SIGTERM: stop, HURRY: hurry, signal.SIGHUP: service.read_again}
+    for number in actions:
         signal.signal(
-            number, lambda n, _: reactor.callFromThread(calls[signal.Signals(n)])
+            number, lambda n, _: reactor.callFromThread(actions[signal.Signals(n)])
         )
     signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGHUP])

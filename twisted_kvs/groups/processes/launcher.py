@@ -41,7 +41,7 @@ from twisted_kvs.service.lifecycle import HURRIED, STOP_S, log_start
 from twisted_kvs.service.log.formats import emit_json
 from twisted_kvs.service.log.queue import LogQueue
 
-from .child import BLOCKED, GROUP_SOCKET_FD, HURRY
+from .child import BLOCKED, FIRST_GROUP_FD, HURRY
 from .layout import GroupLayout
 
 KILL_S = STOP_S + 0.3
@@ -50,7 +50,8 @@ runs so long after the signal ``HURRY``."""
 LINE_BYTES_MAX = MIB
 """A longer line of a child is logged in pieces."""
 DROPPED_LINES_INTERVAL_S = 1.0
-"""Interval for telling group 0, for its metric, how many log lines were dropped."""
+"""How often the launcher tells group 0 how many log lines it has dropped.  That group
+reports the number as a metric."""
 _PROGRAM = "from twisted_kvs.tap import run_group; run_group()"
 _SPARE_FILES = 32
 
@@ -159,8 +160,8 @@ class Launcher(Service):
                 stack.callback(signal.pthread_sigmask, signal.SIG_SETMASK, old_mask)
                 for a, b in combinations(range(len(files)), 2):
                     near, far = map(stack.enter_context, socket.socketpair())
-                    files[a][GROUP_SOCKET_FD + b] = near.fileno()
-                    files[b][GROUP_SOCKET_FD + a] = far.fileno()
+                    files[a][FIRST_GROUP_FD + b] = near.fileno()
+                    files[b][FIRST_GROUP_FD + a] = far.fileno()
                 for layout, child_files in zip(self._layouts, files, strict=True):
                     child = GroupChild(layout, self._ended)
                     # The last argument is only for ps.

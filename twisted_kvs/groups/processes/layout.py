@@ -103,7 +103,7 @@ class GroupLayout(NamedTuple):
 
 def lay_out(machine: Configuration, reactor: IReactorCore) -> list[GroupLayout]:
     """
-    Derive each group's configuration, slots and ports from those of the machine.
+    Derive each group's configuration, slots and ports from the machine's configuration.
 
     :raises BadConfiguration: with one line, if ports overlap or do not exist.
     """

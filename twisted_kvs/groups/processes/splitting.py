@@ -69,7 +69,7 @@ PROGRESS_S = 5.0
 
 
 def directory_of(root: Path, slot_range: SlotRange) -> Path:
-    """Return the data directory of a group, given that of its machine."""
+    """Return the data directory of a group; ``root`` is the machine's directory."""
     if slot_range.groups == 1:
         return root
     return _groups_path(root, slot_range.groups) / str(slot_range.number)
@@ -190,7 +190,7 @@ class _MachineStores:
 
     def check(self) -> None:
         try:
-            self._check_count(self._directory.hold())
+            self._check_group_count(self._directory.hold())
         finally:
             self._directory.release()
 
@@ -203,8 +203,8 @@ class _MachineStores:
         self._commit_journals()
         identity = self._directory.acquire()
         stack.callback(self._directory.release)
-        self._check_count(identity)
-        self._finish(identity.parts)
+        self._check_group_count(identity)
+        self._rename_or_remove_copies(identity.parts)
         with ExitStack() as locks:
             stores = self._lock_stores(identity, locks)
             self._remove_older(identity.parts)
@@ -230,7 +230,7 @@ class _MachineStores:
                 )
                 commit_journal(store, self._name)
 
-    def _check_count(self, identity: Identity | None) -> None:
+    def _check_group_count(self, identity: Identity | None) -> None:
         stored = 1 if identity is None else identity.parts
         path = self._root / IDENTITY_FILE
         if stored not in COUNTS:
@@ -253,7 +253,8 @@ class _MachineStores:
 
     def _inspect(self, store: StoreDirectory, slot_range: SlotRange) -> Identity | None:
         """
-        Return a store's identity, if any; refuse another group's store, naming it.
+        Return a store's identity, if any.  If the store belongs to another group, raise
+        an error that names that group.
         """
         try:
             return store.inspect()
@@ -309,14 +310,14 @@ class _MachineStores:
             for original in originals:
                 self._copy(original, progress.add)
         except Exception as error:
-            self._finish(identity.parts)
+            self._rename_or_remove_copies(identity.parts)
             if type(error) is DiskFull:
                 raise self._disk_full(
                     identity, needed, "the disk became full"
                 ) from error
             raise
         self._directory.divide(identity, self._groups)
-        self._finish(self._groups)
+        self._rename_or_remove_copies(self._groups)
         self._remove_older(self._groups)
         progress.end()
         trim_heap()
@@ -356,7 +357,7 @@ class _MachineStores:
             original.database, copies, place_of=place_of, on_progress=on_progress
         )
 
-    def _finish(self, groups: int) -> None:
+    def _rename_or_remove_copies(self, groups: int) -> None:
         """Rename the copies of a recorded split into place; remove all other copies."""
         for path in self.unfinished():
             if path == _copies_path(self._root, groups):
