@@ -202,13 +202,13 @@ class BurstTests(GroupClientsCase):
 
     def test_count(self) -> None:
         """PUBLISH waits for a group that keeps answering."""
-        hand_over = pubsub.PubSub._hand_over
+        send_batch = pubsub.PubSub._send_batch
 
         async def slowly(sender: pubsub.PubSub, *arguments: Any) -> object:
             await deferLater(sender._runtime.clock, 0.1)
-            return await hand_over(sender, *arguments)
+            return await send_batch(sender, *arguments)
 
-        self.patch(pubsub.PubSub, "_hand_over", slowly)
+        self.patch(pubsub.PubSub, "_send_batch", slowly)
         self.patch(pubsub, "BATCH_BYTES_MAX", 1)
         first, second = self.cluster(2, 2, k=2)
         GroupClient(second, 1).ask("SUBSCRIBE", "c")

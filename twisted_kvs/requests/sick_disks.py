@@ -1,5 +1,6 @@
 """
-Answers Redis reads at other replicas while a disk stalls or fails, in the right order.
+Answers Redis reads at other replicas while a disk stalls or fails, so that clients
+still see writes in their order.
 
 While the primary's disk stalls, its peers may already have the writes of its commit.
 Such a peer answers a read that must see those writes.  From then on peers answer all
@@ -46,7 +47,9 @@ from .early_answers.at_primary import EarlyAnswers
 from .request import TOO_BUSY, KeyRequest
 from .routing.forwarding import Forwarder
 
-SCATTERED = "all disks fail, and no replica has all writes of these keys; try again"
+NO_COMPLETE_REPLICA = (
+    "all disks fail, and no replica has all writes of these keys; try again"
+)
 
 
 @dataclass(eq=False, repr=False)
@@ -100,6 +103,7 @@ class SickDisks:
         order = self.primary_order.of(site)
         if (first := order.first) is None:
             return True
+        # From the third tier of the failover order on, replicas store no such writes.
         is_me = first == self.members.me
         return (order.place if is_me else self.replica_set.of(first).place) >= 2 * TIER
 
@@ -120,8 +124,8 @@ class SickDisks:
         # Drop the payload: it may name writes of other keys, which no one replica has.
         request = replace(request, payload=EMPTY_PAYLOAD)
         sites, peers = self.members.sites, self.replica_set.serving_peers()
-        asked = [self._ask(request, [n]) for n in peers if not sites.is_distant(n)]
-        results = [await answer for answer in [*map(ensureDeferred, asked)]]
+        requests = [self._ask(request, [n]) for n in peers if not sites.is_distant(n)]
+        results = [await answer for answer in [*map(ensureDeferred, requests)]]
         if results and self.replica.holds_all:
             with suppress(NotServing, ValueDamaged):
                 results.append(await read_here(_unordered(request)))
@@ -133,9 +137,10 @@ class SickDisks:
         if not answers or len(request.keys) == 1:
             return first
         if len(request.options.steps) > 1:
-            # Steps that only share a request need no common replica.
+            # Let the steps be sent again one by one: they only share a request, so
+            # different replicas may answer them.
             return Replied(replies=[pack_reply(ALONE)], payload=EMPTY_PAYLOAD)
-        raise NotServing(SCATTERED)
+        raise NotServing(NO_COMPLETE_REPLICA)
 
     async def _ask(self, request: KeyRequest, names: Sequence[Name]) -> Result | None:
         deadline = self.runtime.now() + self.runtime.settings.request_s

@@ -1,6 +1,6 @@
 """
-Answers requests to change the cluster's membership: those of operators
-(``update_view``), and those of nodes that ask to join.
+Answers requests to change the cluster's membership: operators send ``update_view``, and
+new nodes ask to join.
 
 Rule: R37, nodes that join by themselves.
 """
@@ -61,6 +61,7 @@ class ViewRequests:
     replica: Replica
     committer: Committer
     standing: OwnStanding
+    """This node's role, and whether it has caught up."""
     view_changes: ViewChanges
     messenger: Messenger
 
@@ -86,14 +87,14 @@ class ViewRequests:
             return ViewResult(0, 1)
         if kind == "remove":
             self.view_changes.check_removable(name)
-        probed, sent = set(members.peers), members.view
+        probed, view_at_probe = set(members.peers), members.view
         if is_adding and name != members.me:
             probed.add(name)
         answers = await self._probe(sorted(probed), deadline)
-        answered = {n for n, a in answers.items() if isinstance(a, HelloAnswer)}
+        responders = {n for n, a in answers.items() if isinstance(a, HelloAnswer)}
         # A far member does not count as dead: the time of a probe may not suffice for a
         # new connection to it.
-        dead = sorted(n for n in probed - answered if not members.sites.is_far(n))
+        dead = sorted(n for n in probed - responders if not members.sites.is_far(n))
         self._mark_dead(dead)
         change = None
         if kind == "add" and name not in members.view.members:
@@ -101,14 +102,14 @@ class ViewRequests:
         elif kind == "remove":
             change = self.view_changes.remove(name)
         elif kind == "last":
-            change = self.view_changes.put_last(name, _views(answers, sent))
+            change = self.view_changes.put_last(name, _views(answers, view_at_probe))
         self.standing.view_changed(change)
         self.standing.update_role()
         await self._wait_durable(change, deadline)
-        await self._send_view(sorted(answered), dead, deadline)
+        await self._send_view(sorted(responders), dead, deadline)
         # Read again: another node may have changed the view meanwhile.
         view = members.view
-        alive = (answered | {members.me}) & (view.members or {members.me})
+        alive = (responders | {members.me}) & (view.members or {members.me})
         return ViewResult(view.numbers.get(name, 0), len(alive))
 
     async def admit(self, name: Name) -> None:
@@ -140,8 +141,8 @@ class ViewRequests:
             )
         unheard = [members.peer(peer).view is None for peer in members.peers]
         if unheard and all(unheard) and name not in members.peers:
-            # Refuse: after the loss of its disk this node has only VIEW, which shows no
-            # removal.
+            # Refuse: this node may have lost its disk.  It then knows only the setting
+            # VIEW, and cannot tell whether the joining node was removed.
             raise NotServing(
                 f"{members.me} has reached no other member since its start, so its "
                 "view may be out of date"
@@ -201,9 +202,9 @@ class ViewRequests:
         Return the seconds that one phase of a view change may take: at most this
         fraction of the time left.
         """
-        left = deadline - self.runtime.now()
+        left_s = deadline - self.runtime.now()
         probe_s = self.runtime.settings.probe_s + self.members.longest_delay_s() / 2
-        return max(0.0, min(probe_s, left * fraction))
+        return max(0.0, min(probe_s, left_s * fraction))
 
     async def _probe(
         self, peers: list[Name], deadline: float
@@ -237,13 +238,15 @@ class ViewRequests:
         return dict(zip(peers, answers, strict=True))
 
 
-def _views(answers: dict[Name, PeerAnswer | PeerError], sent: View) -> dict[Name, View]:
+def _views(
+    answers: dict[Name, PeerAnswer | PeerError], own_view: View
+) -> dict[Name, View]:
     """
     Return the views of the peers that have answered a probe; an answer without a view
-    means that the peer's view equals ``sent``.
+    means that the peer's view equals ``own_view``.
     """
     return {
-        peer: sent if answer.vectors is None else View(answer.vectors.view)
+        peer: own_view if answer.vectors is None else View(answer.vectors.view)
         for peer, answer in answers.items()
         if isinstance(answer, HelloAnswer)
     }

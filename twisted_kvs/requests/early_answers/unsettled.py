@@ -45,7 +45,7 @@ class UnsettledWrites:
         self.on_settled: list[Callable[[VersionVector], None]] = []
         self.on_lost: list[Callable[[], None]] = []
         self._is_wanted = bool(self.runtime.settings.redis_commit_ms)
-        self._at_last_beat, self._checking = self.vector, succeed(True)
+        self._at_last_beat, self._idle_check = self.vector, succeed(True)
 
     def for_request(self) -> WireVector | None:
         """
@@ -107,8 +107,8 @@ class UnsettledWrites:
     def beat(self) -> None:
         """Settle the writes of idle clients, so that they learn of a loss, too."""
         before, self._at_last_beat = self._at_last_beat, self.vector
-        if self.vector and self.vector == before and self._checking.called:
-            self._checking = ensureDeferred(self._try_settle())
+        if self.vector and self.vector == before and self._idle_check.called:
+            self._idle_check = ensureDeferred(self._try_settle())
 
     async def _try_settle(self) -> bool:
         with suppress(KVSError):

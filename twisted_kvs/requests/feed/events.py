@@ -7,7 +7,7 @@ replica also remembers what its last commits have changed.  Expiries are not wri
 they come from the store's index of expiry times.
 
 Invariant: a reader's checkpoint and its ``ExpiryCursor`` say what it has received.
-Each dot and each time is passed once, so no event is sent twice, whichever replica is
+Both only move forward, so no event is sent twice, whichever replica is
 asked.
 
 Rules: R26, feed; R31, renewals; R32, join; R36, pub/sub and keyspace notifications.
@@ -37,12 +37,13 @@ from twisted_kvs.storage.sqlite.store import SqliteStorage
 EXPIRY_S = 0.1
 """How often a reader of keyspace events asks which values have expired."""
 GRACE_US = 250_000
-"""The delay of an ``expired`` event: a new TTL of another node may be on its way."""
+"""An ``expired`` event is delayed by this time, because a new TTL from another node may
+be on its way."""
 READER_TIMEOUT_S = 15.0
 """A replica stops recording changes if no reader has asked for this long."""
 CHANGES_BYTES_MAX, CHANGE_BYTES = 8 * 2**20, 250
-"""The memory limit for the changes recorded for keyspace events, and about what one
-change takes beside its key."""
+"""The memory limit for the recorded changes, and the estimated overhead of one change
+in addition to its key."""
 
 
 class KeyChange(NamedTuple):
@@ -170,8 +171,8 @@ class KeyEvents:
             cursor = ExpiryCursor(wall_us, wall_us)
         events = []
         for one in self._changes_of(page, done):
-            was_sent = one.late and not cursor.is_ahead(one.late.lapsed)
-            change = one.late if one.late and was_sent else one
+            has_sent_expired = one.late and not cursor.is_ahead(one.late.lapsed)
+            change = one.late if one.late and has_sent_expired else one
             if cursor.is_ahead(change.lapsed):
                 events.append(KeyEvent(change.key, "expired"))
             events += [KeyEvent(change.key, name) for name in change.names]
@@ -194,8 +195,8 @@ class KeyEvents:
                 break
             remembered += [one for one in reversed(changes) if is_new(one.dot)]
         known = {change.dot for change in remembered}
-        others = _infer(page, lambda dot: is_new(dot) and dot not in known)
-        return [*reversed(remembered), *others]
+        inferred = _infer(page, lambda dot: is_new(dot) and dot not in known)
+        return [*reversed(remembered), *inferred]
 
     def _expired(
         self, cursor: ExpiryCursor, wall_us: int
@@ -222,8 +223,8 @@ class KeyEvents:
         # that it removes.
         for key in antichains.pending_keys():
             shown = visible(antichains.durable(key))
-            ends = shown.expires if shown else 0
-            if cursor.is_ahead(ends) and not after.is_ahead(ends):
+            expires = shown.expires if shown else 0
+            if cursor.is_ahead(expires) and not after.is_ahead(expires):
                 expired[key] = None
         return list(expired), after
 

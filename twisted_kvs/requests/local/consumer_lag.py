@@ -48,7 +48,8 @@ class ConsumerLag:
         """:param keyspace: opens the durable state."""
         self._keyspace, self._primary_order = keyspace, primary_order
         self._streams: OrderedDict[str, dict[bytes, GroupLag]] = OrderedDict()
-        """The last counts, in the order in which they are renewed."""
+        """The last counts of each stream; the stream that is recounted next comes
+        first."""
         self._next_group = b""
         """The consumer group of the first stream at which counting continues."""
 

@@ -1,8 +1,8 @@
 """
 Decides how Redis commands run in a cluster with several primaries: which keys go to the
-cluster's primary instead of the site's, and which counters generate ids that are unique
-across nodes (R48).  Also records, for each list, which elements this node's clients
-have last read (R49).
+cluster's primary instead of the site's primary, and which counters generate ids that
+are unique across nodes (R48).  Also records, for each list, which elements this node's
+clients have last read (R49).
 
 Rules: R28, lost writes; R48, ordered keys and ids; R49, late elements;
 R53, majority keys.
@@ -62,7 +62,9 @@ class SiteRules:
         return self.majority_keys if options.steps and not options.majority else None
 
     def cluster_keys(self, options: RequestOptions) -> KeyPatterns | None:
-        """Return the keys that a site's primary must pass on to the cluster's."""
+        """
+        Return the keys that a site's primary must pass on to the cluster's primary.
+        """
         return self._configured_keys if options.site and options.steps else None
 
     def id_offset(self) -> int | None:

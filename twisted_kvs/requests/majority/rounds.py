@@ -50,7 +50,8 @@ class Decision:
     """Tracks a request from before it runs until a majority has confirmed it."""
 
     base: VersionVector
-    """The request sees at least these writes."""
+    """The durable version vector before the request ran; it sees at least these
+    writes."""
     writes: bool
 
 
@@ -93,7 +94,7 @@ class Rounds:
         majority."""
         self._polls: dict[Name, _Poll] = {}
         """The newest poll for each member that is being asked."""
-        self._skipped: set[Name] = set()
+        self._not_awaited: set[Name] = set()
         """The replicas whose last vote was missing; no round waits for them."""
 
     @property
@@ -186,13 +187,15 @@ class Rounds:
             vector=durable.clock,
         )
         replicas = [name for name in reached if name in self.members.replicas()]
-        polls = [_Poll(request, granted := set[Name](), set(replicas) - self._skipped)]
+        polls = [
+            _Poll(request, voters := set[Name](), set(replicas) - self._not_awaited)
+        ]
         await self._poll(polls[0], replicas)
-        if not self.is_majority(granted):
-            others = await self._witnesses([n for n in reached if n not in granted])
-            polls.append(_Poll(replace(request, witness=True), granted, set(others)))
+        if not self.is_majority(voters):
+            others = await self._witnesses([n for n in reached if n not in voters])
+            polls.append(_Poll(replace(request, witness=True), voters, set(others)))
             await self._poll(polls[1], others)
-        if self.is_majority(granted):
+        if self.is_majority(voters):
             if term is not None:
                 self._term, self._began, self._ended = term, began, self.runtime.now()
             return None
@@ -203,8 +206,9 @@ class Rounds:
 
     async def _witnesses(self, names: list[Name]) -> list[Name]:
         """
-        Return the members whose answers reach this node.  Any other member would record
-        writes that it cannot fetch, and then vote for no other primary.
+        Return the members that may be asked to record writes: those whose answers reach
+        this node.  Any other member would record writes that it cannot fetch, and then
+        vote for no other primary.
         """
         peer, replicas = self.members.peer, self.members.replicas()
         if any(peer(name).failed_since is not None for name in names):
@@ -236,7 +240,7 @@ class Rounds:
                     ensureDeferred(self._keep_asking(name))
             await poll.ended
         else:
-            self._skipped.clear()
+            self._not_awaited.clear()
 
     async def _keep_asking(self, name: Name) -> None:
         """Send a member one poll at a time, or fast rounds would swamp a far member."""
@@ -258,7 +262,7 @@ class Rounds:
             poll.lacks_writes = True
             self.lost_writes.note_unmet_read(vote.vector)
         if not poll.asked.witness:
-            (self._skipped.discard if is_granted else self._skipped.add)(name)
+            (self._not_awaited.discard if is_granted else self._not_awaited.add)(name)
         poll.awaited.discard(name)
         is_decided = not poll.awaited or self.is_majority(poll.granted)
         if is_decided and not poll.ended.called:

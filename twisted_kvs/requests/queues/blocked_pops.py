@@ -46,8 +46,9 @@ class BlockedPopServer:
     _majority: MajorityKeys
     _unsettled: UnsettledWrites
     _serve: Callable[[str, bool], Awaitable[object]]
-    """Makes a write request in which only blocked commands run, for the primary of a
-    site or of the cluster; with the votes of a majority, or without."""
+    """Makes a write request in which only blocked commands run.  Its arguments are the
+    site whose primary runs them (empty for the cluster), and whether they need the
+    votes of a majority."""
 
     def __attrs_post_init__(self) -> None:
         self.room = WaitingRoom(self._runtime.now, self._ask_majority)
@@ -167,22 +168,22 @@ class BlockedPopServer:
             self._serving.add(votes)
             ensureDeferred(self._serve_ready(votes))
 
-    async def _serve_ready(self, votes: bool) -> None:
+    async def _serve_ready(self, with_votes: bool) -> None:
         try:
             await deferLater(self._runtime.clock, 0)
             with suppress(KVSError):
-                while self.room.parked if votes else self.room.ready:
-                    if (site := self._led_site()) is None or (votes and site):
+                while self.room.parked if with_votes else self.room.ready:
+                    if (site := self._led_site()) is None or (with_votes and site):
                         break
                     await self._runtime.turn.wait_for_time()
-                    await self._serve(site, votes)
+                    await self._serve(site, with_votes)
         finally:
-            self._serving.remove(votes)
+            self._serving.remove(with_votes)
 
     def _led_site(self) -> str | None:
         """
-        Return the site whose primary this node is.  Return an empty string if it is the
-        primary of the cluster, and None if it is no primary.
+        Return the site of which this node is the primary.  Return an empty string if it
+        is the primary of the cluster, and None if it is no primary.
         """
         sites = "", self._members.sites.own
         return next(

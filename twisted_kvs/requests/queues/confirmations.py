@@ -35,8 +35,8 @@ longer, as with a slow disk."""
 ORPHANS_MAX = 100_000
 """Limit for the receipts that wait for the return of a primary."""
 _IN_TRANSIT_S = 0.5
-"""Allows for clocks that run at different rates, when ages of two nodes are
-compared."""
+"""A margin for clocks that run at different rates.  It is added when an age measured
+here is compared with one measured at the primary."""
 OnReplySent: TypeAlias = Callable[[bool], None]
 """Confirms a pop, or lets the primary undo it.  Call it once: with True if the reply
 was sent."""
@@ -56,8 +56,8 @@ class Confirmations:
         self._open_requests: dict[int, float] = {}
         """The start times of the unanswered requests that may pop."""
         self._numbers = count()
-        self._sending: dict[int, list[str]] = {}
-        self._answered: dict[str, None] = {}
+        self._receipts_in_transit: dict[int, list[str]] = {}
+        self._to_remove: dict[str, None] = {}
         self._orphans = LruCache[str, bool](ORPHANS_MAX, size=lambda *_: 1)
         """Receipts of answered pops that only a failed primary may have."""
         self.past = EMPTY_PAYLOAD
@@ -80,10 +80,10 @@ class Confirmations:
 
     def hold(self, receipts: list[str], past: Payload) -> OnReplySent:
         """Keep the primary from undoing pops while their reply is being sent."""
-        self._sending[number := next(self._numbers)] = receipts
+        self._receipts_in_transit[number := next(self._numbers)] = receipts
 
         def on_sent(sent: bool) -> None:
-            del self._sending[number]
+            del self._receipts_in_transit[number]
             if sent:
                 self.confirm(receipts, past)
             else:
@@ -94,13 +94,13 @@ class Confirmations:
 
     def confirm(self, receipts: Iterable[str], past: Payload) -> None:
         """Record that a client gets popped elements; ``past`` covers the pop."""
-        self._answered.update(dict.fromkeys(receipts))
+        self._to_remove.update(dict.fromkeys(receipts))
         self.past = Payload(join(self.past.vector, past.vector), past.lamport)
         self._flush_soon()
 
     def come_after(self, settled: VersionVector) -> None:
         """Let the next confirmations come after pops that were answered early (R55)."""
-        if self._answered or self._sending:
+        if self._to_remove or self._receipts_in_transit:
             self.past = Payload(join(self.past.vector, settled), self.past.lamport)
 
     def remember_orphans(self) -> None:
@@ -109,11 +109,11 @@ class Confirmations:
         primary may lack them, so they are confirmed again when the primary asks about
         them.
         """
-        for key in chain(self._answered, *self._sending.values()):
+        for key in chain(self._to_remove, *self._receipts_in_transit.values()):
             self._orphans.put(key, True)
 
     def _flush_soon(self) -> None:
-        if self._answered and not self._stopped:
+        if self._to_remove and not self._stopped:
             self._timer.start(CONFIRM_S, self._flush)
 
     def _flush(self) -> None:
@@ -122,12 +122,12 @@ class Confirmations:
     async def _remove_answered(self) -> None:
         """Remove the receipts of all pops that were answered so far."""
         with suppress(KVSError):
-            for _ in range(0, len(self._answered), WRITES_MAX):
-                if keys := list(islice(self._answered, WRITES_MAX)):
+            for _ in range(0, len(self._to_remove), WRITES_MAX):
+                if keys := list(islice(self._to_remove, WRITES_MAX)):
                     await self._remove(keys)
                 for key in keys:
-                    self._answered.pop(key, None)
-        if not (self._answered or self._sending):
+                    self._to_remove.pop(key, None)
+        if not (self._to_remove or self._receipts_in_transit):
             self.past = EMPTY_PAYLOAD
         self._flush_soon()
 
@@ -136,7 +136,7 @@ class Confirmations:
         now = self._runtime.now()
         open_s = now - min(self._open_requests.values(), default=now) + _IN_TRANSIT_S
         ages = request.ages_s.items()
-        known = set(self._answered).union(*self._sending.values())
+        known = set(self._to_remove).union(*self._receipts_in_transit.values())
         for key in request.ages_s:
             if key not in known and self._orphans.get(key):
                 self.confirm([key], self.past)
@@ -149,23 +149,24 @@ class Confirmations:
 
     async def finish(self) -> None:
         """Confirm the last pops before an orderly stop, or they would be undone."""
-        if self._sending:
-            # The process of another group is sending an answer for this one.
+        if self._receipts_in_transit:
+            # Wait: the process of another group (shard) is sending a reply for this
+            # process.
             await deferLater(self._runtime.clock, CONFIRM_S)
         self.stop()
         until = self._runtime.now() + FINISH_S
-        while self._answered and self._runtime.now() < until:
+        while self._to_remove and self._runtime.now() < until:
             # Shield the request from cancellation, or it would be sent elsewhere.
             flushed: Deferred[None] = Deferred()
             ensureDeferred(self._remove_answered()).chainDeferred(flushed)
             await flushed
-            if self._answered:
+            if self._to_remove:
                 await deferLater(self._runtime.clock, CONFIRM_S)
-        if self._answered:
+        if self._to_remove:
             self._log.warn(
                 "this stop is a node failure: no replica has taken the confirmation of "
                 "{count} pops, so their elements will be handed out again",
-                count=len(self._answered),
+                count=len(self._to_remove),
             )
 
     def stop(self) -> None:

@@ -54,7 +54,7 @@ class HedgedRead(Generic[_T]):
         self._until = runtime.now() + within_s
         self._result: Deferred[_T | None] = Deferred()
         self._running = 0
-        self._asked = self._overloaded = 0
+        self._reached_count = self._overloaded_count = 0
         self._timer = Timer(runtime.clock)
 
     async def answer(self) -> _T | None:
@@ -72,7 +72,7 @@ class HedgedRead(Generic[_T]):
             # cancel a request only by closing its connection, which is expensive with
             # high latency.
             self._timer.cancel()
-        if answer is None and 0 < self._overloaded == self._asked:
+        if answer is None and 0 < self._overloaded_count == self._reached_count:
             raise Overloaded(ALL_OVERLOADED)
         return answer
 
@@ -100,11 +100,11 @@ class HedgedRead(Generic[_T]):
         except PeerUnreachable:
             pass
         except PeerError:
-            self._asked += 1
+            self._reached_count += 1
         else:
-            self._asked += 1
+            self._reached_count += 1
             if isinstance(answer, Refused):
-                self._overloaded += answer.status == Overloaded.status
+                self._overloaded_count += answer.status == Overloaded.status
             elif not self._result.called:
                 self._result.callback(answer)
         self._running -= 1

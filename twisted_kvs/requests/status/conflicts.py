@@ -3,8 +3,8 @@ Keeps a node's list of conflicts in memory: writes that a concurrent write has w
 against.
 
 A key may have a conflict if it gets a version from a peer and then has several
-siblings.  Such keys are examined in the background, in slices.  The list of the cluster
-is the merge of all members' lists, so it is the same at every node.
+siblings.  Such keys are examined in the background, in slices.  For the cluster's list,
+a node merges the lists of all members, so every node shows the same list.
 
 Rules: R5, winner; R7, a pull is one atomic delta; R35, databases and other keys;
 R47, pages.
@@ -147,8 +147,8 @@ class Conflicts:
         may_ask = self._protocol.version >= LOSSES_PROTOCOL
         peers = sorted(members.peers & members.alive()) if may_ask else []
         limit_s = ASK_S + ANSWER_TRIPS * members.sites.longest_delay_s(peers)
-        asking = [self._messenger.try_once(peer, request, limit_s) for peer in peers]
-        replies = await DeferredList(asking, consumeErrors=True)
+        requests = [self._messenger.try_once(peer, request, limit_s) for peer in peers]
+        replies = await DeferredList(requests, consumeErrors=True)
         for peer, (succeeded, reply) in zip(peers, replies, strict=True):
             if succeeded and isinstance(reply.answer, Losses):
                 answers[peer] = reply.answer
@@ -182,7 +182,8 @@ class Conflicts:
         except ValueDamaged:
             return  # Reads report that, and other replicas have the value.
         except Exception:
-            # A commit must not fail for this: each replica would meet the same value.
+            # Only log the error, and let the commit succeed: every replica would fail
+            # on the same value.
             self._log.failure("internal error while listing conflicts")
         if self._added and self._log_at == math.inf:
             soonest = self._logged_at + LOG_EVERY_S

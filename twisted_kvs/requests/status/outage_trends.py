@@ -30,7 +30,8 @@ from twisted_kvs.storage.sqlite.store import SqliteStorage
 
 SAMPLE_INTERVAL_S = 60.0
 SAMPLES_MAX = 61
-"""The growth of the store is that of the last hour, so that a burst counts little."""
+"""The growth of the store is averaged over the last hour, so that a burst has little
+effect."""
 SAMPLES_MIN = 6
 """In its first five minutes a store grows by its write-ahead log, which is no trend."""
 AT_CAP_FRACTION = 0.95

@@ -71,8 +71,8 @@ class Peers:
 
         :param written: a version vector of further writes, which any node may have
             made.
-        :returns: how many replicas have the writes, less one; fewer than ``wanted`` if
-            the time is up or the client has left.
+        :returns: the number of replicas that have the writes, minus one.  It is below
+            ``wanted`` if the time is up or the client has left.
         """
         runtime, replica_set = self._runtime, self._replica_set
         now, me = runtime.now, runtime.me

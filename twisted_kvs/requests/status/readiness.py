@@ -2,9 +2,10 @@
 Readiness: whether clients should use a node, the same for all of its ports.
 
 A node is ready if no other known node would give clients better answers: it is a
-serving replica, or reaches one.  If no live replica is known to serve, a provisional
-replica is enough.  Otherwise a partition without a serving replica would have no ready
-node.
+serving (caught-up) replica, or reaches one.  If no live replica is known to have caught
+up, a provisional replica is enough: one that answers without having caught up, and
+marks its answers as stale.  Otherwise a partition without a serving replica would have
+no ready node.
 
 A node with a full disk or too much load stays ready: it still answers reads, and tells
 clients when to retry.

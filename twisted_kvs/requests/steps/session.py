@@ -76,8 +76,12 @@ class RedisSession(SessionPast):
         self._reads, self._writes = reads, writes
         self._requests, self._direct_reads = steps, direct
         self.written: VersionVector = EMPTY
-        """Covers the writes of the clients' commands, at whichever node; for WAIT."""
-        self._owed, self._unsettled = door.early_answers.pending, door.unsettled
+        """For WAIT: a vector that covers the writes of the clients' commands, whichever
+        node has made them."""
+        self._pending_early, self._unsettled = (
+            door.early_answers.pending,
+            door.unsettled,
+        )
         self._unsettled.on_settled.append(self._learn_settled)
         self._unsettled.on_lost += self._forget_written, on_lost
         is_early = bool(runtime.settings.redis_commit_ms)
@@ -157,24 +161,28 @@ class RedisSession(SessionPast):
         :param has_left: returns whether the client may have given up.
         :returns: the outcome of each step that has run; see ``run_steps``.
         """
-        writes = routing.needs is not _READS
-        if writes and has_left():
+        is_write = routing.needs is not _READS
+        if is_write and has_left():
             return fail(ClientLeft())
-        is_local_read = not (writes or self._requests.goes_elsewhere(routing))
+        is_local_read = not (is_write or self._requests.goes_elsewhere(routing))
         # Share a message if other requests are running: waiting for them costs less.
-        shares = self._door.in_flight.count and self._requests.goes_elsewhere(routing)
+        should_share = self._door.in_flight.count and self._requests.goes_elsewhere(
+            routing
+        )
         if (
             routing.alone
             or is_local_read
             or not self._door.has_shortcuts
-            or (not shares and self._steps.sends_alone(routing))
+            or (not should_share and self._steps.sends_alone(routing))
         ):
-            return self._send(routing, batch.plans, has_left if writes else None)
+            return self._send(routing, batch.plans, has_left if is_write else None)
         outcomes: Deferred[list[Reply]] = Deferred()
         # A Deferred takes a failure for a result, too.
         done = cast(Done, outcomes.callback)
-        left = has_left if writes else None
-        self._steps.add(routing, Part(batch.plans, batch.keys, batch.size, left, done))
+        client_left = has_left if is_write else None
+        self._steps.add(
+            routing, Part(batch.plans, batch.keys, batch.size, client_left, done)
+        )
         return outcomes
 
     def sets_for(self, write: Write) -> SharedRequests[None, Write] | None:
@@ -189,8 +197,8 @@ class RedisSession(SessionPast):
 
     def set(self, sets: SharedRequests[None, Write], part: Part[Write]) -> None:
         """Execute one client's single SET, in a shared request if many are active."""
-        shares = sets is self._forwarded_sets and self._door.in_flight.count
-        if (shares or not sets.sends_alone(None)) and sets.share(None, part):
+        should_share = sets is self._forwarded_sets and self._door.in_flight.count
+        if (should_share or not sets.sends_alone(None)) and sets.share(None, part):
             return
         try:
             writing = self._write(None, part.items, part.has_left)
@@ -237,7 +245,8 @@ class RedisSession(SessionPast):
         return answer.replies
 
     def _postpone(self, call: Callable[[], None]) -> bool:
-        # Steps may go to another node, which is worth sharing even if this one is idle.
+        # Postpone even if this node is idle: the steps may go to another node, and then
+        # sharing a request pays.
         if not self._writes.coalescer.call_before_flush(call):
             self._runtime.clock.callLater(0, call)
         return True
@@ -331,7 +340,9 @@ class RedisSession(SessionPast):
 
     def _written(self, result: Result, losses: int, count: int = 0) -> list[Reply]:
         self._unsettled.learn(result, losses)
-        if not (isinstance(result, WriteOutcome) and result.early and self._owed):
+        if not (
+            isinstance(result, WriteOutcome) and result.early and self._pending_early
+        ):
             self._catch_up()
             self._learn_result(result)
         return [OK] * count
@@ -364,5 +375,6 @@ def _is_simple(plan: StepPlan) -> bool:
     """Whether a step reads one key, and leaves no record of that (R49)."""
     if len(plan.keys) != 1 or plan.uses_indexes():
         return False
-    # A GET is here because its direct read was declined, or shares the cost of routing.
+    # Exclude GET: it gets here only if its direct read was declined, or if it shares
+    # the cost of routing with other commands.
     return all(name != b"get" for name, _, _ in plan.step.commands)
