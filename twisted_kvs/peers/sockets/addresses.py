@@ -40,8 +40,8 @@ Lookup = Callable[[str], "Deferred[list[str]]"]
 @dataclass(slots=True)
 class _Host:
     addresses: list[str] = field(default_factory=list)
-    """The last address that accepted a connection first, those that failed last,
-    otherwise in the resolver's order."""
+    """The address that last accepted a connection comes first, and failed addresses
+    come last.  The others are in the resolver's order."""
     looked_up_at: float = float("-inf")
     """When the last lookup ended, in monotonic seconds."""
     is_suspect: bool = False

@@ -17,12 +17,13 @@ if sys.platform == "linux":
 _SIOCOUTQ, _SIOCOUTQNSD = 0x5411, 0x894B
 """Ask Linux how many bytes of a TCP socket are not acknowledged, or not transmitted."""
 _TCP_INFO, _TCP_CLOSE = struct.Struct("B51xI"), 7
-"""The state of a Linux socket and the milliseconds since its last input; the state
-after a reset."""
+"""``_TCP_INFO`` unpacks the state of a Linux socket, and the milliseconds since its
+last input.  ``_TCP_CLOSE`` is the state after a reset."""
 _ALIVE_MS = 1000
 """A machine that has sent data within this time cannot have rebooted since."""
 _KEEPALIVE = {"TCP_KEEPIDLE": 300, "TCP_KEEPINTVL": 100, "TCP_KEEPCNT": 3}
-"""The defaults of Redis; the system's own begin after two hours."""
+"""The keepalive settings of Redis.  With the system's defaults, probes would begin only
+after two hours."""
 
 
 def buffered_bytes(transport: Any) -> int:

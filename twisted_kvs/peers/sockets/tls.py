@@ -36,7 +36,8 @@ PIECE_BYTES = 16 * 1024
 OpenSSL's buffers, which never shrink while the connection is open."""
 PATIENT = b"kvs-link"
 """A shop offers this protocol beside HTTP (ALPN).  Its handshake then waits while the
-node is busy: a thousand at once would delay all other clients for seconds."""
+node is busy: a thousand handshakes at once would delay all other clients for
+seconds."""
 
 
 class TlsFailed(Exception):
@@ -162,7 +163,10 @@ class TlsConnection:
         self.transport.loseConnection()
 
     def loseWriteConnection(self) -> None:
-        """Half-close a plain-text connection; with TLS, which cannot, do nothing."""
+        """
+        Half-close a plain-text connection.  Do nothing with TLS, which has no
+        half-close.
+        """
         if self._tls is None:
             self.transport.loseWriteConnection()
 
