@@ -66,16 +66,19 @@ behind writes.  Writes that wait for the disk come on top."""
 PENDING_MAX = 2000
 """Eviction in the background pauses while this many keys wait for the disk."""
 HIDDEN_AGE_US, BLOCKED_AGE_US = 60_000_000, 1_000_000
-"""How long after its expiry a value is hidden from listings: so late that compaction
-usually saves this work, or soon if compaction is blocked."""
+"""How long after its expiry a value is moved out of the index that listings read.  The
+first delay is so long that compaction usually removes the value before.  The second
+applies while compaction is blocked."""
 LOG_INTERVAL_S = 60.0
 BULK_DELETE_KEYS = 10
-"""A request that deletes this many keys may outrun a replica."""
+"""A request that deletes this many keys is refused while a replica with a full disk is
+behind with earlier deletes."""
 LOWER_CAP_INTERVAL_S = 15.0
 """How long evictions get to free a full disk before more keys go: compaction and the
 vacuum take some seconds."""
 ESTIMATE_QUERIES = 50
-"""The queries in each round of gossip that add up what eviction could free."""
+"""How many queries each round of gossip may spend on adding up the bytes that eviction
+could free."""
 SMALL_BYTES = 64 * 1024
 """A write up to this size is tried even on a full disk: it may remove elements of a
 collection."""
@@ -124,7 +127,7 @@ class Evictor:
         grow too many, further writes are refused as overload."""
         self._is_exhausted = not self._settings.evicts
         """Whether the policy finds nothing to evict, so that the cap refuses writes."""
-        self._useful_scan = 0
+        self._last_useful_scan = 0
         """``Victims.scan_count`` when a key was last evicted, or none had to be.
         After two more scans, the store is assumed to have no candidate."""
         self._evicting_commit = math.inf
@@ -132,7 +135,9 @@ class Evictor:
         the scan may restart; infinite if there is no such commit."""
         self._was_over = self._is_stopped = self._has_uncounted_expiries = False
         self._timer = Timer(self.runtime.clock)
-        self._has_forgotten = self._settings.evicts and bool(self.replica.applied.floor)
+        self._may_have_forgotten = self._settings.evicts and bool(
+            self.replica.applied.floor
+        )
         """Whether compaction may have dropped evictions that an absent member has not
         seen.  A new process assumes so until each member has reported all writes below
         the floor, whose history this node has dropped."""
@@ -187,7 +192,7 @@ class Evictor:
         # An expired value whose bytes were freed counts as evicted, too (R46).
         evictions = [version.evicted or is_evicting(version) for version in siblings]
         evictions += [has_deferred_delete(version.value) for version in siblings]
-        return any(evictions) if siblings else self._has_forgotten
+        return any(evictions) if siblings else self._may_have_forgotten
 
     def charge(
         self, size: int, writes: Sequence[tuple[str, bytes | None, int]]
@@ -215,7 +220,7 @@ class Evictor:
         ):
             # A key gets a TTL, so a volatile policy has a candidate again.
             self._is_exhausted, self._owed_bytes = False, 0
-            self._useful_scan = self.victims.scan_count
+            self._last_useful_scan = self.victims.scan_count
         if self._is_exhausted or not size:
             return
         overshoot = self._cap // OVERSHOOT_DIVISOR + self._settings.commit_bytes_max
@@ -227,7 +232,8 @@ class Evictor:
         self, writes: Iterable[tuple[str, bytes | None, int]]
     ) -> None:
         """
-        Record which rows these writes may free; their client may use that at once.
+        Record which rows these writes may free.  After an early answer, their client
+        may use the freed space at once.
         """
         for key, _, _ in writes if self._cap else ():
             if any(map(_has_rows, self.replica.antichains.applied(key))):
@@ -260,8 +266,10 @@ class Evictor:
         self._fit_cap_to_disk()
         floor, stable = self.replica.applied.floor, self.compactor.stable
         # In a healthy cluster, too, a peer's floor may arrive before the reports.
-        is_in_doubt = self._has_forgotten or not stable or self.compactor.blocked_by()
-        self._has_forgotten = bool(
+        is_in_doubt = (
+            self._may_have_forgotten or not stable or self.compactor.blocked_by()
+        )
+        self._may_have_forgotten = bool(
             self._settings.evicts and is_in_doubt and not leq(floor, stable)
         )
         self.victims.refresh()
@@ -281,7 +289,7 @@ class Evictor:
             self.committer.is_low_on_space
             and self._settings.evicts
             and self.standing.serves
-            # Not in a minority: the other side of a partition may have room.
+            # Keep the cap in a minority: the other side of a partition may have room.
             and 2 * len(members.replicas()) >= len(members.first)
             and all(
                 replica_set.of(name).place > TIER
@@ -349,10 +357,14 @@ class Evictor:
     def _can_evict(self) -> bool:
         """Whether this node can write, and knows the size of its data."""
         committer = self.committer
-        # Until a large delta is folded, the versions that it replaces count, too.
-        folds = committer.result.unfolded or self.replica.antichains.validating
+        # Do not evict while a large delta is being merged: the size still includes the
+        # versions that it replaces.
+        is_merging = committer.result.unfolded or self.replica.antichains.validating
         return not (
-            folds or committer.is_failing or self.members.removed or self._is_stopped
+            is_merging
+            or committer.is_failing
+            or self.members.removed
+            or self._is_stopped
         )
 
     @property
@@ -397,7 +409,7 @@ class Evictor:
     def _evict_slice(self, excess: int) -> int:
         """Free some of ``excess`` bytes; return how many are left and can be freed."""
         if not excess:
-            self._owed_bytes, self._useful_scan = (0, self.victims.scan_count)
+            self._owed_bytes, self._last_useful_scan = (0, self.victims.scan_count)
             return 0
         # Sweep first, so that no key is evicted to make room for the rows of a list
         # that was evicted or deleted.
@@ -422,10 +434,10 @@ class Evictor:
             victims.refresh()
         chosen = {v.key: v for v in self._choose(min(size, SLICE_BYTES))}
         if evictions := self.evict({key: v.ts for key, v in chosen.items()}):
-            self._is_exhausted, self._useful_scan = False, victims.scan_count
+            self._is_exhausted, self._last_useful_scan = False, victims.scan_count
             self._evicting_commit = replica.last_commit
         # The scan has reached its end twice, so it has seen all keys.
-        elif victims.scan_count >= self._useful_scan + 2:
+        elif victims.scan_count >= self._last_useful_scan + 2:
             before = self._excess_bytes(0)
             for key in replica.antichains.pending_keys():
                 if self.evict({key: math.inf}):
@@ -449,7 +461,7 @@ class Evictor:
                 self.compactor.rows.changed(victim.key)
                 self.victims.give_back(chosen[count:])
                 del chosen[count:]
-        # Of two siblings, the newer one decides.
+        # Sort by timestamp: of two siblings, the caller then uses the newer one.
         return sorted(chosen, key=attrgetter("ts"))
 
     def _commit(self) -> None:

@@ -21,8 +21,8 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.replica_set import ReplicaSet
 
-RETURN_S = 1.5
-"""The time in which a replica sends its reads after a partition."""
+READS_ARRIVE_S = 1.5
+"""After a partition, a returning replica reports its reads within this time."""
 
 
 @dataclass(slots=True)
@@ -57,7 +57,7 @@ class ReadSharing:
 
     def _record_absences(self) -> None:
         members, now, of = self.members, self.runtime.now(), self.replica_set.of
-        since = now - RETURN_S - 2 * members.longest_delay_s()
+        since = now - READS_ARRIVE_S - 2 * members.longest_delay_s()
         self._away_at = {name: at for name, at in self._away_at.items() if at > since}
         away = [name for name in members.peers - members.alive() if of(name).place]
         self._away_at |= dict.fromkeys(away, now)

@@ -38,9 +38,9 @@ POOL_MAX = 20_000
 RANDOM_DIVISOR = 4
 """A random policy evicts one in this many of the keys that it passes."""
 IDLE_SCAN_DIVISOR = 8
-"""While all candidates of LRU fit into memory, its scan for candidates that it has
-dropped examines one version for this many evictions.  Otherwise it examines one for
-each eviction."""
+"""LRU also scans the store for candidates that its pool has dropped.  While all
+candidates fit into the pool, that scan examines one version per this many evictions.
+Otherwise it examines one version per eviction."""
 
 
 @define(eq=False, repr=False, slots=False)
