@@ -34,7 +34,8 @@ class _Delivery(Struct):
     """The offset after the reply in the socket's output.  Until the reply is written,
     it counts back from the end of the replies that are written with it."""
     not_before: float = 0.0
-    """Until when a reset may come, if the client's input had ended before the reply."""
+    """If the client's input had ended before the reply: the pops are not confirmed
+    before this time, because a TCP reset may still come."""
     deadline: float = 0.0
 
 

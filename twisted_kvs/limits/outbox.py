@@ -4,8 +4,8 @@ The output buffer of a connection, with limits for clients that read slowly.
 All answers of one turn of the reactor are sent at its end: one system call for each
 connection, and no further turn if the kernel takes them at once.
 
-Invariant: the bytes of a client's answers count from ``put`` until the client has read
-them all, or until ``release_unread``.
+Invariant: the bytes of a client's answers count against the limit from ``put`` until
+the client has read them all, or until ``release_unread``.
 """
 
 from __future__ import annotations

@@ -36,7 +36,7 @@ _CONTAINERS = frozenset(
     b"CLIENT CLUSTER COMMAND CONFIG FUNCTION LATENCY MEMORY OBJECT PUBSUB SCRIPT "
     b"SENTINEL SLOWLOG XGROUP XINFO".split()
 )
-"""The commands that may lack only some subcommands."""
+"""The commands with subcommands, of which this store may support only some."""
 _REDIS_PY_PROBE = "client|maint_notifications"
 """redis-py tries this on each connection, and expects the error."""
 # Recognize these errors by their text, since only the text travels between nodes.
@@ -60,7 +60,7 @@ class Refusal(msgspec.Struct, frozen=True, kw_only=True):
     cause: str
     """``unsupported``, ``too_large``, ``forbidden``, ``unavailable`` or ``full``."""
     reason: str
-    """That of the first refusal."""
+    """The reason that was logged for the first refusal."""
     count: int
 
 
