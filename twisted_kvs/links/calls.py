@@ -19,7 +19,8 @@ from twisted_kvs.core.keys.link_rules import RULES_MAX, Rule, RuleKind
 
 Answer = TypeVar("Answer")
 State: TypeAlias = Literal["live", "behind", "cut", "held"]
-"""The state of a link or rule, from the best to the worst."""
+"""The state of a link or rule, from the best to the worst: up to date, behind, cut off
+from head office, or waiting for an operator."""
 Choice: TypeAlias = Literal["continue", "fill"]
 """How an operator resumes a held rule."""
 Text: TypeAlias = Annotated[str, Meta(max_length=1000)]
@@ -49,6 +50,7 @@ class Page(Message, frozen=True, eq=False, weakref=True):
     changes: list[Change]
     checkpoint: str
     live: bool
+    """Whether the feed has caught up with the source."""
     reset: bool = False
     """Whether the feed starts over with all keys; the keys that it omits are gone."""
 

@@ -213,7 +213,8 @@ class RemoteOffice:
             unbuffered=True,
             reactor=self._reactor,
         )
-        # Shielded, or Twisted would wrap a cancellation or timeout in its own errors.
+        # Shield the request, or Twisted would wrap a cancellation or timeout in its own
+        # errors.
         pending = shielded(sending)
         try:
             response = await pending.addTimeout(limit_s, self._reactor)

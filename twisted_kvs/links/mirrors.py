@@ -46,7 +46,7 @@ from .calls import (
 from .transfer import Transfer
 
 KEYS_MAX, BYTES_MAX, PAGES_MAX = 499, 2**20, 16
-"""Changes are applied together when the feed is live, or at one of these limits.
+"""Changes are applied together when the feed has caught up, or at one of these limits.
 ``KEYS_MAX`` leaves room for the record in one batch of writes."""
 LARGE_MAX = 100
 """The feed pauses while more large values than this wait; this bounds the record."""
@@ -59,8 +59,8 @@ duration of its last copy, or ``REFUSED_RETRY_S`` if the target has refused the
 value."""
 IDLE_S = {"pull": 5.0, "push": 300.0}
 """An idle mirror checks or writes its record this often, to notice a restore or a merge
-at the target.  A push checks seldom, since head office is the target of all its
-shops."""
+at the target.  A ``--push`` mirror checks seldom, since head office is the target of
+all its shops."""
 EXAMPLES_MAX = 5
 
 
@@ -97,7 +97,7 @@ class Mirror(Transfer):
         self._copy: _Copy | None = None
         self._recopy_at: dict[str, float] = {}
         """The earliest time for the next copy of each large value."""
-        self._discarded: set[str] = set()
+        self._discarded_names: set[str] = set()
         """The large values that changed during their last copy.  The next copy is
         published in any case, or a busy value would never arrive."""
         self._reverse_mirror: Mirror | None = None
@@ -195,7 +195,8 @@ class Mirror(Transfer):
 
     async def _receive(self, first: Page, feed: Feed) -> None:
         """
-        Apply changes up to a live checkpoint; other checkpoints may split a batch.
+        Collect changes until the feed has caught up or a limit is reached, and apply
+        them.  An earlier checkpoint may lie inside a batch of writes.
         """
         changes, size, record = dict[str, Change](), 0, self._record
         large, must_write = dict(record.large), not self._stored.records
@@ -235,7 +236,7 @@ class Mirror(Transfer):
 
     async def _copy_large_value(self) -> None:
         large, now = self._record.large, self.world.now()
-        self._discarded.intersection_update(large)
+        self._discarded_names.intersection_update(large)
         if self._copy is None or self._copy.change.name not in large:
             ready = (name for name in large if self._recopy_at.get(name, 0) <= now)
             change = next(map(large.get, ready), None)
@@ -271,14 +272,14 @@ class Mirror(Transfer):
             copy.etags.add(part.etag)
             if part.cursor != "0":
                 return False
-            if copy.is_mixed and change.name not in self._discarded:
-                self._discarded.add(change.name)
+            if copy.is_mixed and change.name not in self._discarded_names:
+                self._discarded_names.add(change.name)
                 return True
             if part.offset:
                 etag = self._stored.etag
                 await self.target.ask(Publish(self.rule, etag, change.name, self.fills))
         large = dict(record.large)
-        self._discarded.discard(change.name)
+        self._discarded_names.discard(change.name)
         if (latest := large.pop(change.name)) is not change:
             large[change.name] = latest  # It has changed again, and goes last.
         await self._apply(small_value, replace(record, large=large))

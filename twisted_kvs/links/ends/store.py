@@ -190,15 +190,15 @@ class LinkStore:
         read_page = partial(self.node.reads.route_read, Operation.KEYS, "")
         options = RequestOptions(selection=selection)
         result = await list_database(read_page, EMPTY_PAYLOAD, options)
-        listed = _expect(result, Listed)
-        return listed if values else _check_fresh(listed)
+        listing = _expect(result, Listed)
+        return listing if values else _check_fresh(listing)
 
     async def entries(self, prefix: str) -> list[Entry]:
         """Return all keys of a ``listing``, with values; they may be stale."""
         entries, cursor = list[Entry](), cast(str | None, "")
         while cursor is not None:
-            listed = await self.listing(prefix, cursor, values=True)
-            entries, cursor = entries + listed.entries, listed.next
+            listing = await self.listing(prefix, cursor, values=True)
+            entries, cursor = entries + listing.entries, listing.next
         return entries
 
     async def etags(
@@ -210,8 +210,8 @@ class LinkStore:
             selection = Selection(keys=tuple(keys[at : at + KEYS_MAX]), values=False)
             options = RequestOptions(selection=selection)
             result = await self.node.reads.route_read(Operation.KEYS, "", past, options)
-            listed = _check_fresh(_expect(result, Listed))
-            etags |= {one.key: one.etag for one in listed.entries if one.etag}
+            listing = _check_fresh(_expect(result, Listed))
+            etags |= {one.key: one.etag for one in listing.entries if one.etag}
         return etags
 
 
