@@ -127,7 +127,7 @@ class Evictor:
         grow too many, further writes are refused as overload."""
         self._is_exhausted = not self._settings.evicts
         """Whether the policy finds nothing to evict, so that the cap refuses writes."""
-        self._last_useful_scan = 0
+        self._useful_scan = 0
         """``Victims.scan_count`` when a key was last evicted, or none had to be.
         After two more scans, the store is assumed to have no candidate."""
         self._evicting_commit = math.inf
@@ -135,9 +135,7 @@ class Evictor:
         the scan may restart; infinite if there is no such commit."""
         self._was_over = self._is_stopped = self._has_uncounted_expiries = False
         self._timer = Timer(self.runtime.clock)
-        self._may_have_forgotten = self._settings.evicts and bool(
-            self.replica.applied.floor
-        )
+        self._has_forgotten = self._settings.evicts and bool(self.replica.applied.floor)
         """Whether compaction may have dropped evictions that an absent member has not
         seen.  A new process assumes so until each member has reported all writes below
         the floor, whose history this node has dropped."""
@@ -192,7 +190,7 @@ class Evictor:
         # An expired value whose bytes were freed counts as evicted, too (R46).
         evictions = [version.evicted or is_evicting(version) for version in siblings]
         evictions += [has_deferred_delete(version.value) for version in siblings]
-        return any(evictions) if siblings else self._may_have_forgotten
+        return any(evictions) if siblings else self._has_forgotten
 
     def charge(
         self, size: int, writes: Sequence[tuple[str, bytes | None, int]]
@@ -220,7 +218,7 @@ class Evictor:
         ):
             # A key gets a TTL, so a volatile policy has a candidate again.
             self._is_exhausted, self._owed_bytes = False, 0
-            self._last_useful_scan = self.victims.scan_count
+            self._useful_scan = self.victims.scan_count
         if self._is_exhausted or not size:
             return
         overshoot = self._cap // OVERSHOOT_DIVISOR + self._settings.commit_bytes_max
@@ -266,10 +264,8 @@ class Evictor:
         self._fit_cap_to_disk()
         floor, stable = self.replica.applied.floor, self.compactor.stable
         # In a healthy cluster, too, a peer's floor may arrive before the reports.
-        is_in_doubt = (
-            self._may_have_forgotten or not stable or self.compactor.blocked_by()
-        )
-        self._may_have_forgotten = bool(
+        is_in_doubt = self._has_forgotten or not stable or self.compactor.blocked_by()
+        self._has_forgotten = bool(
             self._settings.evicts and is_in_doubt and not leq(floor, stable)
         )
         self.victims.refresh()
@@ -359,12 +355,9 @@ class Evictor:
         committer = self.committer
         # Do not evict while a large delta is being merged: the size still includes the
         # versions that it replaces.
-        is_merging = committer.result.unfolded or self.replica.antichains.validating
+        folds = committer.result.unfolded or self.replica.antichains.validating
         return not (
-            is_merging
-            or committer.is_failing
-            or self.members.removed
-            or self._is_stopped
+            folds or committer.is_failing or self.members.removed or self._is_stopped
         )
 
     @property
@@ -409,7 +402,7 @@ class Evictor:
     def _evict_slice(self, excess: int) -> int:
         """Free some of ``excess`` bytes; return how many are left and can be freed."""
         if not excess:
-            self._owed_bytes, self._last_useful_scan = (0, self.victims.scan_count)
+            self._owed_bytes, self._useful_scan = (0, self.victims.scan_count)
             return 0
         # Sweep first, so that no key is evicted to make room for the rows of a list
         # that was evicted or deleted.
@@ -434,10 +427,10 @@ class Evictor:
             victims.refresh()
         chosen = {v.key: v for v in self._choose(min(size, SLICE_BYTES))}
         if evictions := self.evict({key: v.ts for key, v in chosen.items()}):
-            self._is_exhausted, self._last_useful_scan = False, victims.scan_count
+            self._is_exhausted, self._useful_scan = False, victims.scan_count
             self._evicting_commit = replica.last_commit
         # The scan has reached its end twice, so it has seen all keys.
-        elif victims.scan_count >= self._last_useful_scan + 2:
+        elif victims.scan_count >= self._useful_scan + 2:
             before = self._excess_bytes(0)
             for key in replica.antichains.pending_keys():
                 if self.evict({key: math.inf}):
