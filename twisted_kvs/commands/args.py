@@ -101,9 +101,7 @@ class Args:
 
     def count(self, error: str = "ERR value is out of range, must be positive") -> int:
         """Consume the next argument as an integer that must not be negative."""
-        if (count := integer(self.take(), error)) < 0:
-            raise RedisError(error)
-        return count
+        return not_negative(self.take(), error, malformed=error)
 
     def counted_keys(self, *, few: str, many: str, other: str = "") -> list[str]:
         """
@@ -188,6 +186,13 @@ def integer(raw: bytes, error: str = NO_INTEGER) -> int:
     raise RedisError(error)
 
 
+def not_negative(raw: bytes, error: str, *, malformed: str = NO_INTEGER) -> int:
+    """Parse an integer; raise ``error`` if it is negative, ``malformed`` if invalid."""
+    if (number := integer(raw, malformed)) < 0:
+        raise RedisError(error)
+    return number
+
+
 def cursor_of(raw: bytes) -> int:
     """Parse a SCAN cursor; clients with signed integers send negative ones."""
     if not _CURSOR.fullmatch(raw) or abs(int(raw or 0)) >= 2**64:
@@ -211,6 +216,12 @@ def bad_subcommand(command: str, word: bytes) -> RedisError:
     """Return the error for an unknown subcommand, or for its wrong arguments."""
     why = "unknown subcommand or wrong number of arguments"
     return RedisError(f"ERR {why} for '{quoted(word)}'. Try {command} HELP.")
+
+
+def see_help(name: str) -> RedisError:
+    """Return the error for a wrong subcommand, in the form that names the command."""
+    why = "unknown subcommand or wrong number of arguments"
+    return RedisError(f"ERR {why} for '{name}'; see {name.upper()} HELP")
 
 
 def wrong_count(name: str) -> RedisError:

@@ -187,23 +187,21 @@ class GossipService(Service):
 
     def __attrs_post_init__(self) -> None:
         assert self._interval_s > 0 and 0 <= self._jitter < 1
-        self._loop: LoopingCall | None = None
+        self._loop = LoopingCall(self._beat)
+        self._loop.clock = self._clock
         self._pending = Timer(self._clock)
 
     def startService(self) -> None:
         super().startService()
-        self._loop = LoopingCall(self._beat)
-        self._loop.clock = self._clock
         self._pending.start(self._rng.random() * self._interval_s, self._begin)
 
     def stopService(self) -> None:
         super().stopService()
         self._pending.cancel()
-        if self._loop is not None and self._loop.running:
+        if self._loop.running:
             self._loop.stop()
 
     def _begin(self) -> None:
-        assert self._loop is not None
         finished = self._loop.start(self._interval_s)
         finished.addErrback(
             partial(
@@ -322,13 +320,10 @@ class KVSService(MultiService):
             reason = one_line(error)
             if isinstance(error, StoreRefused):
                 reason = not_usable(self._directory_given, error)
-            self._exit(reason)
-
-    def _exit(self, reason: str) -> NoReturn:
-        # Keep the message to one line, and so one log entry: the interpreter prints it
-        # to standard error, which may already lead to the log.
-        self._close_store().addErrback(lambda _: None)
-        raise StartFailed(f"kvs: {reason}") from None
+            self._close_store().addErrback(lambda _: None)
+            # Keep the message to one line, and so one log entry: the interpreter prints
+            # it to standard error, which may already lead to the log.
+            raise StartFailed(f"kvs: {reason}") from None
 
     def hurry(self) -> None:
         """End the waits of a stop, on a second signal; else do nothing."""

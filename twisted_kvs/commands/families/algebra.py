@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
 from typing import TypeAlias, cast
 
-from twisted_kvs.commands.args import NO_INTEGER, SYNTAX, Args, integer
+from twisted_kvs.commands.args import NO_INTEGER, SYNTAX, Args, not_negative
 from twisted_kvs.commands.floats import score
 from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.keyspace.pages import PagedItems
@@ -101,9 +101,7 @@ def _limit(args: Args) -> float:
 
 
 def _limit_of(raw: bytes) -> float:
-    if (limit := integer(raw, _NEGATIVE_LIMIT)) < 0:
-        raise RedisError(_NEGATIVE_LIMIT)
-    return limit or math.inf
+    return not_negative(raw, _NEGATIVE_LIMIT, malformed=_NEGATIVE_LIMIT) or math.inf
 
 
 def sintercard(keyspace: Keyspace, args: Args) -> Reply:

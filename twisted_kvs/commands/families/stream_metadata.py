@@ -5,7 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import islice
 
-from twisted_kvs.commands.args import Args, bad_subcommand, integer, quoted, wrong_count
+from twisted_kvs.commands.args import (
+    Args,
+    bad_subcommand,
+    integer,
+    not_negative,
+    quoted,
+    wrong_count,
+)
 from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.commands.replies import OK, RedisError, Reply, Status
 from twisted_kvs.commands.sequences.consumer_group import ConsumerGroup
@@ -146,9 +153,7 @@ def _describe_fully(group: ConsumerGroup, count: int | None) -> Reply:
 
 
 def _added(raw: bytes) -> int:
-    if (added := integer(raw)) < 0:
-        raise RedisError("ERR entries_added must be positive")
-    return added
+    return not_negative(raw, "ERR entries_added must be positive")
 
 
 def xsetid(keyspace: Keyspace, args: Args) -> Reply:

@@ -83,12 +83,8 @@ def auth(client: RedisClient, args: Args) -> Reply:
 
 def hello(client: RedisClient, args: Args) -> Reply:
     """HELLO: choose RESP2 or RESP3, optionally log in, and describe the server."""
-    try:
-        protocol = args.integer() if args else client.protocol
-    except RedisError:
-        raise RedisError(
-            "ERR Protocol version is not an integer or out of range"
-        ) from None
+    error = "ERR Protocol version is not an integer or out of range"
+    protocol = integer(args.take(), error) if args else client.protocol
     if protocol not in {2, 3}:
         raise RedisError("NOPROTO unsupported protocol version")
     options = args.options(

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from twisted_kvs.commands.args import Args
+from twisted_kvs.commands.args import Args, see_help
 from twisted_kvs.commands.patterns.channel_names import (
     SHARD,
     channel_of,
@@ -17,7 +17,7 @@ from twisted_kvs.commands.patterns.channel_names import (
     check_speaker,
 )
 from twisted_kvs.commands.patterns.globs import literal
-from twisted_kvs.commands.replies import RedisError, Reply, Status
+from twisted_kvs.commands.replies import Reply, Status
 from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.messages.peer import CountSubscribers
 from twisted_kvs.resp.client import RedisClient
@@ -83,7 +83,4 @@ async def pubsub(client: RedisClient, args: Args) -> Reply:
             return len(await count(question))
         case b"HELP", []:
             return [Status(line) for line in _HELP]
-    raise RedisError(
-        "ERR unknown subcommand or wrong number of arguments for 'pubsub'; see "
-        "PUBSUB HELP"
-    )
+    raise see_help(args.name)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from twisted_kvs.core.errors import BadConfiguration
+from twisted_kvs.core.names import quoted
 from twisted_kvs.core.settings import MIB
 from twisted_kvs.text import decode
 
@@ -25,7 +26,7 @@ def read_bytes(path: str) -> bytes:
 
     :raises BadConfiguration: if the file cannot be read, or is too large.
     """
-    shown = repr(path if len(path) <= 100 else path[:100] + "...")
+    shown = quoted(path)
     try:
         with open(path, "rb") as file:
             content = file.read(FILE_BYTES_MAX + 1)
