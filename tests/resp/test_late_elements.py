@@ -12,8 +12,8 @@ from tests.selection import slow
 from twisted_kvs.commands.node_state.list_reads import (
     ListReads,
     RequestReads,
-    carried,
-    carrying,
+    late_ranges,
+    with_late,
 )
 from twisted_kvs.commands.sequences import sequence
 from twisted_kvs.core.causality import Name
@@ -499,9 +499,9 @@ class UndoTests(SynchronousTestCase):
         kept.keep({"jobs": read})
         late = {b"other": (0, 2)}
         trim = RequestReads(kept, lambda _: True)
-        trim.put("jobs", replace(carrying(read, late), count=0, is_trimmed=True))
+        trim.put("jobs", replace(with_late(read, late), count=0, is_trimmed=True))
         trim.end_step()
         kept.keep({"jobs": replace(read, count=1)})
         trim.undo()
         now = kept.of(["jobs"])["jobs"]
-        self.assertEqual((carried(now), now.count), (late, 4))
+        self.assertEqual((late_ranges(now), now.count), (late, 4))

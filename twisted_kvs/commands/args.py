@@ -118,7 +118,7 @@ class Args:
 
     def multi_pop(self, ends: tuple[bytes, bytes]) -> tuple[list[str], bool, int]:
         """
-        Consume ``numkeys key [key ...] end [COUNT count]``, as of LMPOP and ZMPOP.
+        Consume ``numkeys key [key ...] end [COUNT count]``, as in LMPOP and ZMPOP.
 
         :returns: the keys, whether the end is the first of ``ends``, and the count.
         """
@@ -144,11 +144,12 @@ class Args:
         """
         Parse the remaining arguments as options, such as ``NX`` or ``EX 10``.
 
-        If an option is repeated, the last one counts.
+        If an option is repeated, its last occurrence wins.
 
-        :param groups: each maps options that exclude each other to their numbers of
-            arguments.
-        :param unknown: the error text for any other word, which replaces ``{}`` in it.
+        :param groups: sets of options that exclude each other.  Each maps its options
+            to their numbers of arguments.
+        :param unknown: the error text for any other word.  That word replaces ``{}`` in
+            the text.
         :param checks: validate the arguments of some options, at each occurrence.
         :returns: the arguments of each option, by its name in upper case.
         """

@@ -70,7 +70,10 @@ class Area(NamedTuple):
         return metres if east_m <= self.east_m and north_m <= self.north_m else None
 
     def cells(self) -> Iterator[range]:
-        """Yield the scores of some dozens of cells that cover the area, ascending."""
+        """
+        Cover the area with some dozens of cells; yield the range of scores of each
+        cell, in ascending order.
+        """
         longitude, latitude = self.centre
         north = degrees(self.north_m / _EARTH_M)
         # The area spans most degrees where it is nearest to a pole.
@@ -107,5 +110,5 @@ def _middle(line: int, limit: float) -> float:
 
 
 def _interleaved(column: int, row: int) -> int:
-    # Read in base 4, binary digits move to every second bit.
+    # Parse the binary digits in base 4: that moves them to every second bit.
     return int(f"{column:b}", 4) << 1 | int(f"{row:b}", 4)

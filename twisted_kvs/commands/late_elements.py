@@ -20,7 +20,13 @@ from twisted_kvs.core.crdt.state import History
 from twisted_kvs.core.messages.requests import Horizons, ListRead
 
 from .keyspace.keyspace import Keyspace
-from .node_state.list_reads import Ranges, RequestReads, carried, carrying, united
+from .node_state.list_reads import (
+    Ranges,
+    RequestReads,
+    late_ranges,
+    union_of,
+    with_late,
+)
 from .sequences.sequence import SequenceDraft, SequenceReader
 from .sequences.tracks import Element
 
@@ -40,7 +46,7 @@ def note_read(keyspace: Keyspace, sequence: SequenceReader, count: int) -> None:
     for known in reads.find(key):
         # The first read after a trim begins the consumer's next round.
         if not known.is_trimmed:
-            late.append(carried(known))
+            late.append(late_ranges(known))
             if known.latest != horizons:
                 late.append(_late(reads, sequence, history, known))
             total = min(known.count + total, len(sequence))
@@ -49,7 +55,7 @@ def note_read(keyspace: Keyspace, sequence: SequenceReader, count: int) -> None:
         reads.me, horizons, horizons, reach, total, late_until={}, dots=dots
     )
     if any(late):
-        record = carrying(record, united(late))
+        record = with_late(record, union_of(late))
     reads.put(key, record, read=count)
 
 
@@ -64,28 +70,29 @@ def late_for_trim(
     if reads.elements_read_in_step(sequence.key) >= count:
         reads.put(sequence.key, replace(record, count=0, is_trimmed=True))
         return {}
-    late = united(
+    late = union_of(
         ranges
         for known in records
         if known is record or not known.is_trimmed
-        for ranges in (carried(known), _late(reads, sequence, history, known))
+        for ranges in (late_ranges(known), _late(reads, sequence, history, known))
     )
     is_behind = _is_behind(reads, history, record)
     record = replace(
-        carrying(record, late),
+        with_late(record, late),
         replica=record.replica if is_behind else reads.me,
         count=max(record.count - count, 0),
         is_trimmed=True,
     )
     reads.put(sequence.key, record)
-    # The indexes of the read mean other elements here, so the trim spares them all.
+    # If this replica is behind, spare all elements: the read's indexes would mean other
+    # elements here.
     return dict.fromkeys(sequence.horizons(), (0, ENDLESS)) if is_behind else late
 
 
 def element_as_read(
     reads: RequestReads | None, sequence: SequenceDraft, index: int
 ) -> Element | None:
-    """Return the element at an index; elements late for the last read do not count."""
+    """Return the element at an index, skipping elements late for the last read."""
     if reads is not None and (records := reads.find(sequence.key)):
         last, history = records[-1], sequence.draft.state.history
         if not last.is_trimmed and (late := _late(reads, sequence, history, last)):
@@ -94,9 +101,10 @@ def element_as_read(
 
 
 def _horizons(sequence: SequenceReader, history: History) -> Horizons:
-    """Return which changes a list has seen, also those that have left no element."""
+    """Return which changes a list has seen, even if their elements are gone."""
     seen = {w: stamp + 1 for w, stamp in history.seen.items() if is_process(w)}
-    # Only their elements name the writers that the history has pruned (R34).
+    # If the history has pruned writers, take them from the elements, which still name
+    # them (R34).
     return (sequence.horizons() if history.horizon else {}) | history.lanes | seen
 
 
@@ -115,12 +123,12 @@ def _late(
         ends = [one.position for one in (seen.at(0), seen.at(-1)) if one]
         if not ends:
             return {}
-        # A push goes beyond all elements that its writer has.  So it was concurrent
-        # with each element that lies as far out, was read, and is still there.
+        # A push puts its element beyond all elements that its writer has.  So if an
+        # element that was read lies at least as far out, the two were concurrent.
         reach = outermost(ends)
         late, _ = sequence.unseen(horizons, reach)
         inline = [one for one in inline if _was_concurrent(one, horizons, reach)]
-    return united([late, *[{w: (at, at + 1)} for at, w in map(tag_of, inline)]])
+    return union_of([late, *[{w: (at, at + 1)} for at, w in map(tag_of, inline)]])
 
 
 def _was_concurrent(position: bytes, horizons: Horizons, reach: int) -> bool:

@@ -121,7 +121,7 @@ class Tracer:
             prefix = f"{self._wall_us() / 1e6:.6f} [{client.database} {client.address}]"
             for words in commands[: len(results)]:
                 command = self._commands.get(words[0].upper())
-                if command is None or not command.takes(len(words)):
+                if command is None or not command.fits_arity(len(words)):
                     continue
                 shown = map(_quote_word, _shorten(words, *_MONITOR_LIMITS))
                 line = " ".join([prefix, *shown])

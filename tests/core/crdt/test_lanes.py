@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.commands.sequences.tracks import Element, merged, split
+from twisted_kvs.commands.sequences.tracks import Element, split, walk_all
 from twisted_kvs.core.crdt.cells import make_tag
 from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.crdt.join import Dated, join_values
@@ -151,9 +151,9 @@ class OrderTests(SynchronousTestCase):
         tracks = [[one for one in whole if one.number == at] for at in set(owners)]
         for index in range(len(whole) + 2):
             counts = split(tracks, index)
-            self.assertEqual([*merged(tracks, counts, reverse=False)], whole[index:])
+            self.assertEqual([*walk_all(tracks, counts, reverse=False)], whole[index:])
             self.assertEqual(
-                [*merged(tracks, counts, reverse=True)][::-1], whole[:index]
+                [*walk_all(tracks, counts, reverse=True)][::-1], whole[:index]
             )
 
     @given(st.lists(st.tuples(st.integers(0, 60), REPLICAS, NUMBERS), max_size=60))

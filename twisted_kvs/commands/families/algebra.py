@@ -19,7 +19,7 @@ from twisted_kvs.core.crdt.contents import Content, Items
 from twisted_kvs.core.crdt.numbers import parse_scores
 from twisted_kvs.core.crdt.ranking import by_score
 
-from .items import listed
+from .items import as_array
 from .sets import SET, members
 from .zsets import ZSET, score_texts
 
@@ -31,7 +31,8 @@ _AGGREGATES: dict[bytes, Callable[[float, float], float]] = {
 }
 _NEGATIVE_LIMIT = "ERR LIMIT can't be negative"
 _LOOKUP_FACTOR = 10
-"""Looking up one name in pages costs as much as reading this many names in order."""
+"""Looking up one name in a large collection costs as much as reading this many names in
+order."""
 _SOURCE_US = 2
 _Source: TypeAlias = Mapping[bytes, bytes]
 
@@ -115,7 +116,7 @@ def sintercard(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def _sources(keyspace: Keyspace, args: Args) -> list[_Source]:
-    """Return the inputs of ZUNION, ZINTER or ZDIFF; a set's scores are empty."""
+    """Return the inputs of ZUNION, ZINTER or ZDIFF; a plain set has no scores."""
     few = f"ERR at least 1 input key is needed for '{args.name}' command"
     keys = args.counted_keys(few=few, many=SYNTAX, other=NO_INTEGER)
     return [
@@ -153,8 +154,8 @@ def _scored(
     if not has_weights:
         names = _combine(args, how, sources)
         args.meter.charge(len(names) // 4)
-        left = {name: sources[0][name] for name in names}
-        return dict(_weighted(left, 1.0, nan=0.0)), with_scores
+        remaining = {name: sources[0][name] for name in names}
+        return dict(_weighted(remaining, 1.0, nan=0.0)), with_scores
     # Take the smallest source first, as Redis does: the order changes the last digits
     # of a sum.
     pairs = zip(sources, weights, strict=True)
@@ -208,7 +209,7 @@ def combine_zsets(keyspace: Keyspace, args: Args, *, how: Combination) -> Reply:
     scores, with_scores = _scored(keyspace, args, how, stores=False)
     args.meter.charge(ITEM_US * len(scores) * (1 + with_scores))
     names = by_score(scores, scores.values())
-    flat = listed(args, names)
+    flat = as_array(args, names)
     if not with_scores:
         return flat
     flat *= 2

@@ -127,8 +127,8 @@ def bitop(keyspace: Keyspace, args: Args) -> Reply:
         raise RedisError(SYNTAX)
     if name == b"NOT" and len(keys) > 1:
         raise RedisError("ERR BITOP NOT must be called with a single source key.")
-    # Take short sources first, so that each operation takes time only for its own
-    # source.
+    # Take short sources first, so that the time of each operation depends only on the
+    # length of its own source.
     sources = sorted([StringParts(keyspace, key).content for key in keys], key=len)
     args.meter.charge_bytes(sum(map(len, sources)))
     length = len(sources[-1])

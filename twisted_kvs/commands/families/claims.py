@@ -30,15 +30,16 @@ from .pops import NO_ARRAY
 from .streams import STREAM, entries_of, entry_with_id
 
 _ATTEMPTS = 10
-"""As in Redis, XAUTOCLAIM looks at this many entries for each that it may claim."""
+"""As in Redis, XAUTOCLAIM looks at this many entries for each entry that it may
+claim."""
 
 
 def _group(
-    keyspace: Keyspace, args: Args, names: list[bytes], *, changes: bool
+    keyspace: Keyspace, args: Args, names: list[bytes], *, to_edit: bool
 ) -> ConsumerGroup:
     key, name = names
-    opens = keyspace.edit_sequence if changes else keyspace.sequence
-    group = ConsumerGroup.find(opens(stored_key(args.database, key), STREAM), name)
+    open_ = keyspace.edit_sequence if to_edit else keyspace.sequence
+    group = ConsumerGroup.find(open_(stored_key(args.database, key), STREAM), name)
     if group is None:
         raise no_key_or_group(key, name)
     return group
@@ -48,7 +49,7 @@ def xpending(keyspace: Keyspace, args: Args) -> Reply:
     """XPENDING: summarize the pending entries of a group, or list some."""
     names, words = [args.take(), args.take()], args.rest()
     if not words:
-        return _summary(_group(keyspace, args, names, changes=False))
+        return _summary(_group(keyspace, args, names, to_edit=False))
     if not 3 <= len(words) <= 6:
         raise RedisError(SYNTAX)
     idle_ms, now_ms = 0, keyspace.wall_us // 1000
@@ -58,7 +59,7 @@ def xpending(keyspace: Keyspace, args: Args) -> Reply:
             raise RedisError(SYNTAX)
     count = max(integer(words[2]), 0)
     low, high = parse_bound(words[0], is_end=False), parse_bound(words[1], is_end=True)
-    group = _group(keyspace, args, names, changes=False)
+    group = _group(keyspace, args, names, to_edit=False)
     pendings = group.pending(low, words[3] if len(words) > 3 else None)
     replies: list[Reply] = []
     for entry_id, pending in takewhile(lambda pair: pair[0] <= high, pendings):
@@ -89,7 +90,8 @@ class _Claim:
     delivered_ms: int
     only_ids: bool = False
     deliveries: int = -1
-    """The new count of deliveries; negative: one more, unless ``only_ids``."""
+    """The new number of deliveries.  If this is negative, the old number grows by one,
+    unless ``only_ids`` is set."""
 
     def is_idle(self, pending: Pending) -> bool:
         since_ms = self.keyspace.wall_us // 1000 - pending.delivered_ms
@@ -113,7 +115,7 @@ class _Claim:
 
 def xclaim(keyspace: Keyspace, args: Args) -> Reply:
     """XCLAIM: give pending entries to another consumer, and return them."""
-    group = _group(keyspace, args, [args.take(), args.take()], changes=True)
+    group = _group(keyspace, args, [args.take(), args.take()], to_edit=True)
     consumer, now_ms = args.take(), keyspace.wall_us // 1000
     idle_ms = integer(args.take(), "ERR Invalid min-idle-time argument for XCLAIM")
     claim = _Claim(keyspace, args, consumer, idle_ms, now_ms)
@@ -168,18 +170,19 @@ def _claim_count(raw: bytes) -> int:
 
 
 def xautoclaim(keyspace: Keyspace, args: Args) -> Reply:
-    """XAUTOCLAIM: claim idle entries from an id on; return also where to go on."""
+    """XAUTOCLAIM: claim idle entries from an id on; also return the next cursor."""
     names, consumer = [args.take(), args.take()], args.take()
     idle_ms = integer(args.take(), "ERR Invalid min-idle-time argument for XAUTOCLAIM")
     first = parse_bound(args.take(), is_end=False)
     given = args.options({b"COUNT": 1}, {b"JUSTID": 0}, checks={b"COUNT": _claim_count})
     count = min(_claim_count(*given.get(b"COUNT", [b"100"])), COUNT_MAX // _ATTEMPTS)
-    group = _group(keyspace, args, names, changes=True)
+    group = _group(keyspace, args, names, to_edit=True)
     now_ms = keyspace.wall_us // 1000
     claim = _Claim(keyspace, args, consumer, idle_ms, now_ms, b"JUSTID" in given)
     note_consumer(keyspace, group, consumer, is_active=False)
     oldest = next(group.stream.walk(), None)
-    # From this id on the stream has every pending entry, so only idle ones are read.
+    # From this id on, no pending entry was removed from the stream.  So the loop reads
+    # only the idle entries there.
     complete_from = oldest and max(
         id_at(oldest.position), Removals.of(group.stream).greatest_id + 1
     )

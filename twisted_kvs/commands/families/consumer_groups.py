@@ -163,9 +163,9 @@ def _run_subcommand(
     entries_read: int | None,
 ) -> Reply:
     if action == b"SETID":
-        named = {b"$": last_id(group.stream), b"-": 0, b"+": ID_MAX}
+        aliases = {b"$": last_id(group.stream), b"-": 0, b"+": ID_MAX}
         raw = operands[0]
-        group.move(named[raw] if raw in named else parse_id(raw), entries_read)
+        group.move(aliases[raw] if raw in aliases else parse_id(raw), entries_read)
         return OK
     if action == b"DESTROY":
         group.destroy()
@@ -184,7 +184,7 @@ def xreadgroup_timeout(words: list[bytes]) -> float | None:
 
 
 def xreadgroup(keyspace: Keyspace, args: Args) -> Reply:
-    """XREADGROUP: give a consumer new entries, or those that are pending for it."""
+    """XREADGROUP: give a consumer new entries, or its pending entries."""
     words = args.rest()
     options = read_options(words, grouped=True)
     assert options.group is not None
@@ -216,7 +216,7 @@ def xreadgroup(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def _start(raw: bytes) -> int | None:
-    """Parse the id after which pending entries are read; None stands for new ones."""
+    """Parse the id after which pending entries are read; None means new entries."""
     if raw == b"$":
         raise RedisError(
             "ERR The $ ID is meaningless in the context of XREADGROUP: you want to "
@@ -289,12 +289,13 @@ def _deliver_again(
 
 
 def xack(keyspace: Keyspace, args: Args) -> Reply:
-    """XACK: end the pending state of entries, and return how many had one."""
+    """XACK: end the pending state of entries, and return how many were pending."""
     group = ConsumerGroup.find(keyspace.edit_sequence(args.key(), STREAM), args.take())
     if group is None:
         return 0
     ids = list(map(parse_id, args))
     if any(map(group.is_in_row, args.meter.each(ids))):
-        # Run at the cluster's primary: this changes the count in a consumer's row.
+        # Run at the cluster's primary: this changes ``Consumer.in_rows``, which does
+        # not merge.
         keyspace.pops.check_may_pop()
     return sum(map(group.drop_pending, args.meter.each(ids)))

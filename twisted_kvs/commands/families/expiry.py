@@ -91,8 +91,8 @@ def expire(keyspace: Keyspace, args: Args, *, unit: TimeUnit) -> Reply:
     expires = expiry_of(keyspace, args, time, unit, least=INTEGERS.start)
     before = keyspace.expiry(key)
     if before is None:
-        # For a past time, delete a value that may have been evicted.  Of the
-        # conditions, only LT is then true whatever TTL that value had.
+        # If the time has passed, delete the key anyway: its value may have been evicted
+        # here.  LT is the only condition that holds for any TTL of that value.
         if expires <= keyspace.wall_us and options.keys() <= {b"LT"}:
             keyspace.delete(key, is_blind=False)
         return 0

@@ -63,12 +63,12 @@ def _coordinates(place: Place) -> Reply:
 def geoadd(keyspace: Keyspace, args: Args) -> Reply:
     """GEOADD: add or move members, as ZADD does with the scores of their places."""
     key, *words = args.rest()
-    added = [*takewhile({b"NX", b"XX", b"CH"}.__contains__, map(bytes.upper, words))]
-    if (len(words) - len(added)) % 3 or {b"NX", b"XX"} <= {*added}:
+    for_zadd = [*takewhile({b"NX", b"XX", b"CH"}.__contains__, map(bytes.upper, words))]
+    if (len(words) - len(for_zadd)) % 3 or {b"NX", b"XX"} <= {*for_zadd}:
         raise RedisError(SYNTAX)
-    for at in args.meter.charging(range(len(added), len(words), 3), _PLACE_US):
-        added += b"%d" % _place(words[at : at + 2]).score(), words[at + 2]
-    return zadd(keyspace, args.of("zadd", [key, *added]))
+    for at in args.meter.charging(range(len(for_zadd), len(words), 3), _PLACE_US):
+        for_zadd += b"%d" % _place(words[at : at + 2]).score(), words[at + 2]
+    return zadd(keyspace, args.of("zadd", [key, *for_zadd]))
 
 
 def geopos(keyspace: Keyspace, args: Args) -> Reply:
@@ -119,7 +119,7 @@ def geosearch(keyspace: Keyspace, args: Args, *, stores: bool) -> Reply:
 
 
 class _Search:
-    """One search: it reads its arguments from the key on, and then runs."""
+    """One search.  It parses the key and the later arguments, and then runs."""
 
     _centre: Place
     _lengths: list[float]
@@ -199,12 +199,12 @@ class _Search:
         if self._target is None:
             return [self._described(*one) for one in chosen]
         by_distance = self._stores_distance
-        members = {name: far if by_distance else at for far, name, at in chosen}
+        members = {name: dist if by_distance else at for dist, name, at in chosen}
         self._keyspace.replace(self._target, Content(ZSET, score_texts(members)))
         return len(members)
 
     def _matches(self) -> Iterator[_Match]:
-        """Yield the members in the area; only those of its cells are read."""
+        """Yield the members in the area; read only the grid cells that cover it."""
         lengths, meter = self._lengths, self._args.meter
         area = Area(self._centre, lengths[0], lengths[-1], b"BYBOX" in self.options)
         ranking = self._keyspace.ranking(self._key)

@@ -1,4 +1,4 @@
-"""The Redis commands for hashes; ``items.py`` has those shared with sets."""
+"""The Redis commands for hashes; ``items.py`` has the commands shared with sets."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from twisted_kvs.commands.meter import ITEM_US
 from twisted_kvs.commands.replies import OK, RedisError, Reply
 from twisted_kvs.core.crdt.contents import ValueKind
 
-from .items import listed, remove
+from .items import as_array, remove
 
 HASH = ValueKind.HASH
 
@@ -76,15 +76,15 @@ def hstrlen(keyspace: Keyspace, args: Args) -> Reply:
 def hgetall(keyspace: Keyspace, args: Args) -> Reply:
     """HGETALL: return all fields of a hash with their values."""
     items = keyspace.all_items(args.key(), HASH)
-    listed(args, items)
-    return dict(zip(items, listed(args, items.values()), strict=True))
+    as_array(args, items)
+    return dict(zip(items, as_array(args, items.values()), strict=True))
 
 
 def hkeys(keyspace: Keyspace, args: Args) -> Reply:
     """HKEYS: return the names of all fields of a hash."""
-    return listed(args, keyspace.all_items(args.key(), HASH))
+    return as_array(args, keyspace.all_items(args.key(), HASH))
 
 
 def hvals(keyspace: Keyspace, args: Args) -> Reply:
     """HVALS: return the values of all fields of a hash."""
-    return listed(args, keyspace.all_items(args.key(), HASH).values())
+    return as_array(args, keyspace.all_items(args.key(), HASH).values())

@@ -23,28 +23,28 @@ from twisted_kvs.core.errors import TooLarge
 LIST = ValueKind.LIST
 
 
-def checked(args: Args, content: bytes) -> bytes:
+def check_element(args: Args, content: bytes) -> bytes:
     """Return an element of a list or stream; raise ``TooLarge`` above the limit."""
     if len(content) > (limit := min(args.value_bytes_max, ELEMENT_BYTES_MAX)):
         raise TooLarge(f"the element has {len(content)} bytes; the limit is {limit}")
     return content
 
 
-def grown(sequence: SequenceReader, count: int) -> int:
+def length_after(sequence: SequenceReader, count: int) -> int:
     """Return the length after adding elements; raise ``TooLarge`` above the limit."""
     if (length := len(sequence) + count) > LENGTH_MAX:
         raise TooLarge(f"the limit for the length of a list or stream is {LENGTH_MAX}")
     return length
 
 
-def push(keyspace: Keyspace, args: Args, *, left: bool, creates: bool) -> Reply:
+def push(keyspace: Keyspace, args: Args, *, left: bool, may_create: bool) -> Reply:
     """LPUSH, RPUSH, LPUSHX, RPUSHX: add elements to one end; return the length."""
     key, contents = args.key(), args.rest()
-    checked(args, max(contents, key=len))
-    if not (creates or keyspace.has(key)):
+    check_element(args, max(contents, key=len))
+    if not (may_create or keyspace.has(key)):
         return 0
     sequence = keyspace.edit_sequence(key, LIST)
-    length = grown(sequence, len(contents))
+    length = length_after(sequence, len(contents))
     sequence.push(contents, left=left)
     return length
 
@@ -94,7 +94,7 @@ def lset(keyspace: Keyspace, args: Args) -> Reply:
     element = element_as_read(keyspace.list_reads, sequence, args.integer())
     if element is None:
         raise RedisError("ERR index out of range")
-    if sequence.has_room(content := checked(args, args.take()), element):
+    if sequence.has_room(content := check_element(args, args.take()), element):
         sequence.overwrite(element, content)
     else:
         _check_repush(keyspace)
@@ -104,7 +104,10 @@ def lset(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def _check_repush(keyspace: Keyspace) -> None:
-    """Raise if another replica might also push the elements anew, doubling them."""
+    """
+    Raise an error if another replica might also rewrite the list: the merge would then
+    have each element twice.
+    """
     keyspace.access.check_first_run()
     keyspace.pops.check_may_pop()
 
@@ -114,11 +117,12 @@ def linsert(keyspace: Keyspace, args: Args) -> Reply:
     key, where, pivot = args.key(), args.take().upper(), args.take()
     if where not in {b"BEFORE", b"AFTER"}:
         raise RedisError(SYNTAX)
-    sequence, content = keyspace.edit_sequence(key, LIST), checked(args, args.take())
+    sequence = keyspace.edit_sequence(key, LIST)
+    content = check_element(args, args.take())
     neighbour = next((one for one in sequence.walk() if one.content == pivot), None)
     if neighbour is None:
         return -1 if sequence.items else 0
-    length = grown(sequence, 1)
+    length = length_after(sequence, 1)
     position = neighbour.position + b"\0" * (where == b"AFTER")
     if sequence.has_room(content):
         sequence.insert(position, content)
@@ -143,8 +147,8 @@ def lrem(keyspace: Keyspace, args: Args) -> Reply:
 
 def ltrim(keyspace: Keyspace, args: Args) -> Reply:
     """
-    LTRIM: keep only the elements between two indexes, and those that a merge has added
-    since the list was read (late elements, R49).
+    LTRIM: keep only the elements between two indexes, and the elements that a merge has
+    added since the list was read (late elements, R49).
     """
     key, first, last = args.key(), args.integer(), args.integer()
     if not (first == 0 <= last or first <= last == -1):

@@ -34,7 +34,8 @@ ZSET = ValueKind.ZSET
 NO_ARRAY = Shaped(Shape.MISSING, [])
 _ENDS = b"LEFT", b"RIGHT"
 _RESTORE_BATCH = 250
-"""How many elements one push puts back; at any size they fit its work limit."""
+"""How many elements KVS.RESTORE puts back with one push.  This many fit into the work
+limit, whatever their size."""
 
 
 def timeout_at(words: Sequence[bytes], at: int) -> float:
@@ -46,12 +47,12 @@ def timeout_at(words: Sequence[bytes], at: int) -> float:
     return seconds if seconds > 0 else math.inf
 
 
-def offers(keyspace: Keyspace, key: str, kind: ValueKind) -> bool:
+def has_type(keyspace: Keyspace, key: str, kind: ValueKind) -> bool:
     """
     Return whether a key has a value of the type that a blocking command waits for.
 
-    As in Redis, another type is an error only before the command has blocked, and
-    afterwards only the key whose write has woken the command counts.
+    As in Redis, another type is an error only before the command has blocked.  Once a
+    write has woken the command, the result is False for all other keys.
     """
     stored_kind, wait = keyspace.kind(key), keyspace.wait
     if stored_kind not in (None, kind) and not (wait and wait.again):
@@ -105,7 +106,7 @@ def move(keyspace: Keyspace, args: Args) -> Reply:
     if len(rest) % 2:
         timeout_at(rest, -1)
     left, element = ends[0] == b"LEFT", None
-    if offers(keyspace, source, LIST) and not keyspace.pops.must_queue(source):
+    if has_type(keyspace, source, LIST) and not keyspace.pops.must_queue(source):
         source_list = keyspace.edit_sequence(source, LIST)
         element = next(source_list.walk(reverse=not left), None)
     if element is None:
@@ -136,12 +137,12 @@ def _pop_first(
     count: int,
 ) -> tuple[bytes, list[Reply]] | None:
     """
-    Pop from the first key that has elements; return its name and what was taken.  None
-    if no key has any, or other blocked clients are ahead.
+    Pop from the first key that has elements; return its name and the popped elements.
+    Return None if all keys are empty, or other blocked clients are ahead.
     """
     kind, left = end
     for key in keyspace.may_exist(keys) if keyspace.wait else keys:
-        if not offers(keyspace, key, kind):
+        if not has_type(keyspace, key, kind):
             continue
         if keyspace.pops.must_queue(key):
             break
@@ -187,9 +188,12 @@ def confirm(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def restore(keyspace: Keyspace, args: Args) -> Reply:
-    """KVS.RESTORE: undo the pop of a receipt; return how many elements are back."""
+    """
+    KVS.RESTORE: undo the pop that a receipt records; return how many elements were put
+    back.
+    """
     name = args.take().decode()
-    values = keyspace.rows.values(name)
+    values = keyspace.rows.encoded_contents(name)
     if not values:
         return 0
     keyspace.rows.seal(name)

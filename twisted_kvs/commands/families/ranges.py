@@ -22,7 +22,7 @@ from twisted_kvs.core.crdt.ranking import (
 )
 from twisted_kvs.core.keys.databases import database_and_name
 
-from .items import PART_ITEMS, listed
+from .items import PART_ITEMS, as_array
 from .zsets import ZSET
 
 _NO_BOUND = "ERR min or max is not a float"
@@ -104,7 +104,7 @@ def _entries(args: Args, ranking: Ranking, ranks: Sequence[int]) -> list[bytes]:
 
 
 def _with_scores(args: Args, entries: list[bytes]) -> Shaped:
-    flat = listed(args, names_in(entries)) * 2
+    flat = as_array(args, names_in(entries)) * 2
     flat[::2], flat[1::2] = flat[: len(entries)], scores_in(entries)
     args.meter.charge(ITEM_US * len(entries))
     return Shaped(Shape.PAIRS, flat)
@@ -157,7 +157,7 @@ def zrange(
 ) -> Reply:
     """ZRANGE and its older variants: return the members of a sorted set in a range."""
     entries, scored = _select(keyspace, args, by, reverse, stores=False)
-    return _with_scores(args, entries) if scored else listed(args, names_in(entries))
+    return _with_scores(args, entries) if scored else as_array(args, names_in(entries))
 
 
 def zrangestore(keyspace: Keyspace, args: Args) -> Reply:

@@ -10,14 +10,14 @@ from twisted_kvs.commands.meter import ITEM_US
 from twisted_kvs.commands.replies import RedisError, Reply, Shape, Shaped
 from twisted_kvs.core.crdt.contents import ValueKind
 
-from .items import listed, sample
+from .items import as_array, sample
 
 SET = ValueKind.SET
 
 
 def members(args: Args, names: Collection[bytes]) -> Shaped:
     """Return set members as a RESP set reply, and charge the meter."""
-    return Shaped(Shape.SET, listed(args, names))
+    return Shaped(Shape.SET, as_array(args, names))
 
 
 def sadd(keyspace: Keyspace, args: Args) -> Reply:

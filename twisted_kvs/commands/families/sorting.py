@@ -18,7 +18,7 @@ from twisted_kvs.core.keys.databases import NAME_BYTES_MAX
 from twisted_kvs.core.keys.validation import stored_key
 from twisted_kvs.core.values import from_stored
 
-from .lists import LIST, checked
+from .lists import LIST, check_element
 
 SORT_OPTIONS = {b"BY": 1, b"GET": 1, b"STORE": 1, b"LIMIT": 2}
 """The options of SORT that have arguments, and how many."""
@@ -29,7 +29,7 @@ _SORT_US, _LOOKUP_US = 3, 1
 @dataclass(slots=True)
 class _SortOptions:
     by: bytes | None = None
-    sorts: bool = True
+    must_sort: bool = True
     """False after a BY without ``*``: the elements keep their order."""
     alpha: bool = False
     descending: bool = False
@@ -54,7 +54,7 @@ def _parse(args: Args, *, may_store: bool) -> _SortOptions:
                 options.offset, options.count = max(args.integer(), 0), args.integer()
             case b"BY":
                 options.by = args.take()
-                options.sorts &= b"*" in options.by
+                options.must_sort &= b"*" in options.by
             case b"GET":
                 options.gets.append(args.take())
             case b"STORE" if may_store:
@@ -69,7 +69,7 @@ def sort(keyspace: Keyspace, args: Args, *, may_store: bool = True) -> Reply:
     key, options = args.key(), _parse(args, may_store=may_store)
     look_up = partial(_look_up, keyspace, args)
     elements = _elements(keyspace, args, key)
-    if elements and options.sorts:
+    if elements and options.must_sort:
         elements = _sorted(elements, options, look_up, args.meter)
     if options.descending:
         elements.reverse()
@@ -83,13 +83,15 @@ def sort(keyspace: Keyspace, args: Args, *, may_store: bool = True) -> Reply:
             note_read(keyspace, keyspace.sequence(key, LIST), len(chosen))
         return [*results]
     keyspace.delete(options.target)
-    if contents := [checked(args, one or b"") for one in results]:
+    if contents := [check_element(args, one or b"") for one in results]:
         keyspace.edit_sequence(options.target, LIST).push(contents, left=False)
     return len(contents)
 
 
 def _elements(keyspace: Keyspace, args: Args, key: str) -> list[bytes]:
-    """Return the elements of a collection in its own order; a set's by their bytes."""
+    """
+    Return the elements of a collection in its own order; sort the members of a set.
+    """
     kind = keyspace.kind(key)
     if kind is LIST:
         sequence = keyspace.sequence(key, LIST)
@@ -110,7 +112,7 @@ def _sorted(
     look_up: Callable[[bytes, bytes], bytes | None],
     meter: Meter,
 ) -> list[bytes]:
-    """Sort elements by their weights, and those with equal weights by their bytes."""
+    """Sort elements by their weights; for equal weights, by their bytes."""
     weights = [look_up(options.by or b"#", one) for one in elements]
     if options.alpha:
         exist = [weight is not None for weight in weights]
@@ -142,7 +144,7 @@ def _look_up(
         kind = keyspace.kind(key)
         if name and kind is ValueKind.HASH:
             value = keyspace.items(key, kind).get(name)
-        elif not name and kind and kind.is_string and (held := keyspace.get(key)):
-            value = from_stored(held.value)
+        elif not name and kind and kind.is_string and (stored := keyspace.get(key)):
+            value = from_stored(stored.value)
     args.meter.charge_bytes(len(pattern) + len(value or b""))
     return value

@@ -50,7 +50,7 @@ def check_xinfo(word: bytes, words: Sequence[bytes]) -> None:
 
 
 def xinfo(keyspace: Keyspace, args: Args) -> Reply:
-    """XINFO: describe a stream, its consumer groups, or the consumers of one."""
+    """XINFO: describe a stream, its consumer groups, or the consumers of a group."""
     word = args.take()
     action, words = word.upper(), args.rest()
     check_xinfo(word, words)

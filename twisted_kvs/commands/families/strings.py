@@ -106,7 +106,7 @@ def getex(keyspace: Keyspace, args: Args) -> Reply:
         if expires or stored.expires:
             renew(keyspace, key, expires or None)
     elif options:
-        # As in Redis, a bad time is no error without a value.
+        # As in Redis, an invalid time is no error if the key has no value.
         with suppress(RedisError):
             if 0 < expiry_in(keyspace, args, options) <= keyspace.wall_us:
                 keyspace.delete(key, is_blind=False)

@@ -13,7 +13,7 @@ from twisted_kvs.commands.replies import RedisError, Reply
 from twisted_kvs.core.values import check_size, content_view, is_binary, to_stored
 
 _COPIED_PER_US, _CONVERTED_PER_US = 16_384, 2048
-"""The bytes of a string that are copied in a microsecond, and those that are converted
+"""How many bytes of a string are copied in a microsecond, and how many are converted
 from or to JSON text."""
 _EMPTY = KeyValue(b'""')
 

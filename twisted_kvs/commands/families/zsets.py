@@ -132,7 +132,8 @@ def zrank(keyspace: Keyspace, args: Args, *, reverse: bool) -> Reply:
     with_score = bool(args.options({b"WITHSCORE": 0}))
     items = keyspace.items(key, ZSET)
     if isinstance(items, PagedItems):
-        # Ask the summary: it is in memory, and the member's page most likely is not.
+        # Ask the collection's summary, which is in memory.  The page with the member
+        # would most likely have to be loaded.
         sort_key = items.summary(ranked=True).sort_key(name)
     else:
         sort_key = sort_key_of(name, float(items[name])) if name in items else None

@@ -27,7 +27,9 @@ from .receipts import MustLeaveSite
 
 
 class NeedsMajority(Exception):
-    """A step has met a majority key, in a request that no majority confirms (R53)."""
+    """
+    A step has met a majority key, but its request is not confirmed by a majority (R53).
+    """
 
 
 class Access(Struct, gc=False):
@@ -74,7 +76,8 @@ class Access(Struct, gc=False):
 
     def check_key(self, key: str, right: str) -> None:
         """
-        Check that the access token and the links allow a key, and this group has it.
+        Check that the access token and the links allow a key, and that the key belongs
+        to this group (shard).
 
         :raises MustLeaveSite: for an ordered key that a script has not declared (R48).
         :raises NeedsMajority: for a majority key that a script has not declared.
@@ -94,7 +97,7 @@ class Access(Struct, gc=False):
             raise MustLeaveSite
         is_local = self._context.node.holds
         if is_local is not None and not is_local(key):
-            # Only scripts and SORT get here.  The error begins as that of Redis does.
+            # Only scripts and SORT get here.  The text begins like the error of Redis.
             raise BadRequest(
                 "Script attempted to access a non local key in a cluster node: "
                 f"{in_words(key)}; nothing was written"
@@ -116,7 +119,10 @@ class Access(Struct, gc=False):
             raise Unanswered(MAYBE_EXECUTED)
 
     def id_offset(self, key: str) -> int | None:
-        """Return ``View.id_offset`` of this node; None unless the key counts ids."""
+        """
+        Return ``View.id_offset`` of this node; None unless the key is in
+        ``KVS_ID_KEYS``.
+        """
         context = self._context
         if context.node.id_keys is None or key not in context.node.id_keys:
             return None
@@ -138,5 +144,5 @@ class Access(Struct, gc=False):
 
 
 def _size(key: str, edit: Edit) -> int:
-    held = edit.held
-    return value_bytes(key, len(held.value)) if held and held.expires != EMPTIED else 0
+    new = edit.held
+    return value_bytes(key, len(new.value)) if new and new.expires != EMPTIED else 0

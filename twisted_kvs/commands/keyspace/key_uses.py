@@ -20,14 +20,14 @@ class KeyUses(Struct, gc=False):
 
     reads: RecentReads
     wall_us: int
-    inspects: bool = False
+    is_inspecting: bool = False
 
     def begin(self, command: Command[Any, Any]) -> None:
         """Note which command the next reads belong to."""
-        self.inspects = Trait.INSPECTS in command.traits
+        self.is_inspecting = Trait.INSPECTS in command.traits
 
     def note_read(self, key: str) -> None:
-        if not self.inspects:
+        if not self.is_inspecting:
             self.reads.record_read(key, self.wall_us)
 
     def idle_s(self, version: Version) -> int:

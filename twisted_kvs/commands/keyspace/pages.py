@@ -1,6 +1,7 @@
 """
-Reads and changes a large hash, set or sorted set.  Its key has only a head; its items
-are in pages, and its size and order in a summary in memory (R47).
+Reads and changes a large hash, set or sorted set.  Its key holds only a small record,
+the head.  Its items are in pages: internal keys that form a tree.  A summary in memory
+has its size and order (R47).
 
 Rules: R36, pub/sub and keyspace notifications; R47, pages.
 """
@@ -35,14 +36,15 @@ from twisted_kvs.core.pages.tree import NotReady, PageTree
 READ_US, WRITE_US, _NAME_US = 30, 40, 3
 """The cost of reading a page, of encoding one, and of finding a name's page."""
 _CHANGE_US = 400
-"""The overhead of a command that changes pages, and of following it in a summary."""
+"""The overhead of a command that changes pages, including the update of the summary."""
 _PAGE_BYTES, _DECODED_FACTOR = 1500, 4
 """The memory of a decoded page: a fixed part, and a multiple of its stored size."""
 CLEARED_PAGES_MAX = 4096
 """A delete keeps the totals of the increments in up to this many pages."""
 _PROBED_MAX, _MOVED_MAX = 32, 4
-"""A search for any item, or for a page to move, reads up to ``_PROBED_MAX`` pages.
-Each change moves up to ``_MOVED_MAX`` pages from a younger tree into the oldest."""
+"""A check for emptiness, or a search for a page to move, reads up to ``_PROBED_MAX``
+pages.  Each change moves up to ``_MOVED_MAX`` pages from a younger tree into the oldest
+tree."""
 _DOUBLINGS_MAX = 4
 """Each time a step finds the summary incomplete, the next step may read twice as many
 pages for it, up to this many doublings.  The reason is that writers or the row sweeper
@@ -113,7 +115,8 @@ class PagedItems(PageTree, Mapping[bytes, bytes]):
         Return the items of the leaves from a path on, until there are ``count`` items
         or ``size`` bytes, or the given number of ``leaves`` is read.
 
-        :returns: also the path at which to go on; empty at the end.
+        :returns: the items, and the path of the next leaf; that path is empty at the
+            end.
         """
         items: Items = {}
         for path, page in self.leaves(first):
@@ -189,7 +192,7 @@ class PagedDraft(PagedItems):
         *,
         root: State | None = None,
     ) -> None:
-        """:param root: the value, if it has just become a head."""
+        """:param root: the whole value, if this step has just moved it into pages."""
         super().__init__(key, draft.state, context, earlier, meter)
         self.draft, self.kind = draft, draft.kind
         self._changed: set[str] = set()
@@ -263,7 +266,10 @@ class PagedDraft(PagedItems):
         return has_items
 
     def _record_in_head(self, *, adds: bool) -> None:
-        """Write a new timestamp into the head, which a TTL change would not (R36)."""
+        """
+        Write a new timestamp into the head.  This tells a change of items from a change
+        of only the TTL (R36).
+        """
         tree = {self.trees[0]: self.draft.new_tag()[:8]}
         self.draft.put(tree | {ADDED: b""} if adds else tree)
 
@@ -326,8 +332,8 @@ class PagedDraft(PagedItems):
     def is_complete(self) -> bool:
         """Return whether this node has all pages that the head has seen."""
         context = self._context
-        is_named = not self.paging.is_partial or context.node.is_stable(self.key)
-        return is_named and context.state.has_all()
+        is_known = not self.paging.is_partial or context.node.is_stable(self.key)
+        return is_known and context.state.has_all()
 
     def clear_pages(self, stamp: int) -> dict[bytes, bytes]:
         """
@@ -380,8 +386,8 @@ class PagedDraft(PagedItems):
             return
         prefix, paging = self._prefixes[-1], self.paging
         editor = self._context.writes.editor
-        listed = chain(self.unstored, self.stored_paths(prefix, ""))
-        existing = (path for path in listed if self._values(prefix + path))
+        paths = chain(self.unstored, self.stored_paths(prefix, ""))
+        existing = (path for path in paths if self._values(prefix + path))
         remaining = list(islice(existing, _PROBED_MAX))
         for path in [p for p in remaining if p not in self._changed][:_MOVED_MAX]:
             self._set_pages(path, [self.join(self.at(path))])

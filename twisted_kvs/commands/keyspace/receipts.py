@@ -23,7 +23,7 @@ from twisted_kvs.core.keys.rows import head_of, receipt_key
 from twisted_kvs.core.messages.requests import Wait
 
 RECEIPT_BYTES = 2**20
-"""A receipt ends with the element that reaches this size.  So a receipt fits into a
+"""Elements are added to a receipt until it has this size.  So a receipt fits into a
 value, and one step can put its elements back."""
 _ELEMENT_BYTES = 100
 """The bytes that each element adds to a receipt, beside its content."""
@@ -40,7 +40,8 @@ class Receipt(msgspec.Struct, array_like=True, gc=False):
     moved: tuple[str, bytes] | None = None
     """For BLMOVE: the list to which the element has gone, and its position there."""
     expires: int = 0
-    """When the key was to expire; it gets this time again if the pop has emptied it."""
+    """When the key was to expire; an undo restores this time if the pop has emptied the
+    key."""
     origin: str = ""
     """The client's node."""
     repeatable: bool = False

@@ -26,7 +26,7 @@ class Scripts(Struct, gc=False):
     meter: Meter
     messages: list[Reply] = []
     """What the scripts have published: channel, text, channel, and so on.  The client's
-    node sends it when the step has ended (R36)."""
+    node sends the messages when the step has ended (R36)."""
     since_s: float | None = None
     """``Lua.spent_s`` when the first script began; the CPU limit counts from there."""
     sources: dict[bytes, bytes] = {}
@@ -54,7 +54,8 @@ class Scripts(Struct, gc=False):
 
     def end_call(self) -> None:
         """
-        In a long step, free a command's reply, and add its work to the time limit.
+        After a command in a long step, stop counting the memory of its reply, and
+        extend the script's time limit by the command's work.
         """
         meter = self.meter
         if meter.pause is not None:

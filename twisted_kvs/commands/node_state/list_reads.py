@@ -2,9 +2,9 @@
 Keeps the ``ListRead`` records of recent reads, so that a trim can spare the elements
 that those reads have not seen (R49).  ``late_elements.py`` makes and uses the records.
 
-The replica that runs a read keeps its record.  So does the client's node, which sends
-it along with later commands.  So a record survives if the primary changes, or if the
-client connects to another node.
+The replica that runs a read keeps its record.  The client's node keeps the record, too,
+and sends it along with later commands.  So a record survives if the primary changes, or
+if the client connects to another node.
 
 Rule: R49, late elements.
 """
@@ -23,10 +23,11 @@ from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.core.messages.requests import ListRead
 
 Ranges: TypeAlias = dict[bytes, tuple[int, int]]
-"""A set of elements.  Those in rows are a range of numbers for each lane (one writer's
-log).  Those in the head are a range of timestamps for each writer."""
+"""A set of elements.  Elements in rows are given as a range of numbers for each lane
+(one writer's log).  Elements in the head (the value under the list's key) are given as
+a range of timestamps for each writer."""
 BYTES_MAX = 32 * 2**20
-"""Limit for the records of a node: those of the last 10,000 lists or more."""
+"""Limit for the records of a node; enough for at least 10,000 lists."""
 UNDONE_BYTES_MAX = 8 * 2**20
 _Undone: TypeAlias = dict[str, tuple[ListRead, ListRead]]
 """The record of each list before and after an undo."""
@@ -47,7 +48,7 @@ class _Change(Struct, weakref=True):
     before: ListRead | None
     after: ListRead
     count: int
-    """How many elements were read in the round that a trim of this request ends."""
+    """How many elements were read between the previous trim and this request."""
     next: _Change | None = None
     """The change of the next request that writes.  Reads, which cannot fail, may lie in
     between."""
@@ -57,8 +58,8 @@ class _Change(Struct, weakref=True):
         Return the current record without this change.  Remove the change from the later
         changes, too, so that requests can fail in any order.
 
-        :param trim: the record of the request's first trim.  Later reads have begun a
-            new round because of it, and now continue the old one.
+        :param trim: the record of the request's first trim.  Later reads have started
+            to count anew after that trim; they now continue the count from before it.
         """
         before = self.before or replace(self.after, count=0)
         # Look records up by identity: an equal record may belong to a read that has
@@ -67,8 +68,9 @@ class _Change(Struct, weakref=True):
 
         def restore(record: ListRead) -> ListRead:
             if trim and id(record) not in restored:
+                late = union_of([late_ranges(trim), late_ranges(record)])
                 restored[id(record)] = replace(
-                    carrying(record, united([carried(trim), carried(record)])),
+                    with_late(record, late),
                     reach=max(trim.reach, record.reach),
                     count=max(before.count, self.count + record.count),
                     is_trimmed=before.is_trimmed and record.is_trimmed,
@@ -125,8 +127,8 @@ class RequestReads(Struct, gc=False):
 
     _node_reads: ListReads
     has_received: Callable[[list[Dot] | None], bool]
-    """Whether this node has received some writes; for None, those of the request's
-    causal payload."""
+    """Whether this node has received some writes; None stands for the writes that the
+    request's causal payload covers."""
     made: dict[str, ListRead] = {}
     """The records of the steps that have ended, for the client's node."""
     _sent: Mapping[str, ListRead] = {}
@@ -140,7 +142,10 @@ class RequestReads(Struct, gc=False):
         return self._node_reads.me
 
     def begin_step(self, sent: Mapping[str, ListRead] | None) -> None:
-        """Take the records of the client's node; drop those of an unfinished step."""
+        """
+        Take the records that the client's node has sent, and drop the records of an
+        unfinished step.
+        """
         self._sent = sent or {}
         if self._running:
             self._running, self._counts = {}, {}
@@ -159,8 +164,8 @@ class RequestReads(Struct, gc=False):
 
     def await_commit(self) -> None:
         """
-        Chain the changes to those of earlier requests that may still fail, so that each
-        request can undo its part.
+        Link the changes of this request to the changes of earlier requests that may
+        still fail, so that each request can undo its part.
         """
         for key, change in self._changes.items():
             if earlier := self._node_reads.uncommitted.get(key):
@@ -184,7 +189,8 @@ class RequestReads(Struct, gc=False):
 
     def find(self, key: str) -> list[ListRead]:
         """
-        Return the records of a list that are still in force; the client's is last.
+        Return the records of a list that are still in force.  The record from the
+        client's node comes last.
         """
         local = self._running.get(key) or self.made.get(key)
         sent = None if local else self._sent.get(key)
@@ -210,7 +216,7 @@ def made_by(reads: RequestReads | None) -> dict[str, ListRead] | None:
     return (reads and reads.made) or None
 
 
-def carried(record: ListRead) -> Ranges:
+def late_ranges(record: ListRead) -> Ranges:
     """Return the elements that earlier commands have found to be late."""
     stops = record.latest if record.late_until is None else record.late_until
     return {
@@ -220,14 +226,14 @@ def carried(record: ListRead) -> Ranges:
     }
 
 
-def carrying(record: ListRead, late: Ranges) -> ListRead:
+def with_late(record: ListRead, late: Ranges) -> ListRead:
     """Return a record that knows just these elements to be late."""
     starts = {name: start for name, (start, _) in late.items()}
     stops = {name: stop for name, (_, stop) in late.items()}
     return replace(record, earliest=record.latest | starts, late_until=stops)
 
 
-def united(all_ranges: Iterable[Ranges]) -> Ranges:
+def union_of(all_ranges: Iterable[Ranges]) -> Ranges:
     """Return the least ranges that include all the given ones."""
     union: Ranges = {}
     for ranges in all_ranges:

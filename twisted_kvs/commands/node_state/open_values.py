@@ -1,5 +1,6 @@
 """
-A node's cache of decoded collections, heads and pages.
+A node's cache of decoded values: small collections, and the heads and pages in which
+large collections are stored.
 
 Invariant: an entry is found by its stored bytes, and depends on nothing else.  Each
 command still asks its own state which bytes a key or page has.  So no write, expiry or
@@ -51,7 +52,10 @@ class OpenValues:
     def only_page(
         self, key: str, head: bytes, name: bytes, siblings: Callable[[str], Antichain]
     ) -> bytes | None:
-        """Return the only stored page that can have a name; else None."""
+        """
+        Return the stored page that would hold a name; None unless there is exactly one
+        such page.
+        """
         decoded = self._lookup(head)
         if not decoded.tree:
             return None

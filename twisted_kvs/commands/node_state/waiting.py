@@ -1,5 +1,5 @@
 """
-A primary's queue of blocked Redis clients, those of all nodes (R44).
+A primary's queue of the blocked Redis clients of all nodes (R44).
 
 The primary keeps each blocking command that has found nothing, and runs it again right
 after a command has written one of its keys.  The client's node retries the command at
@@ -41,7 +41,8 @@ class WouldBlock(Exception):
     ) -> None:
         """
         :param words: the arguments from now on, if they change, as ``$`` of XREAD does.
-        :param group: the consumer group of XREADGROUP, which keeps what it has written.
+        :param group: the consumer group, if the command is XREADGROUP.  That command
+            keeps its writes even if it blocks.
         """
         self.keys, self.words, self.group = keys, words, group
 
@@ -65,7 +66,10 @@ class WaitingRoom:
     def __init__(
         self, now: Callable[[], float], ask_majority: Callable[[], bool]
     ) -> None:
-        """:param ask_majority: causes a request with votes; False if it would fail."""
+        """
+        :param ask_majority: starts a request that a majority must confirm; returns
+            False if there is no majority.
+        """
         self._now, self._ask_majority = now, ask_majority
         self._waiters: dict[Ticket, Waiter] = {}
         self._queues: dict[str, list[Waiter]] = {}
@@ -74,7 +78,7 @@ class WaitingRoom:
         self.ready: dict[str, None] = {}
         """The keys that were written since their blocked commands have last run."""
         self.parked: dict[str, None] = {}
-        """The ready keys whose next command names a majority key, and needs votes."""
+        """The ready keys whose next command names a majority key."""
         self.served: list[tuple[Ticket, bytes]] = []
         """The outcomes to send to clients when the current request is durable."""
         self._waking_key = ""
@@ -137,7 +141,10 @@ class WaitingRoom:
         return True
 
     def park(self, key: str) -> bool:
-        """Keep a key for the next request with votes; False if there is no majority."""
+        """
+        Keep a key for the next request that a majority confirms; return False if there
+        is no majority.
+        """
         if has_majority := self._ask_majority():
             self.parked[key] = None
         return has_majority
@@ -153,8 +160,8 @@ class WaitingRoom:
 
     def woken_by(self, wait: Wait) -> str | None:
         """
-        Return the key for which a blocked command runs; None if the client's node has
-        sent it.
+        Return the key whose write has woken a blocked command; None if the command runs
+        because the client's node has sent it.
         """
         queued = self._waiters.get(wait.ticket)
         # The queued copy of a command runs only when a write has woken it.

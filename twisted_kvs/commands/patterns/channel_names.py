@@ -11,8 +11,8 @@ from .globs import fixed_bytes
 
 NAME_BYTES_MAX = 1024
 SHARD = b"__shardchannel__:"
-"""Shard channels, those of SPUBLISH and SSUBSCRIBE, are kept and sent with this prefix.
-No pattern matches them."""
+"""The channels of SPUBLISH and SSUBSCRIBE (shard channels) are kept and sent with this
+prefix.  No pattern matches them."""
 INVALIDATIONS = b"__redis__:invalidate"
 """Where RESP2 clients get the invalidations that are redirected to them."""
 _EVENT_PREFIXES = (b"__keyspace@", b"__keyevent@")

@@ -1,8 +1,9 @@
 """
 The glob patterns of KEYS, SCAN, CONFIG GET and PSUBSCRIBE, as Redis reads them.
 
-Invariant: a match takes at most the length of the text times that of the pattern.  A
-part between two stars is matched at its first occurrence, without backtracking.
+Invariant: the time of a match is at most proportional to the length of the text times
+the length of the pattern.  A part between two stars is matched at its first occurrence,
+without backtracking.
 """
 
 from __future__ import annotations

@@ -34,7 +34,7 @@ class Library(NamedTuple):
     sample: str = "{key}"
     """A key that the patterns must match, given the key that ``marker`` has found."""
     needs_only_locks: bool = True
-    """Whether ``KVS_REDIS_LOCAL`` can take the place of its ordered keys."""
+    """Whether the library can use ``KVS_REDIS_LOCAL`` instead of ordered keys."""
 
     def patterns(self, prefix: str) -> PatternSettings:
         """Return the patterns that the library needs if its keys have this prefix."""

@@ -1,8 +1,8 @@
 """
 The ``Catalog`` of all libraries of functions, as the value of one internal key (R61).
 
-It is a CRDT: a map in which the latest record of each library wins, also a deletion.
-So siblings, and the catalogs of several groups, merge in any order.
+It is a CRDT: a map in which the latest record of each library wins, even if it is a
+deletion.  So siblings, and the catalogs of several groups, merge in any order.
 
 Rule: R61, functions.
 """
@@ -78,11 +78,13 @@ def _decoded(*values: bytes) -> Catalog:
 
 def read_catalog(keyspace: Keyspace) -> Catalog:
     """Return the catalog as it was before this step."""
-    return _decoded(*keyspace.rows.stored(CATALOG))
+    return _decoded(*keyspace.rows.raw_values(CATALOG))
 
 
 def change(keyspace: Keyspace, libraries: list[Library]) -> None:
-    """Store libraries, and delete those without code; a step may call this once."""
+    """
+    Store libraries; a library without code is deleted.  A step may call this once.
+    """
     catalog = read_catalog(keyspace)
     all_libraries = catalog.libraries | {one.name: one for one in libraries}
     size = len(msgspec.msgpack.encode(all_libraries))
@@ -104,7 +106,7 @@ def _merge(keyspace: Keyspace, records: Iterable[Record]) -> None:
     for name in deleted[:-LIBRARIES_MAX]:
         del merged[name]
     if merged != known:
-        keyspace.rows.put(CATALOG, list(merged.values()))
+        keyspace.rows.put_non_row(CATALOG, list(merged.values()))
 
 
 def records(keyspace: Keyspace, args: Args) -> Reply:
@@ -120,7 +122,7 @@ def merge(keyspace: Keyspace, args: Args) -> Reply:
 
 def import_(keyspace: Keyspace, args: Args) -> Reply:
     """
-    KVS.IMPORT: store a line of a backup, with NX only a new library.
+    KVS.IMPORT: store a library from a backup; with NX, only if it is new.
 
     The reply is 1 if the library was stored.
     """

@@ -26,16 +26,17 @@ _FLUSHES = [b"FLUSH"], [b"FLUSH", b"SYNC"], [b"FLUSH", b"ASYNC"]
 
 def needs_of_function(words: Sequence[bytes]) -> StepKind:
     """Return whether a call of KVS.FUNCTION changes libraries."""
-    writes = words[1].upper() in {b"LOAD", b"DELETE", b"FLUSH"}
-    return StepKind.DECISION if writes else StepKind.READS
+    is_write = words[1].upper() in {b"LOAD", b"DELETE", b"FLUSH"}
+    return StepKind.DECISION if is_write else StepKind.READS
 
 
 def function(keyspace: Keyspace, args: Args) -> Reply:
     """
     KVS.FUNCTION: load, delete or describe libraries.
 
-    The arguments of FUNCTION follow a flag: whether another group may have made this
-    change already, so that a repetition is no error (R61).
+    The first argument is a flag, and the arguments of FUNCTION follow.  The flag says
+    that another group (shard) may have made this change already.  Repeating the change
+    is then no error (R61).
     """
     may_repeat, word = bool(args.integer()), args.take()
     try:
@@ -43,7 +44,7 @@ def function(keyspace: Keyspace, args: Args) -> Reply:
     except ValueDamaged:
         if [one.upper() for one in (word, *args.rest())] not in _FLUSHES:
             raise
-        keyspace.rows.put(CATALOG, [])
+        keyspace.rows.put_non_row(CATALOG, [])
         # Reply with an error, not OK.  The names of the libraries are lost, so other
         # groups keep their copies.
         return RedisError(
@@ -87,7 +88,7 @@ def _load_library(keyspace: Keyspace, name: bytes, source: bytes) -> Library:
         raise RedisError(result[b"err"].decode(errors="replace"))
     if not result:
         raise RedisError("ERR No functions registered")
-    del result[FUNCTIONS_MAX + 1 :]  # That is enough to be refused.
+    del result[FUNCTIONS_MAX + 1 :]  # One too many suffices for the error.
     fields = [(x[b"function_name"], x.get(b"description"), x[b"flags"]) for x in result]
     return Library.of(name, source, fields)
 

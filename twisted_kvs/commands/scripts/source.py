@@ -82,5 +82,5 @@ def library_name(source: bytes) -> bytes:
 
 
 def library_code(source: bytes) -> bytes:
-    """Return a library with an empty first line, so that errors name the right one."""
+    """Return a library's code with its first line emptied, to keep the line numbers."""
     return source[source.find(b"\n") :]

@@ -4,7 +4,7 @@ A consumer group as a command sees it: its cursor, consumers and pending entries
 The first pending entries of a stream are items of its head, the value under its key, so
 a delivery and its acknowledgement write one key each.  Each further pending entry, and
 each consumer, is a row with an internal key of its own.  The store keeps rows in the
-order of their keys, and so pending entries by their ids.
+order of their keys, so it keeps pending entries in the order of their ids.
 
 Rule: R50, consumer groups.
 """
@@ -47,8 +47,8 @@ names."""
 HEAD_ITEMS_MAX, HEAD_BYTES_MAX = 128, 12 * 1024
 """A head of this size takes no more pending entries."""
 COUNTED_MAX = 500
-"""Up to this many pending entries in rows are counted one by one.  With more, commands
-use ``Consumer.in_rows``, which a merge can make wrong."""
+"""Up to this many pending entries in rows are counted one by one.  If there are more,
+commands use ``Consumer.in_rows``, which a merge can make wrong."""
 _RETURNED_MAX = 8000
 _Record = TypeVar("_Record")
 
@@ -94,7 +94,7 @@ class _Rows(Generic[_Record]):
         stamps = [stamp + 1 for _, stamp, _ in self._entries(name).values()]
         stamp = max([self._rows.context.wall_us, *stamps])
         entry = b"", stamp, msgspec.msgpack.encode(record)
-        self._rows.write(self._prefixes[0] + name.hex(), {0: entry})
+        self._rows.write_row(self._prefixes[0] + name.hex(), {0: entry})
 
     def drop(self, name: bytes) -> None:
         for key in self._entries(name):
@@ -102,8 +102,8 @@ class _Rows(Generic[_Record]):
 
     def names(self, first: bytes = b"") -> Iterator[bytes]:
         """Yield the names in order from ``first`` on; some may have no record."""
-        listed = [self._rows.names(one, first.hex()) for one in self._prefixes]
-        return (bytes.fromhex(name) for name, _ in groupby(heapq.merge(*listed)))
+        suffixes = [self._rows.key_suffixes(one, first.hex()) for one in self._prefixes]
+        return (bytes.fromhex(name) for name, _ in groupby(heapq.merge(*suffixes)))
 
 
 class ConsumerGroup:
@@ -167,8 +167,8 @@ class ConsumerGroup:
         cursor.horizons = stream.horizons_at(after(last))
         may_come = stream.lacks_rows and not stream.rows.context.state.has_all()
         if may_come and last < last_id(stream):
-            # Do not pass entries whose rows are still on their way: their ids may be
-            # later.
+            # Keep the cursor before entries whose rows have not arrived: their ids may
+            # be greater than ``last``.
             seen = stream.horizons()
             cursor.horizons = {n: min(at, seen[n]) for n, at in cursor.horizons.items()}
         cursor.last, cursor.read = last.to_bytes(ID_BYTES), read
@@ -197,7 +197,9 @@ class ConsumerGroup:
         return takewhile(lambda _: not unread.lacks_rows or has_all(), walked)
 
     def returned(self) -> Iterator[Element]:
-        """Yield the pending entries that their consumers have not got."""
+        """
+        Yield the pending entries whose delivery was undone, as the reply was lost.
+        """
         ids = [id_at(name[-ID_BYTES:]) for name in self._item_names(RETURNED)]
         for entry_id in sorted(ids):
             yield from between(self.stream, entry_id, entry_id)
@@ -212,7 +214,7 @@ class ConsumerGroup:
         return len(ids)
 
     def advance(self, entries: list[Element]) -> None:
-        """Count the first entries of ``undelivered`` as delivered."""
+        """Move the cursor past the first entries that ``undelivered`` has yielded."""
         cursor = self.cursor
         cursor.horizons = self.stream.horizons_after(cursor.horizons, entries)
         cursor.last = max(cursor.last, entries[-1].position[:ID_BYTES])
@@ -220,7 +222,7 @@ class ConsumerGroup:
         self._save()
 
     def resumes_after(self) -> int:
-        """Return the id after which a copy of the group skips no entry."""
+        """Return the id after which a copy of the group must read, to skip no entry."""
         first = next(self.undelivered(), None)
         before = ID_MAX if first is None else id_at(first.position) - 1
         return min(id_at(self.cursor.last), before)
@@ -239,7 +241,8 @@ class ConsumerGroup:
     def may_come(self, entry_id: int) -> bool:
         """Whether a pending entry that the stream lacks may still be on its way."""
         context = self.stream.rows.context
-        # Count an entry in a row, too: a claim's row can arrive before the head.
+        # If the pending entry is a row, the entry may come, too: the row that a claim
+        # has written can arrive before the stream's head.
         has_all = context.state.has_all()
         return not has_all and (context.lacks_rows or self.is_in_row(entry_id))
 

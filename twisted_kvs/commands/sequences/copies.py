@@ -1,6 +1,6 @@
 """
-Lists and streams as values without rows, as RENAME, COPY, MOVE and imports pass
-them.
+Converts lists and streams to self-contained values, without rows, and back.  RENAME,
+COPY, MOVE and imports need this form.
 """
 
 from __future__ import annotations

@@ -43,9 +43,9 @@ def read_group_chunk(stream: SequenceReader, cursor: bytes) -> Reply:
         return [b"0", []]
     bookmark = bookmark if groups[0].cursor.name == name else b""
     chunk, bookmark = _chunk_at(groups[0], end, bookmark)
-    if not (following := groups if bookmark else groups[1:]):
+    if not (unread := groups if bookmark else groups[1:]):
         return [b"0", chunk]
-    fields = [one.hex().encode() for one in (following[0].cursor.name, bookmark)]
+    fields = [one.hex().encode() for one in (unread[0].cursor.name, bookmark)]
     return [b":".join([text, *fields]), chunk]
 
 

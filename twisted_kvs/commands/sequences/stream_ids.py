@@ -1,8 +1,8 @@
 """
 The ids of a stream's entries.
 
-Here an id is one number: the milliseconds in its upper 64 bits, the sequence number in
-the lower.  The position of an entry begins with it.
+Here an id is one number: the milliseconds in its upper 64 bits, and the sequence number
+in its lower 64 bits.  The position (sort key) of an entry begins with its id.
 """
 
 from __future__ import annotations
