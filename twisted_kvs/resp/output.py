@@ -26,7 +26,7 @@ class Output(Struct):
     """The messages that follow the next reply; None if messages need not wait."""
 
     @property
-    def skips(self) -> bool:
+    def skips_one(self) -> bool:
         """Whether only the next reply is unwanted."""
         return self.replies_to_skip == 1
 
@@ -41,7 +41,7 @@ class Output(Struct):
         self, answered: Answered, args: list[bytes] | None, has_input: bool
     ) -> bytes:
         """
-        Return what to send for a command, or for some that have run together.
+        Return the bytes to send for a command, or for commands that ran together.
 
         The first reply of a pipeline is ``TRYAGAIN`` only if none of its commands runs,
         because some clients then send the whole pipeline again.  Otherwise that error
@@ -65,7 +65,7 @@ class Output(Struct):
         return replies if self.postponed is None else replies + self._release()
 
     def message(self, encoded: bytes) -> bytes:
-        """Return what to send now for a message."""
+        """Return the bytes to send now for a pub/sub message; none if it must wait."""
         if self.postponed is None:
             return encoded
         self.postponed += encoded

@@ -21,9 +21,9 @@ from .reader import CommandReader, split_commands
 
 SLOW_ENTRIES_MAX, MONITORS_MAX = 1024, 16
 _SLOWLOG_LIMITS, _MONITOR_LIMITS = (32, 128), (128, 1024)
-"""For the slow log and for monitors: words shown of a command, and bytes of each."""
+"""Each is (most words shown per command, most bytes shown per word)."""
 _UNPARSED_BYTES_MAX = 4096
-"""The slow log stores shorter input of the fast path unparsed, until SLOWLOG GET."""
+"""The slow log stores fast-path input below this size raw; SLOWLOG GET parses it."""
 _WITH_SECRETS = frozenset(b"AUTH HELLO CONFIG ACL MIGRATE".split())
 _ESCAPES = {code: f"\\x{code:02x}" for code in range(256) if not 32 <= code < 127} | {
     ord(raw): f"\\{shown}"
@@ -31,13 +31,14 @@ _ESCAPES = {code: f"\\x{code:02x}" for code in range(256) if not 32 <= code < 12
 }
 
 Commands: TypeAlias = bytes | list[list[bytes]]
-"""Commands that run together: the input of the fast path, or the words of each."""
+"""Commands that run together: the fast path's raw bytes, or one list of words per
+command."""
 StartedCommands: TypeAlias = tuple[float, Commands, Sequence[RedisCall] | None]
 """When some commands began, the commands, and the client's transaction at that time."""
 NOT_STARTED: StartedCommands = 0.0, b"", None
 
 
-class Traced(Protocol):
+class TracedClient(Protocol):
     """What the slow log and monitors show of a client."""
 
     address: str
@@ -52,7 +53,7 @@ class SlowEntry(NamedTuple):
     wall_us: int
     seconds: float
     command: bytes | list[bytes]
-    other_count: int
+    further_count: int
     address: str
     name: bytes
 
@@ -61,8 +62,8 @@ class SlowEntry(NamedTuple):
         words = self.command
         words = _first_command(words) if isinstance(words, bytes) else words
         shown: list[Reply] = [*words]
-        if self.other_count:
-            shown.append(b"... (%d more commands)" % self.other_count)
+        if self.further_count:
+            shown.append(b"... (%d more commands)" % self.further_count)
         times = self.wall_us // 1_000_000, round(self.seconds * 1e6)
         return [self.number, *times, shown, self.address.encode(), self.name]
 
@@ -77,7 +78,7 @@ class Tracer:
         self._next_number = 0
         self.entries: deque[SlowEntry] = deque()
         """The slow log, the oldest entry first."""
-        self.monitors: dict[Traced, Callable[[Reply], None]] = {}
+        self.monitors: dict[TracedClient, Callable[[Reply], None]] = {}
         self.configure(slow_us=10_000, length=128)  # The defaults of Redis.
 
     def configure(self, *, slow_us: int, length: int) -> None:
@@ -87,12 +88,12 @@ class Tracer:
         self.entries = deque(self.entries, length)
         self._update_threshold()
 
-    def attach(self, client: Traced, show: Callable[[Reply], None]) -> None:
+    def attach(self, client: TracedClient, show: Callable[[Reply], None]) -> None:
         """Start MONITOR for a client: ``show`` sends it a line for each command."""
         self.monitors[client] = show
         self._update_threshold()
 
-    def detach(self, client: Traced) -> None:
+    def detach(self, client: TracedClient) -> None:
         """End MONITOR for a client, if it is a monitor."""
         self.monitors.pop(client, None)
         self._update_threshold()
@@ -103,17 +104,23 @@ class Tracer:
 
     def record(
         self,
-        client: Traced,
+        client: TracedClient,
         started: StartedCommands,
         results: Sequence[tuple[Kind, int]],
         now: float,
     ) -> None:
-        """Record commands that were answered: as many as there are ``results``."""
+        """
+        Record the commands that were answered.
+
+        :param results: the metric kind and the status of each answered command.
+        """
         began_at, commands, _ = started
-        if not results or results[0][1] == Unauthorized.status:
+        kind, status = results[0] if results else (None, None)
+        if not results or status == Unauthorized.status:
             return
-        # Leave out blocking commands, whose wait is not slowness.
-        if now - began_at >= self._slow_s and results[0][0] is not Kind.WATCH:
+        # Leave out blocking commands, which have the metric kind WATCH: waiting is not
+        # slowness.
+        if now - began_at >= self._slow_s and kind is not Kind.WATCH:
             self._log(client, started, len(results), now - began_at)
         if self.monitors and client not in self.monitors:
             if isinstance(commands, bytes):
@@ -129,9 +136,9 @@ class Tracer:
                     show(Status(line))
 
     def _log(
-        self, client: Traced, started: StartedCommands, count: int, seconds: float
+        self, client: TracedClient, started: StartedCommands, count: int, seconds: float
     ) -> None:
-        _, commands, queue = started
+        _, commands, transaction = started
         shown: bytes | list[bytes]
         if isinstance(commands, bytes):
             shown = (
@@ -139,9 +146,10 @@ class Tracer:
                 if len(commands) < _UNPARSED_BYTES_MAX
                 else _first_command(commands)
             )
-        elif queue and commands[0][0].upper() == b"EXEC":
-            first = [queue[0].command.name.upper().encode(), *queue[0].words]
-            shown, count = [b"EXEC", *_shorten(first, *_SLOWLOG_LIMITS)], len(queue)
+        elif transaction and commands[0][0].upper() == b"EXEC":
+            call, count = transaction[0], len(transaction)
+            first = [call.command.name.upper().encode(), *call.words]
+            shown = [b"EXEC", *_shorten(first, *_SLOWLOG_LIMITS)]
         else:
             shown = _shorten(commands[0], *_SLOWLOG_LIMITS)
         sender, times = (client.address, client.name), (self._wall_us(), seconds)
@@ -160,7 +168,10 @@ def _first_command(commands: bytes) -> list[bytes]:
 
 
 def _shorten(words: list[bytes], count: int, length: int) -> list[bytes]:
-    """Return a command without secrets, in ``count`` words of ``length`` bytes."""
+    """
+    Return a command without secrets, cut to at most ``count`` words.  Each word is cut
+    after ``length`` bytes.
+    """
     if words[0].upper() in _WITH_SECRETS:
         return [words[0], b"(redacted)"]
     if len(words) > count:

@@ -1,7 +1,8 @@
 """
 The commands by which clients of Redis Cluster find a master (R23, G7).
 
-Each group appears as a shard; a cluster without groups as one that has all slots.
+Each group appears as a shard.  A cluster without groups appears as one shard with all
+slots.
 
 Rules: R23, the primary; G7, Redis Cluster.
 """
@@ -22,7 +23,7 @@ from twisted_kvs.resp.topology.shards import Shard
 from twisted_kvs.slots import SLOTS, WHOLE, SlotRange, slot_of
 
 _PROBES_FOR_CLUSTER = re.compile(rb"SE\.Redis.*|rueidis|valkey").fullmatch
-"""Libraries that ask every server whether it is a cluster.  If it is, they refuse
+"""Libraries that ask every server whether it is a cluster.  With a cluster, they refuse
 databases and commands with keys of several slots, which their applications may use.  So
 they are told of a cluster only if there are several groups."""
 
@@ -83,7 +84,7 @@ def _shards(client: RedisClient, shards: list[DescribedShard]) -> Reply:
             b"ip": node.host,
             b"endpoint": node.host,
             b"role": b"replica" if index else b"master",
-            # Not 0: clients may take such a replica for empty.
+            # Report 1: clients may take a replica with offset 0 for empty.
             b"replication-offset": 1,
             b"health": b"online",
         }

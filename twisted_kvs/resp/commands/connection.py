@@ -135,7 +135,7 @@ def reset(client: RedisClient, args: Args) -> Reply:
     client.forget_transaction()
     client.protocol, client.name, client.password = 2, b"", b""
     client.readonly, client.database = False, 0
-    if not client.output.skips:
+    if not client.output.skips_one:
         client.output.set_mode(b"ON")
     return Status("RESET")
 

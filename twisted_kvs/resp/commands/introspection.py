@@ -1,7 +1,7 @@
 """
 COMMAND: describes the commands that this store has, in the terms of Redis.
 
-The categories and key flags only answer clients; no node acts on them.
+The categories and key flags are only reported to clients; no node acts on them.
 """
 
 from __future__ import annotations
@@ -54,8 +54,8 @@ _CATEGORIES = {
 }
 """Regular expressions for the commands of each category; / precedes a subcommand."""
 _ACL_CATEGORIES = b"admin dangerous fast read slow write".split()
-"""The categories that are meant for the rights of users, which access tokens
-replace."""
+"""The categories that Redis has for the rights of users.  This store has access tokens
+instead."""
 _KEY_FLAGS = {
     "RO": "h?exists .*len memory object [sz]card sismember touch type watch",
     "RO access, OW update": "copy georadius(bymember)? sort",
@@ -77,9 +77,10 @@ _KEY_FLAGS = {
     "RW update": ".*add .*set p?expire(at)? persist setrange xack xclaim .*setid",
     "RO access": ".*",
 }
-"""The flags of a command's first key, and of its other keys; the first match counts."""
+"""The flags of a command's first key, and of its other keys; the first match wins."""
 _FLAG_OPTIONS = {"set": (2, b"get"), "bitfield": (1, b"set incrby")}
-"""Where the options of a command begin, and those that change the flags of its key."""
+"""For some commands: the index of their first option, and the options that change the
+flags of their key."""
 _CHANNELS = {
     "spublish": (1, 1, 1),
     "ssubscribe": (1, -1, 1),
@@ -146,8 +147,8 @@ def _list(names: list[str], words: list[bytes]) -> Reply:
 
 
 def _key_flags(name: str, words: list[bytes]) -> list[Reply]:
-    first, deciding = _FLAG_OPTIONS.get(name, (len(words), b""))
-    options = [word for word in words[first:] if word.lower() in deciding.split()]
+    first, special = _FLAG_OPTIONS.get(name, (len(words), b""))
+    options = [word for word in words[first:] if word.lower() in special.split()]
     for word in words[:1] if name == "xgroup" else options[:1]:
         name += f"|{quoted(word.lower())}"
     hits = (flags for flags, names in _KEY_FLAGS.items() if _is_among(name, names))

@@ -61,8 +61,8 @@ def unsubscribe(client: RedisClient, args: Args, *, pattern: bool = False) -> Re
     subscribed = client.patterns if pattern else client.channels
     replies: list[Reply] = []
     names = [channel_of(args.name, name) for name in args.rest()]
-    of_shards = bool(channel_of(args.name, b""))
-    for name in names or [x for x in subscribed if x.startswith(SHARD) == of_shards]:
+    is_shard = bool(channel_of(args.name, b""))
+    for name in names or [x for x in subscribed if x.startswith(SHARD) == is_shard]:
         _leave(client, name, pattern=pattern)
         replies.append(_confirmation(client, args, name))
     return Several(replies or [_confirmation(client, args, None)])

@@ -1,14 +1,14 @@
 """
 Decides when a node may close the connection of a Redis client.
 
-Many clients send a whole pipeline again if its connection closes, also the part that
-has run.  So a connection closes when its client has stopped sending, and has a reply to
-each command.  The last reply is held back until then, since the client would send more
-after it.
+Many clients send a whole pipeline again if its connection closes, including the part
+that has run.  So a connection closes when its client has stopped sending, and has a
+reply to each command.  The last reply is held back until then, since the client would
+send more after it.
 
-A client that keeps sending shares its connection among callers, and retries only
-unanswered commands.  So its further input is ignored.  The remaining commands of a
-large pipeline get errors.
+If a client never stops sending, several callers share its connection.  Such a client
+retries only unanswered commands, so its further input is ignored.  The remaining
+commands of a large pipeline get errors.
 """
 
 from __future__ import annotations
@@ -45,7 +45,8 @@ class Closing:
         self._timer = Timer(self._clock)
         self.ignores_input = False
         self.refusal: KVSError | None = None
-        """The error for all commands that have not begun; None while they run."""
+        """The error for all commands that have not begun; None while commands still
+        run."""
         self.unsent_errors = 0
         """How many of these errors are not sent yet."""
 
@@ -58,22 +59,22 @@ class Closing:
             self._outbox.put(errors, counted=len(errors))
             self._outbox.send()
 
-    def schedule(self, *, waits: bool, has_input: bool) -> None:
+    def schedule(self, *, is_busy: bool, has_input: bool) -> None:
         """
         Close the connection unless more input arrives soon; call it after each change.
 
-        :param waits: whether a command waits or runs.
+        :param is_busy: whether a command waits or runs.
         :param has_input: whether a further command has arrived, or a part of one.
         """
         self.cancel()
         outbox, now = self._outbox, self._clock.seconds()
         if outbox.full:  # The client may still be sending its pipeline.
             self._until = now + FINISH_S
-        if not waits:
+        if not is_busy:
             self.send_errors(_ERRORS_AT_ONCE)
-        is_refusing = self.refusal and (waits or has_input or self.unsent_errors)
+        is_refusing = self.refusal and (is_busy or has_input or self.unsent_errors)
         self.ignores_input |= now > self._until and not is_refusing
-        if not (waits or outbox.full):
+        if not (is_busy or outbox.full):
             # Wait for silence even while input is ignored: input after the close would
             # reset the connection, and destroy the replies that the client has not
             # read.

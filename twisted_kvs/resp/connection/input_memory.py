@@ -7,7 +7,7 @@ from twisted_kvs.limits.admission import PortState
 
 OVERLOAD_WAIT_S, OVERLOAD_PERIOD_S = 0.5, 5.0
 """Two periods that begin when a connection meets overload.  Its commands wait until the
-first ends, and are then refused at once until the second ends."""
+first period ends.  Then they are refused at once until the second period ends."""
 UNCOUNTED_BYTES = 64 * 1024
 """Input up to this size is not counted against the limit for request bodies; larger
 input counts in full."""
@@ -20,7 +20,7 @@ class OverloadWait:
     """Decides whether a connection's command waits out an overload or is refused."""
 
     since: float | None = None
-    """When the overload began; None if the last command was admitted."""
+    """When the overload began; None if there was room for the last command."""
 
     def should_wait(self, now: float) -> bool:
         """Return whether a command that meets overload now should wait."""

@@ -48,7 +48,7 @@ _LEASE_TRIES = 5
 """The primary drops a blocked command after this many missed tries."""
 _TRANSIENT = NotPrimary, NotServing, Overloaded, SlowDisk, Unanswered
 """After these errors the client goes on waiting.  Other errors end its command; a full
-disk ends only a pop."""
+disk ends a pop, but not a read."""
 
 
 class BlockingCommand:
@@ -108,8 +108,8 @@ class BlockingCommand:
         while True:
             pause_s = self._node.blocked.renew_s
             try:
-                # Try a read first: it needs no primary and no disk space, and it fixes
-                # what $ means.
+                # Try a read first: it needs no primary and no disk space, and it
+                # replaces XREAD's $ by an id.
                 outcome = await self._try(StepKind.READS) if must_read else None
                 must_read = only_reads
                 outcome = outcome or await self._try(StepKind.DECISION)
@@ -202,7 +202,7 @@ class BlockingCommand:
     def _has_waited(self) -> bool:
         return self._client.is_blocked or self._received is not None
 
-    # The next members are those of a ``StepClient``.
+    # The next members implement ``StepClient``.
 
     waits = True
 
@@ -217,8 +217,8 @@ class BlockingCommand:
     def takes_pops(self) -> bool:
         self._client.token()  # Check the access token again; it may expire.
         # A worker that has died looks like a client that has closed one direction.  As
-        # in Redis, neither gets an element after a wait.  A pop that has not waited
-        # counts as a pop that does not block.
+        # in Redis, neither gets an element after a wait.  A pop that has not waited is
+        # treated like a non-blocking pop.
         is_gone = self._has_waited() and self._client.input_ended
         return not is_gone and self._client.takes_pops()
 

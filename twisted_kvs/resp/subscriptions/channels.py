@@ -147,11 +147,11 @@ class Channels:
         """Count this node's subscribers for a PUBSUB command."""
         table = self._patterns if question.of_patterns else self._names
         matches = matcher(question.matching)
-        of_shards = (question.names or [question.matching])[0].startswith(SHARD)
+        is_shard = (question.names or [question.matching])[0].startswith(SHARD)
         counts, size = {}, 0
         for name in question.names or list(table):
             await self._turn.wait_for_time()
-            if name in table and matches(name) and name.startswith(SHARD) == of_shards:
+            if name in table and matches(name) and name.startswith(SHARD) == is_shard:
                 counts[name] = len(table[name])
                 size += len(name)
                 if size > LISTED_BYTES_MAX:

@@ -41,17 +41,17 @@ from twisted_kvs.timer import Timer
 from .feed_reader import FeedReader
 
 TRACKED_BYTES_MAX, KEY_BYTES = 64 * 2**20, 640
-"""The memory limit for the tracked keys of a node, and about what one key of one
-tracker takes beside its name."""
+"""The memory limit for the tracked keys of a node, and the estimated overhead for each
+key of each tracker."""
 READ_MAX = 100_000
-"""A command with more keys invalidates its client's whole cache: they would not fit,
-and to track them one by one would stall the node."""
+"""A command with more keys invalidates its client's whole cache.  Its keys would not
+fit into the memory limit, and tracking them one by one would stall the node."""
 CHECK_S = 2.0
 """The feed has this long to report what the node has seen.  Seals (a kind of tombstone)
 spread only by gossip, which may take a second."""
 RECENT_BATCHES_MAX = 200
-"""How many batches of the feed with changes a node keeps for commands that are under
-way."""
+"""How many of the feed's non-empty batches a node keeps, to check the commands that are
+still running."""
 OWN_WRITES_MAX = 1000
 """How many of its last writes a tracker with NOLOOP remembers."""
 _OVERWRITES = {"del", "unlink"} | {
@@ -65,7 +65,7 @@ class _Changes(NamedTuple):
     seen: VersionVector
     """The version vector of the replica that has read the batch."""
     etags: dict[bytes, str]
-    """The state of each changed key."""
+    """The ETag of each changed key."""
     expired: set[bytes]
 
 
@@ -76,7 +76,7 @@ class _Running:
     since: int
     """The number of the feed's last batch before the command began."""
     read: dict[bytes, VersionVector] = field(default_factory=dict)
-    """The keys to track, each with writes that its reply includes."""
+    """The keys to track, each with a version vector of the writes that its read saw."""
     written: dict[bytes, None] = field(default_factory=dict)
     is_fresh: bool = True
 
@@ -121,7 +121,8 @@ class Tracking:
         self.trackers: dict[Tracker, None] = {}
         self._broadcast: dict[Tracker, None] = {}
         self.readers: OrderedDict[bytes, dict[Tracker, VersionVector]] = OrderedDict()
-        """The trackers of each key with their read's version vector; oldest first."""
+        """For each key, oldest first: its trackers, each with the version vector of its
+        read."""
         self._size_bytes = 0
         self._recent_changes: deque[_Changes] = deque(maxlen=RECENT_BATCHES_MAX)
         self._batch_count = 0
@@ -246,7 +247,8 @@ class Tracking:
 
     async def _apply_batch(self, watched: Watched) -> None:
         checkpoint = self._node.tokens.read_checkpoint(watched.checkpoint, prefix="")
-        # Use the payload, not the checkpoint, which may cover a write without its past.
+        # Use the causal payload.  The checkpoint may cover a write without the writes
+        # that came before it.
         self._seen, turn = watched.payload.vector, self._node.runtime.turn
         if watched.reset:
             self._drop_all()
@@ -316,8 +318,8 @@ def _broadcast(tracker: Tracker, names: Iterable[bytes], changes: _Changes) -> N
 
 def _keys_of(plans: Sequence[StepPlan]) -> tuple[list[bytes], list[bytes], bool]:
     """
-    Return the keys that steps name to read, those that they name to write, and whether
-    all their writes replace whole values.
+    Return the keys that steps name for reading, the keys that they name for writing,
+    and whether all their writes replace whole values.
     """
     read: list[bytes] = []
     written: list[bytes] = []

@@ -57,7 +57,8 @@ class Master:
         self._node, self._state, self._channels = node, state, channels
         self.own = own
         self._probes: dict[Name, tuple[float, bool]] = {}
-        """Until when the last probe of each replica counts, and whether it answered."""
+        """For each replica: until when its last probe is cached, and whether it
+        answered."""
         self._is_publishing = False
         self._published: Destination | None = None
         self._present: set[tuple[Name, bool]] = set()
@@ -67,7 +68,7 @@ class Master:
         node.peers.announce(lambda: None if state.draining else own)
 
     def obstacle(self) -> str | None:
-        """Return why this node is no master, as while it drains; else None."""
+        """Return why this node cannot be the master, such as a drain; else None."""
         return self._node.obstacle(draining=self._state.draining)
 
     async def find(self, reached: Address) -> tuple[Name, Address] | None:
@@ -89,8 +90,8 @@ class Master:
         """
         Return the nodes that a cluster client may use, the master first.
 
-        Such a client keeps its master until that fails, and may compare the answers of
-        several nodes.  So the next replica in failover order takes the place of a
+        Such a client keeps its master until the master fails, and may compare the
+        answers of several nodes.  So the next replica in failover order replaces a
         silent master.
         """
         node = self._node
@@ -110,7 +111,7 @@ class Master:
         return {name: usable[name] for name in order if name not in silent}
 
     def _usable_nodes(self, reached: Address) -> dict[Name, Address]:
-        """Return this node, and the live members that its client may be sent to."""
+        """Return this node, and the running members that its client may be sent to."""
         members = self._node.members
         usable = {self._node.me: self.address(reached)}
         for name in members.alive() & members.peers:

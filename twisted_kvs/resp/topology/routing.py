@@ -26,7 +26,7 @@ _KEYS_AT_ONCE = 1000
 
 def key_positions(command: Command[Any, Any]) -> KeyPositions | None:
     """Return where cluster clients look for the keys of a command."""
-    # The script is at the position of a first key; ``declared_keys`` omits it.
+    # Treat the script as a first key; ``declared_keys`` then omits it.
     if command.keys is UNNAMED:
         return ONE_AND_COUNTED
     # WATCH is listed without keys; its entry in ``KEY_COMMANDS`` has them.
