@@ -20,7 +20,8 @@ _libc = ctypes.PyDLL(None)
 @contextmanager
 def sharing_core(pid: int) -> Iterator[None]:
     """
-    Bind this thread and process ``pid`` to this core; unbind only the thread after.
+    Bind this thread and the process ``pid`` to the current core.  On exit, unbind only
+    the thread.
 
     Does nothing where the system cannot do that, or forbids it.
     """
