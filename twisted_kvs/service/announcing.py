@@ -1,5 +1,6 @@
 """
-The address that a node announces to Redis clients (R23), and those in its log.
+The address that a node announces to Redis clients (R23), and the addresses that its log
+shows.
 
 Rule: R23, the primary.
 """

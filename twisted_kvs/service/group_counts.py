@@ -2,8 +2,8 @@
 Diagnose members that seem dead because they have another ``KVS_GROUPS`` (G8).
 
 Machines with different numbers of groups cannot read each other's messages, which looks
-like a wrong secret or a closed port.  But the public port of each says in a header how
-many groups it has.
+like a wrong secret or a closed port.  But the public port of each machine reports its
+number of groups in a header.
 
 Invariants: only silent members, seeds, and a node that could not be added are asked.
 The answer is not signed, so it changes only what operators are told.
@@ -47,8 +47,8 @@ ASK_TIMEOUT_S = 3.0
 """Timeout for asking a machine for its number of groups.  The machine waits for each of
 its processes before it answers."""
 ADDING_TIMEOUT_S = 0.5
-"""Timeout for asking a node that could not be added for its number of groups: what is
-left of the second of ``update_view`` after its probe."""
+"""Timeout for asking a node that could not be added for its number of groups.
+``update_view`` has one second, and this much remains after its probe."""
 ANSWER_BYTES_MAX = 4096
 
 _HEADER = re.compile(rb"\r\nKVS-Groups: ([0-9]{1,2});", re.IGNORECASE)

@@ -6,9 +6,8 @@ The start order is store, port, node, gossip.
 A stop begins with a drain: the node reports that it is not ready, but still answers, so
 that load balancers can send clients elsewhere.  A primary hands over meanwhile (R38).
 Then the parts stop in such an order that no part outlives a part that it uses.  That
-takes ``STOP_S`` at most, beside three waits that last as long as they must: for the
-handover, the last replies, and the confirmation of pops.  A second signal ends these
-waits.
+takes at most ``STOP_S``, plus three waits without a time limit: for the handover, for
+the last replies, and for the confirmation of pops.  A second signal ends these waits.
 
 Invariants:
 
@@ -254,8 +253,8 @@ class KVSService(MultiService):
     _assemble: Callable[[ReplicaState | None], Parts]
     """Makes the parts, given the state that the store holds."""
     _directory_given: str
-    """The setting that chose the data directory, and its value; begins the error
-    message if it cannot be used."""
+    """The setting that chose the data directory, and its value; if the directory cannot
+    be used, the error message begins with this."""
     _drain_s: float
     """How long the node still answers after it was told to stop."""
     _clock: IReactorTime
@@ -268,7 +267,7 @@ class KVSService(MultiService):
         self._is_open = False
         self._parts: Parts | None = None
         self._waiting: Deferred[None] = succeed(None)
-        """The drain or another wait of the stop."""
+        """What the stop waits for at present, such as the drain."""
         self._is_hurried = False
 
     def privilegedStartService(self) -> None:
@@ -326,13 +325,13 @@ class KVSService(MultiService):
             raise StartFailed(f"kvs: {reason}") from None
 
     def hurry(self) -> None:
-        """End the waits of a stop, on a second signal; else do nothing."""
+        """On a second signal, end the waits of the stop; do nothing if no stop runs."""
         if not (self.running or self._is_hurried):
             self._log.info(HURRIED)
             self.end_waits()
 
     def end_waits(self) -> None:
-        """End the drain and the other waits of a stop, or skip those to come."""
+        """End the current wait of a stop, and skip the later waits."""
         self._drain_s, self._is_hurried = 0.0, True
         self._waiting.cancel()
 

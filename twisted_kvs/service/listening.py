@@ -142,7 +142,8 @@ def _parse_endpoint(
             "TLS; set KVS_TLS_CERT to turn it on"
         )
     if listen.startswith(("tcp:", "tcp6:", "unix:")) and "backlog=" not in listen:
-        # Adding a backlog fails if the operator has set one without its name.
+        # Try to add a backlog.  That fails if the operator has given one as a
+        # positional argument.
         with suppress(TypeError, ValueError):
             with_backlog = f"{listen}:backlog={BACKLOG}"
             serverFromString(reactor, with_backlog)
@@ -185,8 +186,8 @@ def default_interface(me: Name, *, has_ipv6: bool) -> str:
     That is the node's own address if it is a loopback address, else all addresses: an
     interface can lose its address while clients on the same machine still use the node.
 
-    :param has_ipv6: whether this machine supports IPv6; a node whose name has a host
-        name also runs without it.
+    :param has_ipv6: whether this machine supports IPv6; a node that is named by a host
+        name also runs without IPv6.
     :returns: an address; ``""`` for all of IPv4, ``"::"`` for all of IPv6 and IPv4.
     """
     host, _ = split_name(me)

@@ -4,9 +4,10 @@ Decide whether a node starts without its auth file, so that clients need no toke
 This is for the upgrade of clusters that are older than access tokens.
 
 Invariant: a cluster that has had an auth file never turns authentication off by itself.
-A node starts without authentication only if it ran so before, or another member does;
-and only if no member that answers asks for a token.  So an empty data directory proves
-nothing.
+A node starts without authentication only if two conditions hold.  First, it has run
+without authentication before, or another member does so now.  Second, no member that
+answers asks for a token.  So an empty data directory alone never turns authentication
+off.
 """
 
 from __future__ import annotations

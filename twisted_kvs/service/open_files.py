@@ -15,13 +15,14 @@ from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.core.settings import Settings
 
 RESERVED = 512
-"""File descriptors that client connections may not use; half of all if the limit is
-low.  They are for 128 connections beyond the clients' limit, for connections from and
-to peers, and for the store: at most 16 for each snapshot and commit."""
+"""How many file descriptors client connections may not use.  With a low limit, half of
+the descriptors are reserved instead.  They are for 128 connections beyond the clients'
+limit, for connections from and to peers, and for the store: at most 16 for each
+snapshot and commit."""
 
 Limits = tuple[int, int]
-"""The limits of open files: the soft one, which is in force, and the hard one, to which
-it can be raised."""
+"""The limits of open files: the soft limit, which is in force, and the hard limit, to
+which the soft limit can be raised."""
 
 
 def _read() -> Limits:

@@ -1,5 +1,5 @@
 """
-What a node warns of at its start: settings that are valid, but unsafe.
+The warnings at a node's start, about settings that are valid but unsafe.
 
 Each sentence of ``docs/guide/guarantees.md`` holds under each setting, unless that page
 names the setting as an exception, or the node warns of it here.

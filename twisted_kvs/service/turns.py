@@ -18,10 +18,9 @@ class TurnProbe(Service):
     Measures event loop lag: the longest reactor turn, by how late a timer fires.
 
     The timer is due every ``INTERVAL_S``.  If it fires late, the reactor was busy for
-    that long, or the process did not get a processor.  A turn is measured as up to one
-    interval shorter than it was, so the longest turns are measured best.  The intervals
-    are longer while the process is idle, so that the probe does not take most of its
-    CPU time.
+    that long, or the process did not get a processor.  The result can be up to one
+    interval too low, so it is most accurate for long turns.  The intervals are longer
+    while the process is idle, so that the probe does not take most of its CPU time.
     """
 
     INTERVAL_S = 0.05

@@ -29,7 +29,7 @@ def read_env_file(
     """
     Return the variables in a file.
 
-    :param warn: gets a line for the log for each line that has no effect.
+    :param warn: called with a warning for each line that has no effect.
     :raises BadConfiguration: if it cannot be read, or has another kind of line.  The
         message shows nothing of the file, which may have a secret.
     """
@@ -57,8 +57,8 @@ def read_env_file(
         if name not in {*NAMES, *NON_NODE_VARIABLES}:
             hint = suggestion(name, NAMES)
             # Show only a likely name: a secret in Base64 looks like a name, too.
-            place = f"{name} in line" if is_ours or hint else "line"
-            warn(f"ignoring {place} {number} of {path}: no setting has this name{hint}")
+            where = f"{name} in line" if is_ours or hint else "line"
+            warn(f"ignoring {where} {number} of {path}: no setting has this name{hint}")
         variables[name] = setting[2]
     if not variables:
         warn(f"{path} has no settings")
@@ -71,8 +71,8 @@ def find_repeats(path: str) -> Iterator[str]:
     """
     Yield a warning for each setting whose value a later line replaces.
 
-    All readers take the last line.  It is no error, so that a file that has worked with
-    an earlier release still does.
+    All readers take the last line.  A repetition is no error, so that a file from an
+    earlier release keeps working.
     """
     last: dict[str, tuple[int, str]] = {}
     for number, line in enumerate(split_lines(read_text(path)), 1):
@@ -91,10 +91,10 @@ def find_repeats(path: str) -> Iterator[str]:
 
 def replace_settings(text: str, names: Collection[str], lines: Sequence[str]) -> bytes:
     """Return the content of a file, with these lines in place of some variables."""
-    kept = [
+    other_lines = [
         line
         for line in split_lines(text.rstrip())
         if not ((setting := _LINE.fullmatch(line)) and setting[1] in names)
     ]
     # Keep the bytes of comments, which may be in any encoding.
-    return "\n".join([*kept, *lines, ""]).encode(errors="surrogateescape")
+    return "\n".join([*other_lines, *lines, ""]).encode(errors="surrogateescape")

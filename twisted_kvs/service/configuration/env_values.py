@@ -4,8 +4,8 @@ Clean up the values of environment variables: quotes, comments, ``~`` and typos.
 A shell removes quotes and comments and replaces ``~``.  ``docker run --env-file`` and
 Kubernetes hand on every character, and systemd hands on all but the quotes.
 
-Invariant: a path that exists is used as it was given.  Earlier releases took each
-character for a part of the name, so their data may be there.
+Invariant: a path that exists is used as it was given.  Earlier releases took every
+character literally, so their data may be at such a path.
 """
 
 from __future__ import annotations

@@ -117,7 +117,8 @@ class Configuration:
     """The cluster's initial members, in the order of VIEW; empty for a node that waits
     to be added."""
     join: tuple[Name, ...]
-    """The seeds in KVS_JOIN, without this node: members that it asks to add it."""
+    """The seeds: the members in KVS_JOIN, which this node asks to add it.  The node
+    itself is left out."""
     listen: str | None
     """Where the HTTP port listens: an address, a Twisted server endpoint, or
     ``IN_CONTAINER``; None: ``default_interface`` and the port of ``me``."""
@@ -324,7 +325,7 @@ class Options(usage.Options):
                     f"{','.join(view)}; to add a node to a running cluster, start it "
                     f"with {JOIN.name}"
                 )
-        # Ignore a VIEW without this node: with KVS_JOIN, all can have the same
+        # Ignore a VIEW without this node: with KVS_JOIN, all nodes can have the same
         # settings.
         return me, replica_count, view if me in view else ()
 

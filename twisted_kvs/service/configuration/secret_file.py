@@ -55,10 +55,10 @@ def read_secret_file(
     path: str, *, directory: str | None, warn: Callable[[str], None]
 ) -> tuple[bytes, ...]:
     """
-    Return the secrets of a node, the one that it signs with first.
+    Return the secrets of a node.  The node signs with the first of them.
 
     :param directory: its data directory; None: it has none.
-    :param warn: gets a line for the log if the node depends on a comment, or a secret
+    :param warn: called with a warning if the node depends on a comment, or a secret
         looks like a heading.
     :raises BadConfiguration: if the file cannot be read, or has no secret.
     """
@@ -102,7 +102,7 @@ def _secrets_of_0_3_0(content: bytes) -> dict[bytes, int]:
 
 def _find_last_used(secrets: dict[bytes, int], directory: Path) -> bytes | None:
     """
-    Return the first of ``secrets`` whose fingerprint a store in ``directory`` has.
+    Return the first secret whose fingerprint is recorded by a store in ``directory``.
     """
     stored = set()
     # Read all stores: a start with groups may end when only some have a new secret.

@@ -370,8 +370,8 @@ def syslog_target(style: LogStyle, emit: Callable[[dict[str, Any]], None]) -> Lo
     """
     Return a target that sends lines to syslog, which adds the time itself.
 
-    :param emit: takes events of the old kind, those of ``twisted.python.log``, and
-        indents their further lines.
+    :param emit: takes the legacy events of ``twisted.python.log``, and indents all
+        lines of an event but the first.
     """
 
     def write(lines: Sequence[Line]) -> None:

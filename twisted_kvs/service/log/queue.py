@@ -28,7 +28,7 @@ QUEUE_CHARS_MAX = 2 * 2**20
 """Limit for the waiting lines: about 15,000 of the usual length."""
 WRITE_CHARS = 64 * 2**10
 """How much is written at once.  The thread of a busy node may get the interpreter only
-every 5 ms, so line by line it could not keep up."""
+every 5 ms, so it could not keep up if it wrote line by line."""
 LAST_CHARS = 8 * 2**10
 """How much of the queue's end is kept if the log is too slow for an ending process."""
 ERRORS_KEPT_MAX = 16
@@ -113,7 +113,10 @@ class LogQueue:
             self.finish()
 
     def call(self, change: Callable[[], None]) -> None:
-        """Let the thread call a function between two writes, as to reopen the file."""
+        """
+        Let the thread call a function between two writes, for example to reopen the
+        file.
+        """
         with self._changed:
             self._calls[change] = None
             self._changed.notify_all()
