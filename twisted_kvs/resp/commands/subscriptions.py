@@ -20,7 +20,9 @@ from twisted_kvs.resp.subscriptions.channels import CHANNELS_MAX
 async def subscribe(client: RedisClient, args: Args, *, pattern: bool = False) -> Reply:
     """SUBSCRIBE, SSUBSCRIBE and PSUBSCRIBE: subscribe to channels or patterns."""
     token, channels = client.token(), client.shared.channels
-    names = channels_of(args.name, args.rest())
+    for word in (words := args.rest()):
+        check_name(word)
+    names = [channel_of(args.name, word) for word in words]
     subscribed = client.patterns if pattern else client.channels
     new = set(names).difference(subscribed)
     if len(client.channels) + len(client.patterns) + len(new) > CHANNELS_MAX:
@@ -41,13 +43,6 @@ async def subscribe(client: RedisClient, args: Args, *, pattern: bool = False) -
         subscribed[name] = None
         replies.append(_confirmation(client, args, name))
     return Several(replies)
-
-
-def channels_of(command: str, names: list[bytes]) -> list[bytes]:
-    """Check the names in a pub/sub command, and return the channels they stand for."""
-    for name in names:
-        check_name(name)
-    return [channel_of(command, name) for name in names]
 
 
 def check_rights(token: AccessToken, names: Iterable[bytes], *, pattern: bool) -> None:
