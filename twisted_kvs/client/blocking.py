@@ -442,8 +442,7 @@ class BlockingConnection:
         :raises BadResponse: if it is not HTTP.
         """
         until = self._now() + action.total_s
-        self._socket.settimeout(action.answer_s)
-        self._socket.sendall(action.request)
+        self.send(action.request, action.answer_s)
         return self.response(until)
 
     def response(self, until: float) -> Response:

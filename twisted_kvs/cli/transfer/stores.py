@@ -96,6 +96,3 @@ class Store(Protocol):
 
     def evictions(self) -> str:
         """Return a sentence if the store has evicted keys since it was opened."""
-
-    def close(self) -> None:
-        """Close its connections."""

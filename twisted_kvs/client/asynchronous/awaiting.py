@@ -40,11 +40,11 @@ class Calls(Protocol):
         """Let the next waiting call begin."""
 
 
-class Timer(Protocol):
-    """A delayed call of asyncio or Twisted."""
+class Cancellable(Protocol):
+    """A delayed call or a background task, of asyncio or Twisted."""
 
     def cancel(self) -> object:
-        """Cancel the delayed call."""
+        """Cancel the call or the task."""
 
 
 async def run(
@@ -93,13 +93,6 @@ class StreamConnection(Protocol):
         """Abort the connection."""
 
 
-class Background(Protocol):
-    """The task that keeps a mirror up to date: an asyncio ``Task``, or a Deferred."""
-
-    def cancel(self) -> object:
-        """Cancel the task."""
-
-
 class AsyncWatchStream:
     """Performs the I/O of a change feed with ``await``, on a dedicated connection."""
 
@@ -117,7 +110,7 @@ class AsyncWatchStream:
         self._perform_other = perform
         self._connect = connect
         self._connection: StreamConnection | None = None
-        self._background: Background | None = None
+        self._background: Cancellable | None = None
 
     async def watch(self, feed: ChangeFeed) -> AsyncIterator[Changes]:
         """Yield changes for ever."""
@@ -130,7 +123,7 @@ class AsyncWatchStream:
     async def fill(
         self,
         mirror: Mirror,
-        start_task: Callable[[Coroutine[Any, Any, None]], Background],
+        start_task: Callable[[Coroutine[Any, Any, None]], Cancellable],
     ) -> Mirror:
         """
         Wait until a mirror is complete, then keep it up to date in the background.
@@ -194,7 +187,7 @@ class PendingResponse:
         action: Send,
         *,
         now: Callable[[], float],
-        later: Callable[[float, Callable[[], None]], Timer],
+        later: Callable[[float, Callable[[], None]], Cancellable],
         done: Callable[[Response | NoResponse], object],
     ) -> None:
         """
@@ -208,7 +201,7 @@ class PendingResponse:
         self._done = done
         self._until = now() + action.total_s
         self._has_bytes = self._has_ended = False
-        self._timer: Timer = later(action.answer_s, self._time_out)
+        self._timer: Cancellable = later(action.answer_s, self._time_out)
 
     def received(self, piece: bytes) -> None:
         """Parse more bytes; call ``done`` when the response is complete or invalid."""

@@ -57,11 +57,9 @@ class Response:
             raise BadResponse(f"the response has more than {BODY_BYTES_MAX} bytes")
         if self._chunks is not None:
             return self._read_chunks(self._chunks)
-        if self._length is None or len(self._received) < self._offset + self._length:
+        if self._length is None or len(self._received) < self._length:
             return False
-        return self._complete(
-            self._offset + self._length, bytes(self._received[self._offset :])
-        )
+        return self._complete(self._length, bytes(self._received))
 
     def end(self) -> bool:
         """

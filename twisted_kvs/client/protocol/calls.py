@@ -56,22 +56,13 @@ def _read_state(session: Session, key: Text) -> Actions[Found | None]:
     fields, headers = answer.fields, answer.headers
     if "value" not in fields:
         raise BadRequest(f"{key!r} is a reserved name, not a key")
-    value = decode_value(fields)
+    # Add what the headers say, under the names that a listing has for it.
+    fields["etag"] = headers.get("etag", "").strip('"')
+    fields["expires"] = headers.get("kvs-expires")
+    fields["siblings"] = int(headers.get("kvs-siblings", 1))
     if headers.get("kvs-encoding") == "base64":
-        value = decode_value({"base64": value})
-    return with_length(
-        Found(
-            value=value,
-            etag=headers.get("etag", "").strip('"'),
-            timestamp=fields["timestamp"],
-            node_id=fields["node_id"],
-            expires=headers.get("kvs-expires"),
-            siblings=int(headers.get("kvs-siblings", 1)),
-            stale="kvs-stale" in headers,
-            kind=kind_of(fields),
-        ),
-        fields.get("length"),
-    )
+        fields["base64"] = fields["value"]
+    return decode_found(fields, stale=answer.stale)
 
 
 def get(session: Session, key: Text, default: Value) -> Actions[Value]:

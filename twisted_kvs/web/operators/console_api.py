@@ -10,10 +10,10 @@ from twisted.internet.defer import Deferred
 
 from twisted_kvs.core.errors import BadRequest, NotFound
 from twisted_kvs.web.api import Answer
+from twisted_kvs.web.client_api import body_fields
 from twisted_kvs.web.messages.bodies import Success, to_json
 from twisted_kvs.web.messages.commands import WORDS_MAX
 from twisted_kvs.web.messages.names import Database
-from twisted_kvs.web.messages.parsing import parse_body
 from twisted_kvs.web.port.request import HttpRequest
 
 REPLY_BYTES_MAX = 256 * 1024
@@ -53,14 +53,8 @@ def answer_console(request: HttpRequest, run: RunCommand | None) -> Deferred[Ans
     """
     if run is None:
         raise NotFound("this node has no Redis port; start it with KVS_REDIS_LISTEN")
-    headers = request.headers
     # Accept only JSON, which a form on a foreign web site cannot send.
-    fields = parse_body(
-        request.body,
-        content_type=headers.get(b"content-type"),
-        content_encoding=headers.get(b"content-encoding"),
-        json_only=True,
-    )
+    fields = body_fields(request, json_only=True)
     try:
         body = msgspec.json.decode(msgspec.json.encode(fields), type=ConsoleCommand)
     except msgspec.ValidationError as error:
@@ -68,7 +62,7 @@ def answer_console(request: HttpRequest, run: RunCommand | None) -> Deferred[Ans
     return run(
         body.command,
         db=body.db,
-        password=headers.get(b"authorization", b"").rpartition(b" ")[2],
+        password=request.headers.get(b"authorization", b"").rpartition(b" ")[2],
         host=request.connection.asker() if request.connection else "127.0.0.1",
     ).addCallback(_answer)
 

@@ -149,6 +149,3 @@ class ClusterStore:
 
     def evictions(self) -> str:
         return self._status.evictions() if self._status else ""
-
-    def close(self) -> None:
-        self._client.close()

@@ -14,7 +14,7 @@ and the ``Audit`` finds that the target still has what was written.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from itertools import chain, islice
 from typing import Any
 
@@ -24,7 +24,6 @@ from twisted_kvs import clock
 from twisted_kvs.cli.transfer.libraries import library_changes
 from twisted_kvs.cli.transfer.loads.migration import NAMED_MAX, LeftOut, Migration
 from twisted_kvs.cli.transfer.progress import Progress
-from twisted_kvs.cli.transfer.redis_connection import Words
 from twisted_kvs.cli.transfer.stores import Key, Store
 from twisted_kvs.core.errors import BadRequest, KVSError
 from twisted_kvs.core.formats.functions import Library
@@ -476,13 +475,10 @@ class Follower:
         for commands in repairs:
             if commands:
                 self.written, is_first = self.written + is_first, False
-                self._write(key[0], commands)
+                for reply in self._target.ask(key[0], commands, writes=True):
+                    checked(reply)
                 self._audit_later([key])
             self._poll_if_due()
-
-    def _write(self, db: int, commands: Sequence[Words]) -> None:
-        for reply in self._target.ask(db, commands, writes=True):
-            checked(reply)
 
     def _leave_out(self, key: Key, why: str) -> None:
         """Name a key that cannot be copied, and delete its old or partial copy."""
