@@ -97,7 +97,9 @@ class Incomplete(click.ClickException):
 
 
 class GivenPath(click.Path):
-    """A click path that drops quotes which no shell has removed, as nodes do."""
+    """
+    A click path that drops quotes around the path, as nodes do for their settings.
+    """
 
     def convert(
         self,
@@ -159,8 +161,9 @@ db_option = click.option(
     "\\xHH stands for one.",
 )
 """
-The option ``--db``, for a command that is decorated with ``with_client``.  With it,
-escapes for bytes are decoded in the arguments ``key``, ``prefix`` and ``command``.
+The option ``--db``, for a command that is decorated with ``with_client``.  If it is
+given, escapes for bytes are decoded in the arguments ``key``, ``prefix`` and
+``command``.
 """
 
 

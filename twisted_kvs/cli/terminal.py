@@ -70,5 +70,5 @@ def _escape_controls(output: str | bytes, encoding: str) -> str:
     if isinstance(output, bytes):
         output = output.decode(errors="backslashreplace")
     # Escape as JSON does, so that JSON stays valid.
-    output = _CONTROL.sub(lambda found: f"\\u{ord(found[0]):04x}", output)
+    output = _CONTROL.sub(lambda match: f"\\u{ord(match[0]):04x}", output)
     return output.encode(encoding, "backslashreplace").decode(encoding)

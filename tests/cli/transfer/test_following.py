@@ -86,9 +86,9 @@ class FollowTests(SynchronousTestCase):
         """Let simulated time pass."""
         self.world.wait(lambda: False, seconds)
 
-    def follow(self, *, replaces: bool = False) -> None:
+    def follow(self, *, may_replace: bool = False) -> None:
         """Follow until one can switch."""
-        self.follower.begin(replaces=replaces)
+        self.follower.begin(may_replace=may_replace)
         while "all keys are copied" not in self.said.text:
             self.follower.advance()
             self.sleep(0.01)
@@ -237,7 +237,7 @@ class FollowTests(SynchronousTestCase):
 
     def test_very_many_keys_differ(self) -> None:
         """Beyond the memory for them, the copy ends at once."""
-        self.patch(audit, "KEPT_MAX", 1)
+        self.patch(audit, "KEYS_MAX", 1)
         self.follow()
         self.target.run("MSET a 1 b 2")
         self.assertIn(
@@ -305,7 +305,7 @@ class FollowTests(SynchronousTestCase):
 
     def test_interrupted_early(self) -> None:
         """Before all keys are copied, an interruption is an error."""
-        self.follower.begin(replaces=False)
+        self.follower.begin(may_replace=False)
         self.follower.end()
         self.assertIn("before all", str(self.assertRaises(KVSError, self.follower.run)))
 
@@ -313,7 +313,7 @@ class FollowTests(SynchronousTestCase):
         """They are deleted only on request."""
         self.target.run("SET old 1")
         self.assertRaises(BadRequest, self.follow)
-        self.follow(replaces=True)
+        self.follow(may_replace=True)
         self.assertEqual(self.target.run("EXISTS old"), [0])
 
     def test_verify_beside_clients(self) -> None:

@@ -4,7 +4,7 @@ Moves replicas between machines for ``kvs balance``, ``add`` and ``remove`` (G9)
 ``placement`` plans the moves; this module carries them out through the public port of
 one machine.  A node without groups counts as a machine with one group.
 
-Invariants: a replica is moved only while all members are alive, and all staying
+Invariants: a replica is moved only while all members are alive, and all remaining
 replicas of all groups have caught up.  The views are the only state, so an interrupted
 command can be repeated.
 
@@ -26,8 +26,8 @@ from .status_table import NodeStatus, SilentGroup, parse_groups, parse_node
 POLL_S = 0.25
 SILENCE_S = 5.0
 """
-How long the balancer waits for a silent member before it counts it as dead, in addition
-to the time that the nodes need to notice the silence.
+How long the balancer waits for a silent member before it treats the member as dead.
+The time that the nodes need to notice the silence comes on top.
 """
 COPY_S = 3600.0
 """How long the balancer waits for a new replica to copy the data."""
@@ -65,7 +65,7 @@ def update_view(
     client: Client, kind: str, node: str, group: int | None = None
 ) -> dict[str, Value]:
     """
-    Add a member, remove it or put it last, in one group or all; return the answer.
+    Add a member, remove it or put it last in the view of one group, or of all groups.
     """
     group_query = "" if group is None else f"&group={group}"
     path = f"/kv-store/update_view?type={kind}{group_query}"
@@ -95,7 +95,8 @@ class Balancer:
         Move replicas until all machines hold about equally many, and all have caught
         up.
 
-        :param leaving: a machine that is to hold no replica, if K others are left.
+        :param leaving: a machine that is to hand over all its replicas, if K other
+            machines remain.
         :raises KVSError: if replicas cannot be moved now.
         """
         groups = self._wait_until_safe(leaving)
@@ -122,10 +123,10 @@ class Balancer:
         Whether a machine that is to be removed can hand over its data first.
 
         It must be a member of all groups, and still answer.  A machine that has just
-        died is still believed alive, so it must be heard from again.
+        died is still believed alive, so this waits for a new message from it.
 
         :raises BadRequest: if the machine that the client asks is no member, and so
-            might not hear from a live machine.
+            might not hear from a running machine.
         """
         began = self.now()
         while True:
@@ -162,16 +163,16 @@ class Balancer:
         while True:
             statuses, now = self._read_status(), self.now()
             groups = [one for one in statuses if isinstance(one, NodeStatus)]
-            obstacle, lagging = _obstacle(statuses), _describe_lag(groups, leaving)
-            is_ready = groups == statuses and not lagging
+            obstacle, lag_text = _why_unsafe(statuses), _describe_lag(groups, leaving)
+            is_ready = groups == statuses and not lag_text
             if leaving and is_ready and _is_idle(groups, leaving):
                 # Nothing has to move, so a silent member does not matter.
                 return groups
             if obstacle:
                 if now - unblocked_at >= SILENCE_S:
                     raise NotMoved(obstacle)
-            elif lagging:
-                unblocked_at, message = now, f"{lagging} after {now - began:.0f} s"
+            elif lag_text:
+                unblocked_at, message = now, f"{lag_text} after {now - began:.0f} s"
                 if now - began >= COPY_S:
                     raise NotMoved(f"{message}; see its log")
                 if now - printed_at >= PROGRESS_S:
@@ -182,7 +183,7 @@ class Balancer:
             self.sleep(POLL_S)
 
 
-def _obstacle(groups: Sequence[NodeStatus | SilentGroup]) -> str | None:
+def _why_unsafe(groups: Sequence[NodeStatus | SilentGroup]) -> str | None:
     """
     Return why no replica may be moved now, with advice; None if a move is safe.
 

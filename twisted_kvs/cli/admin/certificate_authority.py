@@ -84,10 +84,10 @@ class Authority:
             )
         except ValueError:
             parsed = []
-        matching = [one for one in parsed if one.public_key() == key.public_key()]
-        if not matching:
+        for_key = [one for one in parsed if one.public_key() == key.public_key()]
+        if not for_key:
             raise BadConfiguration("expected the CA's certificate as PEM, for its key")
-        self._ca_cert = max(matching, key=lambda one: one.not_valid_after_utc)
+        self._ca_cert = max(for_key, key=lambda one: one.not_valid_after_utc)
         self._key = key
         self._now = now
         if self._ca_cert.not_valid_after_utc <= now:
@@ -111,7 +111,7 @@ class Authority:
             .public_bytes(_PEM)
         )
 
-    def objection(self, hosts: Iterable[str]) -> str:
+    def why_refused(self, hosts: Iterable[str]) -> str:
         """
         Return why OpenSSL refuses this CA's certificates for these hosts; else "".
 
@@ -134,8 +134,8 @@ class Authority:
 
     def _identifier(self) -> x509.AuthorityKeyIdentifier:
         """
-        Return the key identifier in the CA's certificate.  Derive one only if it has
-        none, since there are many ways to do so.
+        Return the key identifier in the CA's certificate.  Derive an identifier only if
+        the certificate has none: the CA may have derived it in another way.
         """
         try:
             extensions = self._ca_cert.extensions

@@ -5,8 +5,9 @@ Invariants:
 
 * A file is only ever created.  So a second call completes an interrupted call, and a
   file that the operator has deleted is made anew.  Only ``update_copies`` and
-  ``start_over`` replace files, apart from those marked as ``GENERATED``, the seeds
-  (``KVS_JOIN``) of the founding nodes, and the key patterns of added libraries.
+  ``start_over`` replace files.  The exceptions are the files marked as ``GENERATED``,
+  the seeds (``KVS_JOIN``) of the founding nodes, and the key patterns of added
+  libraries.
 * Once ``cluster.json`` exists, only ``start_over`` makes a new secret, and no new CA is
   made: a node with a new secret or CA could not talk to the others.
 * Nothing is written before all files are made, so bad input leaves nothing behind.
@@ -113,7 +114,7 @@ class ClusterFiles:
         self._new: dict[Path, bytes] = {}
         self._replaced_paths: set[Path] = set()
         self.with_new_seeds: list[Path] = []
-        """The existing ``node.env`` files whose ``KVS_JOIN`` ``add`` has changed."""
+        """The existing ``node.env`` files in which ``add`` has changed ``KVS_JOIN``."""
         self.with_new_patterns: list[Path] = []
         """The existing ``node.env`` files that ``add_patterns`` has changed."""
 
@@ -170,20 +171,20 @@ class ClusterFiles:
                 self._make(top / CA_KEY, make_key)
                 self._new[top / CA_CERT] = make_ca(self._key(top / CA_KEY), self._now)
             self._new[top / PLAN] = plan.encode()
-        # Reserve ports for all founders: one may still run without its directory.
-        reserved = dict(redis_ports)
+        # Reserve ports for all founders: a founder may run without a directory here.
+        all_ports = dict(redis_ports)
         for node in dict.fromkeys([*plan.view, *nodes]):
-            if node not in reserved:
-                port = _choose_redis_port(plan, node, reserved, [*members, *nodes])
-                reserved[node] = port
-        present = list(dict.fromkeys([*redis_ports, *nodes]))
+            if node not in all_ports:
+                port = _choose_redis_port(plan, node, all_ports, [*members, *nodes])
+                all_ports[node] = port
+        all_nodes = list(dict.fromkeys([*redis_ports, *nodes]))
         for node in redis_ports:
-            self._update_seeds(node, plan, present)
+            self._update_seeds(node, plan, all_nodes)
         for node in nodes:
             self._add_files_of(node, plan)
             if node not in redis_ports:
-                redis_ports[node] = port = reserved[node]
-                seeds = plan.seeds_of(node, present) if node in plan.view else members
+                redis_ports[node] = port = all_ports[node]
+                seeds = plan.seeds_of(node, all_nodes) if node in plan.view else members
                 self._new[self.path_of(node)] = node_settings(
                     plan, node, port, seeds, site=sites.get(node, "")
                 )
@@ -236,16 +237,19 @@ class ClusterFiles:
         self._replaced_paths.add(path)
 
     def _generate(self, path: Path, content: bytes) -> None:
-        """Write a file, unless it is current or the operator has taken it over."""
+        """
+        Write a file, unless it is current, or no longer begins with ``GENERATED``.
+        """
         old = path.read_bytes() if path.exists() else GENERATED
         if old != content and old.startswith(GENERATED):
             self._replace(path, content)
 
     def start_over(self, plan: ClusterPlan) -> ClusterPlan:
         """
-        Prepare a new cluster, which the nodes that have a directory found together.
+        Prepare a new cluster, whose founders are all nodes that have a directory.
 
-        It has a new secret.  All other settings stay, also those added to ``node.env``.
+        It has a new secret.  All other settings stay, including additions to
+        ``node.env``.
 
         :returns: the new plan.
         :raises BadConfiguration: if no node has a directory.
@@ -275,7 +279,9 @@ class ClusterFiles:
         return self._directory / f"client-{site}.env"
 
     def balancers(self) -> list[Path]:
-        """Return the HAProxy files that Redis clients need; empty if they need none."""
+        """
+        Return the HAProxy files for Redis clients; empty if they need no balancer.
+        """
         pems = [path.read_bytes() for path in self.copies_of(NODE_CERT)]
         # Check the certificates: an operator's own CA may exclude HAProxy's address.
         if len(pems) > 1 and all(names_host(one, BALANCER_HOST) for one in pems):
@@ -335,7 +341,7 @@ class ClusterFiles:
         return False
 
     def warnings(self) -> Iterator[str]:
-        """Yield warnings about mistyped revocations, and settings that stand twice."""
+        """Yield warnings about mistyped revocations, and about repeated settings."""
         top = self._directory
         with suppress(BadConfiguration):
             auth = parse_auth_file(decode(self._original(AUTH)))
@@ -400,15 +406,15 @@ class ClusterFiles:
         return sites
 
     def _check_sites(self, nodes: Sequence[Name], sites: Mapping[Name, str]) -> None:
-        written = self.read_sites()
-        known = sorted({*written.values(), *sites.values()} - {""})
+        old_sites = self.read_sites()
+        known = sorted({*old_sites.values(), *sites.values()} - {""})
         for node in nodes:
-            if node in sites and written.get(node, sites[node]) != sites[node]:
+            if node in sites and old_sites.get(node, sites[node]) != sites[node]:
                 raise BadConfiguration(
                     f"{self.path_of(node)} does not have KVS_SITE={sites[node]}; leave "
                     "the site out, or change it there"
                 )
-            if known and node not in sites and node not in written:
+            if known and node not in sites and node not in old_sites:
                 raise BadConfiguration(
                     f"{node} has no site, but other nodes have ({', '.join(known)}); "
                     f"expected SITE={node}"
@@ -443,13 +449,13 @@ class ClusterFiles:
         hosts = [split_name(node)[0], *plan.names]
         with _naming_file(top / CA_CERT):
             authority = Authority(certificates, key, self._now)
-            if objection := authority.objection(hosts):
+            if why_refused := authority.why_refused(hosts):
                 raise BadConfiguration(
                     f"nodes would refuse this CA's certificate for {', '.join(hosts)} "
-                    f"({objection}); expected other names, or another CA"
+                    f"({why_refused}); expected other names, or another CA"
                 )
         self._make(folder / NODE_KEY, make_key)
-        hosts += [host for host in LOCAL_HOSTS if not authority.objection([host])]
+        hosts += [host for host in LOCAL_HOSTS if not authority.why_refused([host])]
         node_key = self._key(folder / NODE_KEY)
         self._new[folder / NODE_CERT] = authority.certify(node_key, hosts)
 
@@ -584,7 +590,7 @@ def _operator_line(auth: str, signing: Sequence[int]) -> int:
     """
     Return the line of the auth file whose secret signs the operator's token.
 
-    It is the first secret below the comment ``OPERATOR``, or else the first of all.
+    It is the first secret below the comment ``OPERATOR``, or else the first secret.
     """
     lines = [line.text.lower() for line in secret_lines(auth)]
     heading = lines.index(OPERATOR) + 1 if OPERATOR in lines else 0
@@ -635,7 +641,7 @@ def _check_added(present: Sequence[Name], added: Sequence[Name]) -> None:
 
 
 def _choose_redis_port(
-    plan: ClusterPlan, node: Name, chosen: dict[Name, int], nodes: Sequence[Name]
+    plan: ClusterPlan, node: Name, firsts: dict[Name, int], nodes: Sequence[Name]
 ) -> int:
     """Return a node's first Redis port, with a free port for each group; 0: none."""
     if not plan.redis_port:
@@ -646,7 +652,7 @@ def _choose_redis_port(
         for other in nodes
         if split_name(other)[0] == host
         or {split_name(other)[0], host} <= {*LOCAL_HOSTS}
-        for port in (*plan.http_ports(other), *plan.redis_ports(chosen.get(other, 0)))
+        for port in (*plan.http_ports(other), *plan.redis_ports(firsts.get(other, 0)))
     }
     # Skip ports in use for an added loopback node: it runs on this machine, perhaps
     # beside the node that it replaces.

@@ -34,7 +34,7 @@ class ClusterPlan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
 
     view: Annotated[tuple[Name, ...], msgspec.Meta(min_length=1)]
-    """The nodes that found the cluster; all others join it."""
+    """The founders of the cluster; all other nodes join it later."""
     replicas: Annotated[int, msgspec.Meta(ge=1, le=REPLICAS_MAX)] = 3
     redis_port: Annotated[int, msgspec.Meta(ge=0, le=PORT_MAX)] = REDIS_PORT
     """The first port for Redis clients; 0: the nodes have no Redis port."""

@@ -4,7 +4,8 @@ The HAProxy configuration that leads Redis clients with one URL to the primary.
 ``deploy/haproxy.cfg`` and the chart's file repeat the public blocks of this module.
 
 Invariant: health checks only choose the node for a new connection.  They never refuse a
-connection.  Nor do they close any, because the client would repeat a command.
+connection.  They never close a connection either, because its client would repeat a
+command.
 """
 
 from __future__ import annotations
@@ -109,7 +110,7 @@ def haproxy_config(redis_ports: Mapping[Name, int]) -> bytes:
 
 
 def _lines(redis_ports: Mapping[Name, int]) -> Iterator[str]:
-    checked, unchecked, named, local_ports = [], [], [], set()
+    checked, unchecked, by_name, local_ports = [], [], [], set()
     for number, (node, redis_port) in enumerate(sorted(redis_ports.items()), 1):
         host, _, port = node.rpartition(":")
         # Without allow-dup-ip, DNS gives an address to only one server of a backend.
@@ -120,24 +121,24 @@ def _lines(redis_ports: Mapping[Name, int]) -> Iterator[str]:
         # Omit the family, so that a name with only an IPv6 address is reached, too.
         unchecked.append(f"{number} {host}:{redis_port}{dup}")
         if family:
-            named.append(checked[-1])
+            by_name.append(checked[-1])
             local_ports.add(redis_port)
-    yield _HEAD + (_NAMES if named else "")
+    yield _HEAD + (_NAMES if by_name else "")
     yield "frontend redis"
     yield f'    bind "${{KVS_BALANCER-{BALANCER_HOST}:{BALANCER_PORT}}}"'
-    for backend in ("checked", "dns") if named else ("checked",):
+    for backend in ("checked", "dns") if by_name else ("checked",):
         yield f"    use_backend {backend} if {{ nbsrv({backend}) gt 0 }}"
     yield "    default_backend unchecked\n"
     yield f"backend checked\n    option allbackups\n{CHECKS}{TLS_CHECKS}"
     yield from (f"    server primary-{one} {DEAD_AFTER}" for one in checked)
     yield from (f"    server ready-{x} backup inter 5s {DEAD_AFTER}" for x in checked)
-    if named:
+    if by_name:
         yield _BY_DNS
-        yield from (f"    server ready-{one} {DEAD_AFTER}" for one in named)
+        yield from (f"    server ready-{one} {DEAD_AFTER}" for one in by_name)
     yield "\n# If all checks fail, clients wait for a node that accepts connections."
     yield "backend unchecked"
     yield from (f"    server any-{one} {DEAD_AFTER}" for one in unchecked)
-    if named:
+    if by_name:
         yield _LOCAL
     for local in sorted(local_ports):
         yield f"    server local-{local} 127.0.0.1:{local} backup {DEAD_AFTER}"

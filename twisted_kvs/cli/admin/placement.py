@@ -3,7 +3,8 @@ Plans replica moves, so that all machines hold about equally many groups (G9).
 
 A group's replicas are the first K members of its view, and a view is changed only by
 putting one member last.  A site without any of the first K members has an extra
-replica: its first member.  A move to that member only drops the old replica.
+replica: its first member.  A move to that member only drops the old replica, since the
+member has the data.
 
 Invariants: no I/O.  A move replaces one replica of one group by one proxy.  A plan for
 several groups depends on which machines are replicas, not on the order of the proxies,
@@ -49,7 +50,7 @@ class ReplicaMove(NamedTuple):
 def replica_counts(
     replicas: Sequence[Collection[str]], names: Iterable[str]
 ) -> dict[str, int]:
-    """Return, for each machine, of how many groups it is a replica."""
+    """Return how many replicas each machine has."""
     return {name: sum(name in group for group in replicas) for name in sorted(names)}
 
 
@@ -60,7 +61,8 @@ def plan(
     Return replica moves after which machines differ by at most one replica.
 
     :param views: the view of each group; all have the same members.
-    :param leaving: a machine that is to hold no replica, if K others are left.
+    :param leaving: a machine that is to hand over its replicas, if K other machines
+        remain.
     """
     replicas, staying = [{*view[:k]} for view in views], {*views[0]} - {leaving or ""}
     moves: list[ReplicaMove] = []
@@ -120,7 +122,8 @@ def plan_with_sites(
     that allows, the groups over the machines.
 
     :param sites: the site of each member that has one; see ``lasting_sites``.
-    :param leaving: a machine that is to hand over its replicas, if K others are left.
+    :param leaving: a machine that is to hand over its replicas, if K other machines
+        remain.
     """
     views = list(views)
 

@@ -80,7 +80,7 @@ def members(
         _show(names, as_json=as_json)
         return
     changes = {"removed": ("SREM", remove), "added": ("SADD", add)}
-    given = {done: change for done, change in changes.items() if change[1]}
+    given = {verb: change for verb, change in changes.items() if change[1]}
     commands = [
         [os.fsencode(word) for word in (name, key, *words)]
         for name, words in given.values()

@@ -40,7 +40,8 @@ _JOIN = "join the items of a list with commas, without spaces"
 
 def _check_not_split(texts: Sequence[str]) -> None:
     """
-    Refuse a list that the shell has split at a space: later items would become nodes.
+    Refuse a list that the shell has split at a space: its later items would be taken
+    for nodes.
     """
     for text in texts:
         if re.sub(r"\\.", "_", text).rstrip().endswith(","):
@@ -263,7 +264,8 @@ def _choose_plan(
         raise BadConfiguration(
             f"{Path(directory, PLAN)} is missing; name the directory with --dir"
         )
-    # Count two members per site.  The sites alternate in the view, so these come first.
+    # Make two members of each site replicas.  The sites alternate in the view, so these
+    # members come first.
     paired = sum(min(count, 2) for count in Counter(sites.values()).values())
     plan = earlier or ClusterPlan(named, **{"replicas": max(paired, 3)} | given)
     for name, value in given.items():

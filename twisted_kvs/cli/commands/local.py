@@ -91,7 +91,8 @@ def demo(
         nodes=count,
         replicas=replicas,
         port=port or DEMO_PORT,
-        # Keep the ports with a data directory: its nodes are named by them.
+        # Do not move the ports if there is a data directory: they are part of the names
+        # of its nodes.
         may_move=port is None and data_dir is None,
         directory=data_dir,
         has_sites=sites,

@@ -163,7 +163,7 @@ def revoke(which: str, auth_file: str) -> None:
     from twisted_kvs.cli.admin.cluster_plan import NODE_ENV, PLAN
     from twisted_kvs.service.configuration.text_files import read_text
 
-    path, done, faults = Path(auth_file), [], []
+    path, edited, faults = Path(auth_file), [], []
     with one_line_errors():
         entry, description = _identify(which, _parse(read_text(auth_file), auth_file))
         if (parent := path.absolute().parent.parent).joinpath(PLAN).exists():
@@ -175,11 +175,11 @@ def revoke(which: str, auth_file: str) -> None:
     for copy in paths:
         try:
             _add_revocation(copy, entry, description)
-            done.append(f"  {copy}")
+            edited.append(f"  {copy}")
         except (BadConfiguration, OSError) as error:
             faults.append(f"{copy}: {error}")
-    if done:
-        echo("\n".join([f"revoked {description}, in:", *done]))
+    if edited:
+        echo("\n".join([f"revoked {description}, in:", *edited]))
         echo("A node on another machine accepts it until you copy the file there.")
     if entry == which:
         warn("check the spelling: there is no list of issued names")
@@ -195,11 +195,12 @@ def _parse(content: str, path: str) -> AuthSecrets:
 
 
 def _identify(given: str, auth: AuthSecrets) -> tuple[str, str]:
-    """Return the word that revokes a token or a name, and a description."""
+    """Return the auth file entry that revokes a token or a name, and a description."""
     if match := _TOKEN.search(given):
         text = match[0].encode()
         with suppress(Unauthorized):
-            # Do not verify a link's token: its renewals outlive its secret.
+            # Do not verify a link's token: it may have been renewed with a newer
+            # secret.
             link = decode_link_token(text, None)
             if text.decode() not in map(link.encode, auth.secrets):
                 warn("no secret of this auth file has signed it; is it the right file?")

@@ -115,12 +115,12 @@ def _as_json(
 
 
 def _reformat(client: Client, line: bytes) -> str:
-    """Return a line in the form of ``kvs get --json``; its value keeps its text."""
+    """Return a line in the form of ``kvs get --json``; the value stays as it is."""
     fields = {name: bytes(raw).decode() for name, raw in _raw_fields(line).items()}
     if names := fields.keys() & {"key", "key_base64"}:
         key = decode_key({one: msgspec.json.decode(fields.pop(one)) for one in names})
-        named = {name: to_json(x) for name, x in name_fields(client, key).items()}
-        fields = {"type": fields["type"]} | named | fields
+        key_texts = {name: to_json(x) for name, x in name_fields(client, key).items()}
+        fields = {"type": fields["type"]} | key_texts | fields
         if "deleted" not in fields:
             fields.setdefault("siblings", "1")
     return "{" + ", ".join(f'"{name}": {text}' for name, text in fields.items()) + "}"

@@ -69,8 +69,8 @@ class Demo:
     welcome: str
     """The instructions that the demo prints once all nodes answer."""
     on_cut: Callable[[Collection[int]], object] = lambda _: None
-    """Called with the nodes on one side of each partition; with no node when the
-    partition ends."""
+    """Called with the nodes on one side when a partition begins, and with no nodes when
+    it ends."""
 
     def __post_init__(self) -> None:
         self._children: list[Child] = []
@@ -115,9 +115,9 @@ class Demo:
         """
 
         async def execute() -> str:
-            done = await self._execute(text)
-            self.echo(done)
-            return done
+            message = await self._execute(text)
+            self.echo(message)
+            return message
 
         return self._orders.run(lambda: ensureDeferred(execute()))
 
@@ -134,14 +134,14 @@ class Demo:
     async def _execute(self, text: str) -> str:
         if self._is_stopping or not self._is_up:
             raise BadRequest("the nodes are starting or stopping")
-        known = {str(node.number): node.number for node in self.nodes}
+        numbers = {str(node.number): node.number for node in self.nodes}
         shops = {node.shop: node.number for node in self.nodes if node.shop}
         word, *names = text.split() or [""]
         if word == "cut":
             of_site = [str(node.number) for node in self.nodes if [node.site] == names]
             names = of_site or names
-        chosen = {(known | shops).get(name, -1) for name in names}
-        everyone, running = set(known.values()), set(self.state["running"])
+        chosen = {(numbers | shops).get(name, -1) for name in names}
+        everyone, running = set(numbers.values()), set(self.state["running"])
         match word, sorted(chosen):
             case "cut", [_, *_] if chosen < everyone:
                 self._cut_off(chosen)
@@ -164,7 +164,7 @@ class Demo:
                 raise BadRequest(f"node {number} is running already")
         raise BadRequest(
             f"got {text[:100]!r}, expected: cut N ..., heal, kill N or start N, with N "
-            f"from 0 to {len(known) - 1}; Ctrl-C stops the demo"
+            f"from 0 to {len(numbers) - 1}; Ctrl-C stops the demo"
         )
 
     def _start(self, node: NodePlan) -> Child:
@@ -293,14 +293,14 @@ def _run(plan: DemoPlan, directory: Path, echo: Echo, *, is_default: bool) -> in
     nodes = node_plans(plan, directory)
     # Imported here because it imports Klein, which installs a reactor.
     from .port import make_site
-    from .shops import open_lines
+    from .shops import start_relays
 
     def echo_safely(text: str) -> None:
         # The demo goes on if nothing reads its output, or its terminal is closed.
         with suppress(OSError):
             echo(text)
 
-    # Nodes inherit the variables that turn TLS on, as they do all others.
+    # Use TLS if the nodes do: they inherit these environment variables.
     cert = os.environ.get("KVS_TLS_CERT")
     ca = find_path(os.environ.get("KVS_TLS_CA") or cert) if cert else None
 
@@ -330,14 +330,14 @@ def _run(plan: DemoPlan, directory: Path, echo: Echo, *, is_default: bool) -> in
             ask=lambda name: ensureDeferred(ask(name)),
             echo=echo_safely,
             welcome=text,
-            on_cut=open_lines(nodes, reactor, os.environ, ca),
+            on_cut=start_relays(nodes, reactor, os.environ, ca),
         )
         site = make_site([n.name for n in nodes], demo, reactor=reactor, ca=ca)
         reactor.listenTCP(plan.page_port, site, interface=HOST)
         follow_lines(reactor, demo.order_typed)
         # Install the handlers after the reactor's start, which installs its own.
         reactor.callWhenRunning(_stop_on_signals, reactor)
-        # The reactor waits for this before it stops.
+        # Make the reactor wait for all nodes to exit before it stops.
         reactor.addSystemEventTrigger("before", "shutdown", demo.stop)
         raise SystemExit(await demo.run())
 

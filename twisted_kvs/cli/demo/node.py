@@ -61,9 +61,9 @@ class DistantTransport:
         if peer not in self._distant:
             return send()
         clock, one_way_s = self._clock, ROUND_TRIP_S / 2
-        asked = deferLater(clock, one_way_s, lambda: None).addCallback(lambda _: send())
-        asked.addCallback(lambda reply: deferLater(clock, one_way_s, lambda: reply))
-        return asked.addTimeout(max(0.0, total_s), clock, give_up)
+        call = deferLater(clock, one_way_s, lambda: None).addCallback(lambda _: send())
+        call.addCallback(lambda reply: deferLater(clock, one_way_s, lambda: reply))
+        return call.addTimeout(max(0.0, total_s), clock, give_up)
 
     def close(self) -> Deferred[None]:
         return self._transport.close()
@@ -88,9 +88,9 @@ class CuttableTransport:
     def cut_off(self, peers: Collection[str]) -> None:
         """Drop messages to exactly these peers from now on, also those in flight."""
         self._cut_off = frozenset(peers)
-        for asked, peer in list(self._in_flight.items()):
+        for call, peer in list(self._in_flight.items()):
             if peer in self._cut_off:
-                asked.cancel()
+                call.cancel()
 
     def ask(
         self,
@@ -106,19 +106,19 @@ class CuttableTransport:
             limit_s = min(connect_s, total_s)
             return self._silence(limit_s, PeerUnreachable("cut off by the demo"))
         give_up_at = self._clock.seconds() + total_s
-        asked = self._transport.ask(
+        call = self._transport.ask(
             peer, request, connect_s=connect_s, total_s=total_s, version=version
         )
-        self._in_flight[asked] = peer
+        self._in_flight[call] = peer
 
         def ended(result: Reply | Failure) -> Any:
-            del self._in_flight[asked]
+            del self._in_flight[call]
             if peer not in self._cut_off:
                 return result
             limit_s = give_up_at - self._clock.seconds()
             return self._silence(limit_s, PeerTimedOut("cut off by the demo"))
 
-        return asked.addBoth(ended)
+        return call.addBoth(ended)
 
     def close(self) -> Deferred[None]:
         return self._transport.close()
@@ -142,15 +142,15 @@ def main() -> None:
     from twisted_kvs.service.log.queue import LogQueue
     from twisted_kvs.tap import Options, makeService
 
-    running: Any = reactor
+    any_reactor: Any = reactor
 
     def wrap(transport: PeerTransport) -> PeerTransport:
         cut_off = next(read_lines(), "").split()
         distant = os.environ.get(DISTANT, "").split()
-        transport = DistantTransport(transport, clock=running, distant=distant)
-        cuttable = CuttableTransport(transport, clock=running, cut_off=cut_off)
+        transport = DistantTransport(transport, clock=any_reactor, distant=distant)
+        cuttable = CuttableTransport(transport, clock=any_reactor, cut_off=cut_off)
         follow_lines(
-            running,
+            any_reactor,
             lambda line: cuttable.cut_off(line.split()),
             at_end=lambda: os.kill(os.getpid(), signal.SIGTERM),
         )
@@ -163,8 +163,8 @@ def main() -> None:
     observer = options.configuration.log.observer(sys.stdout, log)
     globalLogBeginner.beginLoggingTo([observer])
     service.startService()
-    running.addSystemEventTrigger("before", "shutdown", service.stopService)
-    running.run()
+    any_reactor.addSystemEventTrigger("before", "shutdown", service.stopService)
+    any_reactor.run()
 
 
 if __name__ == "__main__":

@@ -93,8 +93,9 @@ def find_ports(plan: DemoPlan, *, is_free: Callable[[int], bool]) -> DemoPlan:
     """
     Return the demo's plan with free ports, shifted if that is needed and allowed.
 
-    The Redis ports are always the next free ones after the web page's.  They never
-    shift the nodes, on whose addresses scripts and data directories rely.
+    The Redis ports are always the next free ones after the port of the web page.  A
+    Redis port that is in use never shifts the HTTP ports, since scripts and data
+    directories rely on those.
 
     :raises BadConfiguration: if a port is in use.
     """

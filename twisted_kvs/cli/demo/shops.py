@@ -21,11 +21,11 @@ from .children import NodePlan
 from .plan import HOST
 
 REPORT_S = 1.0
-"""Shops report this often, so that head office shows a cut line within seconds."""
+"""Shops report this often, so that head office shows a partition within seconds."""
 
 
 class _Relay(WrappingFactory):
-    """Relays the connections of one shop, unless it is cut."""
+    """Relays the connections of one shop, unless the shop is cut off."""
 
     is_cut = False
 
@@ -38,21 +38,21 @@ class _Relay(WrappingFactory):
             connection.transport.abortConnection()
 
 
-def open_lines(
+def start_relays(
     nodes: Sequence[NodePlan], reactor: Any, environ: Mapping[str, str], ca: str | None
 ) -> Callable[[Collection[int]], None]:
     """
     Start a relay for each shop, and write its link file; node 0 is head office.
 
-    :returns: a function that cuts the lines between some nodes and the others.
+    :returns: a function that partitions the given nodes from the others.
     """
-    secret, lines = b"", dict[int, _Relay]()
+    secret, relays = b"", dict[int, _Relay]()
     shops = [node for node in nodes if node.shop]
     if shops and (auth_file := environ.get("KVS_AUTH_FILE")):
         secret = next(iter(read_auth_file(find_path(auth_file))), b"")
     for node in shops:
-        lines[node.number] = line = _Relay(ProxyFactory(HOST, nodes[0].port))
-        port = reactor.listenTCP(0, line, interface=HOST).getHost().port
+        relays[node.number] = relay = _Relay(ProxyFactory(HOST, nodes[0].port))
+        port = reactor.listenTCP(0, relay, interface=HOST).getHost().port
         rules = LinkRules(node.shop, ("price:",), ("sale:",), ("orders",), ("jobs",))
         file = LinkFile(
             rules=rules,
@@ -66,7 +66,7 @@ def open_lines(
         path.write_text(file.encode(), "utf-8")
 
     def cut(numbers: Collection[int]) -> None:
-        for number, line in lines.items():
-            line.set_cut((number in numbers) != (0 in numbers))
+        for number, relay in relays.items():
+            relay.set_cut((number in numbers) != (0 in numbers))
 
     return cut

@@ -50,13 +50,13 @@ def welcome(
     :param is_default: whether ``kvs`` asks these nodes if none is named.
     """
     names = ",".join(node.name for node in nodes)
-    tell = ("Tell kvs to ask these nodes, in each terminal that you use it in:", "")
+    hint = ("Tell kvs to ask these nodes, in each terminal that you use it in:", "")
     sites = {node.name: node.site for node in nodes if node.site}
     replicas = replicas_of([node.name for node in nodes], k, sites)
     apart = f", in two sites {ROUND_TRIP_S * 1000:.0f} ms apart" if sites else ""
     cut = nodes[-1].site or min(2, len(nodes) - 1)
     roles = ["replica" if node.name in replicas else "proxy" for node in nodes]
-    listed = [
+    node_lines = [
         f"  node {node.number}  {node.name}  {role:7}  Redis port {node.redis_port}"
         + (node.site and f"  {node.site}")
         for node, role in zip(nodes, roles, strict=True)
@@ -65,7 +65,7 @@ def welcome(
         [
             f"{len(nodes)} nodes are up, {len(replicas)} of them as replicas{apart}:",
             "",
-            *listed,
+            *node_lines,
             "",
             f"Watch them in a browser: http://{HOST}:{page_port}/",
             "",
@@ -73,7 +73,7 @@ def welcome(
             "",
             f"  cut {cut}    heal    kill 1    start 1",
             "",
-            *(() if is_default else (*tell, f"  export KVS_NODE={names}", "")),
+            *(() if is_default else (*hint, f"  export KVS_NODE={names}", "")),
             "Try, in another terminal:",
             "",
             to_try,
@@ -92,7 +92,7 @@ def welcome_to_shops(
     nodes: Sequence[NodePlan], page_port: int, kvs: str, ca: str | None
 ) -> str:
     """Return the instructions of ``kvs demo --shops``, as ``welcome`` does."""
-    listed = "\n".join(
+    node_lines = "\n".join(
         f"  node {n.number}  {n.name}  {n.shop or 'head office':11}  "
         f"Redis port {n.redis_port}"
         for n in nodes
@@ -103,7 +103,7 @@ def welcome_to_shops(
     return f"""\
 A head office and {len(nodes) - 1} shops are up, each a cluster of its own:
 
-{listed}
+{node_lines}
 
 Each shop has the rules: --pull price: --push sale: --send orders --receive jobs
 

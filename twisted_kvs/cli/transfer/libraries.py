@@ -41,7 +41,8 @@ def library_changes(
     source: Store, target: Store, database: int | None
 ) -> list[Library]:
     """
-    Return the libraries to load into a target or delete; the latter have no code.
+    Return the libraries that a target must load, and without code those that it must
+    delete.
 
     :param database: the only database that is copied.  The target then keeps its other
         libraries, since they may belong to other applications.

@@ -51,7 +51,10 @@ class Progress:
                 self._draw(f"{self._verb}: {done}")
 
     def show(self, state: str) -> None:
-        """Show the state of endless work; without a terminal, log it seldom."""
+        """
+        Show the state of work without a known end; without a terminal, log it every
+        ``LOG_EVERY_S``.
+        """
         now = self._now()
         if now >= self._next_at:
             self._next_at = now + (EVERY_S if self._is_shown else LOG_EVERY_S)

@@ -114,7 +114,7 @@ class RedisTls(NamedTuple):
     """The TLS options of ``kvs import`` for a ``rediss://`` source."""
 
     ca: str | None = None
-    """A file with certificates to trust; None: those of the system."""
+    """A file with certificates to trust; None: the system's certificates."""
     cert: str | None = None
     key: str | None = None
     """The file with the client certificate's key; None if it is in ``cert``."""

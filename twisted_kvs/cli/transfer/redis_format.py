@@ -23,7 +23,7 @@ from twisted_kvs.web.bulk.lines import parse_line
 
 from .backups.files import in_pieces
 from .live.list_repairs import MEMORY_BYTES
-from .live.stream_repairs import PLACEHOLDER, creation
+from .live.stream_repairs import PLACEHOLDER, creation_commands
 from .redis_connection import Words, encode_command
 
 
@@ -39,7 +39,10 @@ def as_commands(pieces: Iterable[bytes]) -> Iterator[bytes]:
 def _lines(
     pieces: Iterable[bytes], libraries: list[Library]
 ) -> Iterator[tuple[int, Write, SequenceChunk | CollectionChunk | None]]:
-    """Yield the lines of keys, each with its value's number; collect libraries."""
+    """
+    Yield each line about a key, with a number that all lines of one value share.
+    Append the libraries to ``libraries``.
+    """
     value_number = 0
     for number, piece in enumerate(pieces):
         if number and piece.startswith(RESET):
@@ -99,7 +102,7 @@ class _Stream:
     Converts the parts of one stream.
 
     A pending entry that the stream no longer has needs a placeholder among the entries.
-    A backup has the groups last, so all parts first go to a temporary file.
+    A backup has the consumer groups last, so all parts first go to a temporary file.
     """
 
     def __init__(self, name: bytes) -> None:
@@ -130,7 +133,7 @@ class _Stream:
     def _part(self, part: SequenceChunk) -> Iterator[Words]:
         name = self._name
         if not (part.before or part.contents):
-            yield from creation(name)
+            yield from creation_commands(name)
         for entry_id, (_, fields) in zip(part.ids, part.entries(), strict=True):
             yield from self._placeholders_before(entry_id)
             # Renumber duplicates: both sides of a partition may have used an id.

@@ -20,7 +20,7 @@ Key: TypeAlias = tuple[int, bytes]
 
 
 class SourceLost(KVSError):
-    """The source may have lost data, which its copy must not lose, too."""
+    """The source may have lost data, so its copy must not follow it."""
 
     @classmethod
     def after(cls, event: str) -> SourceLost:
@@ -38,14 +38,14 @@ class RecentChanges(NamedTuple):
     is_complete: bool = True
     """False if the next ``poll`` has more keys."""
     groups: bool = False
-    """Whether consumer groups may have changed without naming their streams."""
+    """Whether consumer groups may have changed in streams that ``keys`` lacks."""
     reset_reason: str = ""
     """Why any key may have changed, as a sentence; or empty."""
 
 
 class Store(Protocol):
     """
-    One side of a copy; ``str`` names it.
+    The source or the target of a copy; ``str`` gives its name for messages.
 
     Its methods raise an error with a status of 503 or 504 if it does not answer.  They
     may be called again then.
@@ -80,13 +80,13 @@ class Store(Protocol):
 
     def watch(self, *, is_source: bool = True) -> None:
         """
-        Let ``poll`` name each key that changes from now on.
+        Make ``poll`` report each key that changes from now on.
 
         :raises BadRequest: if the store refuses that.
         """
 
     def poll(self) -> RecentChanges:
-        """Return what has happened, without waiting for anything to happen."""
+        """Return the changes since the last call, without waiting for new ones."""
 
     def catch_up(self) -> list[LeftOut]:
         """

@@ -1,10 +1,10 @@
 """
 Reads the files of ``kvs export``, also after gzip, an editor or a shell has saved them.
 
-A backup ends with a checkpoint that says ``live``.  In a full backup, all keys follow a
-``reset`` line.  An incremental backup, made with ``--since``, has only the changes, and
-begins with the checkpoint of the backup before it.  So ``choose_backups`` notices if a
-file is missing.
+A backup ends with a live checkpoint: a line which says that the export has caught up
+with the node.  In a full backup, all keys follow a ``reset`` line.  An incremental
+backup, made with ``--since``, has only the changes, and begins with the checkpoint of
+the previous backup.  So ``choose_backups`` notices if a file is missing.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class Backup(NamedTuple):
     lines_before: int
     """The line number of the last ``reset``; 0 in an incremental backup."""
     lines: int
-    follows: str
+    since: str
     """For an incremental backup, the checkpoint at which it begins; else empty."""
     checkpoint: str
     """The checkpoint at which the backup ends."""
@@ -93,7 +93,8 @@ def is_increment_header(line: bytes) -> bool:
 
 def increment_header(checkpoint: str) -> bytes:
     """Return the first line of an incremental backup that begins at ``checkpoint``."""
-    # The line is not live, so that it alone is no complete backup if no node answers.
+    # Set live to false: if no node answers, this line alone must not pass for a
+    # complete backup.
     line = {"type": "checkpoint", "checkpoint": checkpoint, "live": False}
     return json.dumps({**line, "incremental": True}).encode() + b"\n"
 
@@ -103,13 +104,13 @@ class BackupChain:
 
     def __init__(self) -> None:
         self.gap = ""
-        """What is missing or cut off, as a text to follow the input's name; or
-        empty."""
+        """What is missing or cut off, as a text to print after the input's name; empty
+        if nothing is."""
         self.is_complete = False
         """Whether the last backup so far has a live checkpoint after its last key."""
         self._lines = 0
         self._last_checkpoint: str | None = None
-        """The last checkpoint; empty after a reset, None before either."""
+        """The last checkpoint; empty after a reset, None at the start."""
 
     @property
     def prefix(self) -> str:
@@ -117,12 +118,12 @@ class BackupChain:
         return prefix_of(self._last_checkpoint or "")
 
     def check_line(self, line: bytes) -> None:
-        """Follow the next line of the input."""
+        """Update ``gap`` and ``is_complete`` for the next line of the input."""
         self._lines += 1
         line = line.removeprefix(BOM_UTF8)
         if _RESET.fullmatch(line):
             self.gap, self.is_complete, self._last_checkpoint = "", False, ""
-        checkpoint, live = _checkpoint(line) if b'"live"' in line else ("", False)
+        checkpoint, is_live = _checkpoint(line) if b'"live"' in line else ("", False)
         if not checkpoint:
             # Wait for the next checkpoint: a watch may end in the middle of a value.
             self.is_complete &= not line.startswith(_KEY_LINES)
@@ -135,7 +136,7 @@ class BackupChain:
                     "the one before it: that is cut off, or one is missing"
                 )
         self._last_checkpoint = checkpoint
-        self.is_complete |= live
+        self.is_complete |= is_live
 
     def until_gap(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
         """Yield the chunks of a pipe, up to the first line that shows a gap."""
@@ -183,8 +184,8 @@ def _examine(path: str) -> Backup:
     except _Unreadable as error:
         fault = "" if _FEED_LINE.match(first) else describe(preview_of(path))
         raise BadRequest(f"{path} {fault or error}") from None
-    checkpoint, live = _checkpoint(last)
-    if not live:
+    checkpoint, is_live = _checkpoint(last)
+    if not is_live:
         why = _why_incomplete(path, first, last, has_reset=reset_line > 0)
         raise BadRequest(f"{path} {why}")
     if chain.gap:
@@ -225,7 +226,8 @@ def _lines(path: str) -> Iterator[bytes]:
     """Yield the lines of a file in UTF-8, each with a line feed."""
     with _open(path) as file:
         encoding = encoding_of(file.peek(4))
-        # Bytes that cannot be decoded become surrogates, which name their line below.
+        # Bytes that cannot be decoded become surrogates, so the error below can name
+        # their line.
         errors = "surrogateescape" if encoding == "utf-8" else "surrogatepass"
         with TextIOWrapper(file, encoding, errors) as text:
             number = 1
@@ -297,13 +299,13 @@ def choose_backups(backups: Sequence[Backup]) -> Sequence[Backup]:
     chosen = backups[first:]
     end_checkpoints = {backup.checkpoint for backup in chosen}
     for backup in backups[:first]:
-        if backup.follows in end_checkpoints and backup.follows != backup.checkpoint:
+        if backup.since in end_checkpoints and backup.since != backup.checkpoint:
             raise BadRequest(
                 f"{backup.path} is newer than {chosen[0].path}; name the backups from "
                 "the oldest to the newest"
             )
     for earlier, later in pairwise(chosen):
-        if later.follows != earlier.checkpoint:
+        if later.since != earlier.checkpoint:
             raise BadRequest(
                 f"{later.path} does not continue {earlier.path}; name the backups from "
                 "the oldest to the newest, without a gap"

@@ -2,7 +2,7 @@
 Finds the last value of each key in the lines of backups, with bounded memory.
 
 A restore skips a line if a later line replaces or deletes its key.  The index ends
-before the first invalid line: a node refuses that line, so no later line counts.
+before the first invalid line: a node refuses that line, and stores no later line.
 """
 
 from __future__ import annotations
@@ -28,7 +28,8 @@ from twisted_kvs.web.bulk.lines import check_line_nesting, parse_line
 CACHE_KIB = 32 * 1024
 """The memory for an index; a larger index goes to a temporary file."""
 SKIPPED = b'{"type":"checkpoint"}\n'
-"""A line that nodes skip.  It keeps the numbers of the other lines, for errors."""
+"""A line that nodes skip.  It replaces a line, so that errors still name the right line
+numbers."""
 DISK_ERRORS = apsw.FullError, apsw.IOError, apsw.CantOpenError
 """Any use of an index raises these if its temporary file cannot be written."""
 _KEY_BYTES, _ITEM_BYTES = 200, 80
@@ -37,7 +38,9 @@ _STRING = re.compile(rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"')
 
 
 class Phase(IntEnum):
-    """What the last lines of a key do to the target, in the order of a restore."""
+    """
+    The effect of a key on the size of the target.  A restore writes in this order.
+    """
 
     DELETES = 0
     FITS = 1
@@ -60,7 +63,7 @@ _decode = msgspec.json.Decoder(_IndexedLine).decode
 
 @contextmanager
 def indexed(pieces: Iterable[bytes]) -> Iterator[BackupIndex]:
-    """Yield the index of chunks of whole lines."""
+    """Index a backup, which is given as chunks of whole lines; yield the index."""
     # Give no name: SQLite then uses a private file that no crash leaves behind.
     with closing(apsw.Connection("")) as connection:
         yield BackupIndex(connection, pieces)
@@ -100,7 +103,9 @@ class BackupIndex:
         return commonprefix([prefix, *texts])  # noqa: RUF071 - keys are no paths
 
     def compare(self, export: Iterable[bytes]) -> None:
-        """Find the values that are no larger than in this export of the target."""
+        """
+        Mark as ``FITS`` each value that is no larger than the value in the target.
+        """
         self._add("held", export)
         self._execute(
             "UPDATE last SET phase = ? WHERE size <= "
@@ -115,7 +120,9 @@ class BackupIndex:
         return sorted({Phase.MAY_GROW, *(Phase(one) for (one,) in used)})
 
     def only(self, phase: Phase, pieces: Iterable[bytes]) -> Iterator[bytes]:
-        """Yield the chunks with ``SKIPPED`` for replaced lines and other phases."""
+        """
+        Yield the chunks, with ``SKIPPED`` in place of each line outside this phase.
+        """
         flags = self._flags(phase)
         for piece in pieces:
             lines = zip(BytesIO(piece), flags, strict=False)
@@ -142,7 +149,7 @@ class BackupIndex:
         self._insert("INSERT INTO found VALUES (?, ?)", (key[:2] for key in keys))
 
     def missing(self, now: float, *, restored: bool) -> int:
-        """Return how many restored keys, or else expected keys, were not found."""
+        """Return how many keys were not found: restored keys, or else expected keys."""
         missing: int = self._execute(
             "SELECT count(*) FROM (SELECT db, name FROM last WHERE ends > ? "
             "AND (first IS NOT NULL) = ? EXCEPT SELECT db, name FROM found)",

@@ -65,7 +65,8 @@ def replace_file(path: str, pieces: Iterable[bytes]) -> None:
 def _create(name: str, directory: int) -> int:
     """Open the temporary file for a backup; without a name (O_TMPFILE), if possible."""
     if hasattr(os, "O_TMPFILE") and os.path.isdir(_OPEN_FILES):
-        # Even SIGKILL leaves nothing of such a file.  Fall back on NFS, for example.
+        # Even SIGKILL leaves nothing of such a file.  Some file systems, such as NFS,
+        # cannot make one.
         with suppress(OSError):
             return os.open(".", os.O_WRONLY | os.O_TMPFILE, _MODE, dir_fd=directory)
     return os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, _MODE, dir_fd=directory)

@@ -1,8 +1,8 @@
 """
 Says whether the application of a Redis fits this store, and with which settings.
 
-Invariants: nothing is written.  No value is read, only types and sizes, of a limited
-number of keys, and the server is left alone for at least half of the time.
+Invariants: nothing is written.  The check reads no values, only the types and sizes of
+a limited number of keys.  It leaves the server alone for at least half of the time.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from twisted_kvs.cli.transfer.libraries import read_libraries
 from twisted_kvs.cli.transfer.loads.migration import LeftOut
 from twisted_kvs.cli.transfer.redis.source import (
     TYPES,
-    answering,
     databases_in,
     fields_of,
     masters,
+    translate_bad_replies,
 )
 from twisted_kvs.cli.transfer.redis_connection import (
     RedisSocket,
@@ -96,10 +96,10 @@ class Fit:
     missing: Counter[str] = field(default_factory=Counter)
     """The calls of each command that this store lacks."""
     left_out: dict[str, list[str]] = field(default_factory=dict)
-    """For each reason why data cannot be imported, the first keys."""
+    """The first keys that cannot be imported, by reason."""
     left_out_counts: Counter[str] = field(default_factory=Counter)
     large: list[str] = field(default_factory=list)
-    """The first keys above ``LARGE_ITEMS``."""
+    """The first keys with more than ``LARGE_ITEMS`` items."""
     functions: set[str] = field(default_factory=set)
     """The names of the libraries of functions.  Only running their code would show
     whether they keep state in variables."""
@@ -122,7 +122,7 @@ class Fit:
 
     @property
     def settings(self) -> list[str]:
-        """The lines for the cap and the policy; none if Redis has no ``maxmemory``."""
+        """The settings for the cap and its policy; empty without ``maxmemory``."""
         if not self.maxmemory:
             return []
         policy = self.policy.replace("lfu", "lru").replace("lrm", "lru")
@@ -132,29 +132,30 @@ class Fit:
 
     @property
     def speed_settings(self) -> list[str]:
-        """The line for early answers, if it is known that no server waits for syncs."""
+        """The setting for early answers, if all servers answer before they sync."""
         return ["KVS_REDIS_COMMIT_MS=50"] if self.syncs_each_write == {False} else []
 
     def leave_out(self, item: LeftOut) -> None:
-        self.left_out_counts[item.why] += item.keys
+        self.left_out_counts[item.why] += item.key_count
         if len(names := self.left_out.setdefault(item.why, [])) < NAMED_MAX:
             names.append(item.what)
 
 
-def check(url: RedisUrl, tls: RedisTls, *, is_live: bool = True) -> Fit:
+def check(url: RedisUrl, tls: RedisTls, *, in_use: bool = True) -> Fit:
     """
-    Examine a server, or at all masters of a cluster.
+    Examine a server, or all masters of a cluster.
 
-    :param is_live: False if the server only holds a file, so that it has no clients.
+    :param in_use: False if the server only holds a file, and was started for this
+        check.
     """
     fit = Fit()
     for redis, info in masters(url, tls):
-        with answering(redis.url):
-            _check_server(fit, redis, info, is_live=is_live)
+        with translate_bad_replies(redis.url):
+            _check_server(fit, redis, info, in_use=in_use)
     return fit
 
 
-def _check_server(fit: Fit, redis: RedisSocket, info: str, *, is_live: bool) -> None:
+def _check_server(fit: Fit, redis: RedisSocket, info: str, *, in_use: bool) -> None:
     fields = fields_of(info)
     name = "Valkey" if "valkey_version" in fields else "Redis"
     fit.version = f"{name} {fields.get(f'{name.lower()}_version', '')}"
@@ -162,7 +163,7 @@ def _check_server(fit: Fit, redis: RedisSocket, info: str, *, is_live: bool) -> 
     fit.memory_bytes += int(fields.get("used_memory", 0))
     fit.maxmemory += int(fields.get("maxmemory", 0))
     fit.policy = fields.get("maxmemory_policy", "")
-    if is_live:
+    if in_use:
         # Measure before the scan, whose commands would count.
         _measure(fit, redis, fields)
         fit.syncs_each_write.add(_syncs_each_write(redis, fields))
@@ -171,9 +172,9 @@ def _check_server(fit: Fit, redis: RedisSocket, info: str, *, is_live: bool) -> 
             fit.leave_out(library)
         else:
             fit.functions.add(library.name)
-    found = list(databases_in(redis.url, info))
-    databases = [one for one in found if isinstance(one, int)]
-    for entry in found:
+    entries = list(databases_in(redis.url, info))
+    databases = [one for one in entries if isinstance(one, int)]
+    for entry in entries:
         if isinstance(entry, LeftOut):
             fit.leave_out(entry)
     for db in databases:
@@ -254,16 +255,16 @@ def _check_keys(fit: Fit, redis: RedisSocket, db: int, names: Sequence[bytes]) -
             _recognize(fit, name.decode(errors="replace"))
         elif kind != b"none":
             fit.leave_out(LeftOut.key(db, name, f"it is a {str(kind, 'latin-1')}"))
-    lengths = list(redis.pipeline([[spec.measure, name] for name, spec in typed]))
-    for (name, spec), length in zip(typed, lengths, strict=True):
+    lengths = list(redis.pipeline([[type_.measure, name] for name, type_ in typed]))
+    for (name, type_), length in zip(typed, lengths, strict=True):
         if not isinstance(length, int):
             continue
-        if spec.kind is ValueKind.STRING and length > VALUE_BYTES_MAX:
+        if type_.kind is ValueKind.STRING and length > VALUE_BYTES_MAX:
             why = f"the value has more than {VALUE_BYTES_MAX // MIB} MiB"
             fit.leave_out(LeftOut.key(db, name, why))
-        elif spec.kind is not ValueKind.STRING and length > LARGE_ITEMS:
+        elif type_.kind is not ValueKind.STRING and length > LARGE_ITEMS:
             fit.large += [LeftOut.key(db, name, "").what][: NAMED_MAX - len(fit.large)]
-        if spec.kind is ValueKind.STREAM and not _has_few_groups(redis, name):
+        if type_.kind is ValueKind.STREAM and not _has_few_groups(redis, name):
             fit.leave_out(LeftOut.key(db, name, "it has too many groups or consumers"))
 
 
@@ -279,8 +280,8 @@ def _recognize(fit: Fit, name: str) -> None:
         if marker.fullmatch(name):
             fit.libraries[library] = None
     for queue, marker in zip(LIBRARIES, _MARKERS, strict=True):
-        if found := marker.fullmatch(name):
+        if match := marker.fullmatch(name):
             is_new = queue.title not in fit.libraries
             fit.libraries[queue.title] = None
             if is_new or sum(map(len, fit.patterns)) < ADVISED_MAX:
-                fit.patterns |= queue.patterns(found[found.lastindex or 0])
+                fit.patterns |= queue.patterns(match[match.lastindex or 0])

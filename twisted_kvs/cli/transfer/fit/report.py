@@ -12,7 +12,7 @@ from . import node_rates
 from .check import LARGE_ITEMS, Fit
 
 SHOWN_MAX = 12
-"""How many missing commands, reasons and libraries of functions the screen has."""
+"""How many missing commands, reasons and libraries of functions are printed."""
 _WIDTH, _LABEL = 88, 11
 
 
@@ -37,7 +37,7 @@ def as_fields(fit: Fit) -> dict[str, object]:
 
 
 def as_text(fit: Fit) -> str:
-    """Return the screen."""
+    """Return the result as text for a terminal."""
     rows = [
         fill(
             text,
@@ -66,10 +66,10 @@ def _rows(fit: Fit) -> Iterator[tuple[str, str]]:
     sample = f"a sample of {fit.sampled_keys:,}: " if is_sample else ""
     within_limits = "" if fit.left_out else "; none is beyond a limit"
     yield "keys", f"{sample}{kinds or 'none'}{within_limits}"
-    for why, named in list(fit.left_out.items())[:SHOWN_MAX]:
-        more = fit.left_out_counts[why] - len(named)
+    for why, examples in list(fit.left_out.items())[:SHOWN_MAX]:
+        more = fit.left_out_counts[why] - len(examples)
         others = f" and {more:,} more keys" if more > 0 else ""
-        yield "left out", f"{', '.join(named)}{others}: {why}"
+        yield "left out", f"{', '.join(examples)}{others}: {why}"
     if fit.large:
         cost = f"over {LARGE_ITEMS:,} items; a command that uses all takes seconds"
         yield "large", f"{', '.join(fit.large)}: {cost}"

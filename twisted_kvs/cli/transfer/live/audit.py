@@ -1,9 +1,9 @@
 """
-Compares each key again that has changed in the target of ``--follow``.
+The audit of ``--follow``: compares a key again whenever it changes in the target.
 
 This audit finds a flush, the writes of other clients, and a repair that has gone wrong.
-The audit writes nothing: the other client may be an application that has switched
-early.
+The audit writes nothing: the other client may be an application that has switched to
+the target too early.
 
 Invariant: an enqueued key stays here until it was seen equal, or is copied anew.
 """
@@ -18,8 +18,8 @@ from twisted_kvs.core.errors import KVSError
 
 from .comparison import BATCH_KEYS, SLICE_S, Comparison, Large, cooldown_s
 
-KEPT_MAX = 200_000
-"""Limit for the number of differing keys plus waiting large values."""
+KEYS_MAX = 200_000
+"""Limit for the differing keys and the queued large values together."""
 
 
 class Audit:
@@ -32,10 +32,11 @@ class Audit:
         self._comparison, self._now, self._poll = comparison, now, poll
         self._queued: dict[Key, None] = {}
         self._large: dict[Key, float] = {}
-        """The large values to compare, each with the time since which it waits."""
+        """The large values to compare, each with the time when it was queued."""
         self._cooldowns: dict[Key, float] = {}
         self.different: dict[Key, str] = {}
-        """How each key has differed.  While the source changes, a key may only lag."""
+        """How each key has differed.  While the source changes, the copy of such a key
+        may merely lag."""
 
     def enqueue(self, keys: Iterable[Key]) -> None:
         """Let ``compare_some`` compare these keys."""
@@ -47,7 +48,7 @@ class Audit:
             keys.pop(key, None)
 
     def waiting_since(self) -> float:
-        """Return since when the oldest large value outside its cooldown has waited."""
+        """Return when the oldest large value that is past its cooldown was queued."""
         times = (at for key, at in self._large.items() if key not in self._cooldowns)
         return next(times, float("inf"))
 
@@ -82,7 +83,7 @@ class Audit:
                 self._large.pop(key, None)
                 if how := comparison.difference(key, verdict, self._poll):
                     self.different[key] = how
-            if len(self.different) + len(self._large) > KEPT_MAX:
+            if len(self.different) + len(self._large) > KEYS_MAX:
                 raise KVSError(
                     comparison.target.evictions()
                     or f"{comparison.target} was flushed, or other clients write to "

@@ -1,5 +1,5 @@
 """
-A cluster as a ``Store``: commands go over HTTP, and the change feed names keys.
+A cluster as a ``Store``: commands go over HTTP, and the feed reports changed keys.
 
 Rule: R50, consumer groups.
 """
@@ -28,8 +28,8 @@ from twisted_kvs.web.messages.commands import COMMANDS_MAX
 from .key_reader import size_of
 
 REQUEST_WORDS, REQUEST_BYTES = 5000, 2**20
-"""A request ends with the command that reaches one of these limits.  More would delay
-the other clients of the node."""
+"""A request ends with the command that reaches one of these limits.  A larger request
+would delay the other clients of the node."""
 _LIMIT_ERROR = re.compile("limit|too (?:many|large|long|much)")
 _LINK_RECORDS = RECORDS.encode()
 """The prefix of the records of links.  They are no data of the application, and clients
@@ -37,7 +37,7 @@ cannot write them."""
 
 
 class ClusterStore:
-    """The cluster of a client."""
+    """The ``Store`` for the cluster to which a client is connected."""
 
     has_exact_expiry = True
 
@@ -77,7 +77,7 @@ class ClusterStore:
         return replies
 
     def _requests(self, commands: Sequence[Words]) -> list[list[Words]]:
-        """Divide commands into transactions; with groups, each has one slot."""
+        """Divide commands into transactions; in a sharded cluster, one slot each."""
         requests: list[list[Words]] = []
         words = size = slot = 0
         for command in commands:
@@ -97,8 +97,8 @@ class ClusterStore:
 
     def delivered(self, key: Key, group: bytes, last: int) -> int:
         # Ask the node: an entry of another site may have arrived late, with an id below
-        # the last delivered id (R50).  This cursor names the group, and a point behind
-        # its pending entries.
+        # the last delivered id (R50).  This cursor names the consumer group, and a
+        # point after its pending entries.
         end = b"p" + b"\xff" * ID_BYTES
         cursor = b":".join([id_text(last), *[x.hex().encode() for x in (group, end)]])
         command = [b"KVS.ELEMENTS", key[1], b"groups", cursor]
@@ -109,10 +109,10 @@ class ClusterStore:
         return min(last, parse_id(fields[b"last_delivered_id"]))
 
     def libraries(self) -> list[Library] | None:
-        found, is_stale = copying.libraries(self._client)
+        records, is_stale = copying.libraries(self._client)
         if is_stale:
             raise Unanswered("the node lacks writes, and reaches no node with them")
-        return [msgspec.convert(one, Library) for one in found if one["code"]]
+        return [msgspec.convert(one, Library) for one in records if one["code"]]
 
     def put_libraries(self, libraries: list[Library]) -> None:
         backup.load(self._client, [msgspec.json.Encoder().encode_lines(libraries)])

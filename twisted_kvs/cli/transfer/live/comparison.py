@@ -1,9 +1,9 @@
 """
-Compares keys in two stores, and returns the commands that make the target's equal.
+Compares keys in two stores, and returns the commands that make them equal.
 
-A repair is such a command.  Small values are compared many at a time, and replaced
-whole.  A large value is compared alone, page by page, and only its differences are
-written.
+Such a command is called a repair, and runs in the target.  Small values are compared
+many at a time, and replaced whole.  A large value is compared alone, one part at a
+time, and only its differences are written.
 
 Invariant: the repairs are right if the source's key has not changed meanwhile.  If the
 key has changed, the source reports it again, and the next comparison starts from
@@ -41,12 +41,12 @@ BATCH_KEYS = 500
 SMALL_ITEMS, SMALL_BYTES = 200, 32 * 1024
 """The limits of a small collection or list, and of a small string."""
 TTL_TOLERANCE_MS = 1000
-"""Expiry times that differ by less count as equal if one was computed from a TTL."""
+"""If an expiry time was computed from a TTL, it may be off by this much."""
 COOLDOWN_FACTOR, COOLDOWN_MAX_S = 9, 50.0
 """A large value is not compared again for this multiple of the duration of its last
 comparison, up to this limit."""
 SLICE_S = 0.25
-"""After this time with large values, small values are compared again."""
+"""After this much time on large values, small values are compared again."""
 _NONE, _STREAM = b"none", b"stream"
 _HYPERLOGLOGS = b"HYLL\0\0\0\0", b"HYLL\1\0\0\0"
 _ITEM_COMMANDS = {
@@ -58,11 +58,11 @@ _ITEM_COMMANDS = {
 
 
 class Large(NamedTuple):
-    """The verdict on a key that ``Comparison.large`` must compare."""
+    """The verdict that a value is large, so ``Comparison.large`` must compare it."""
 
     is_stream: bool = False
     only_groups: bool = False
-    """Whether ``Comparison.groups`` is enough."""
+    """Whether only the consumer groups of the stream need a comparison."""
 
 
 Verdict: TypeAlias = list[Words] | Large | KeyChanged | KeyRefused
@@ -82,13 +82,13 @@ class Fingerprint(NamedTuple):
     content: object
 
 
-def cooldown_s(taken_s: float) -> float:
+def cooldown_s(duration_s: float) -> float:
     """Return how long a large value waits after a comparison that took this long."""
-    return min(COOLDOWN_FACTOR * taken_s, COOLDOWN_MAX_S)
+    return min(COOLDOWN_FACTOR * duration_s, COOLDOWN_MAX_S)
 
 
 def groups_hash(store: Store, key: Key, poll: Callable[[], None]) -> int:
-    """Hash what ``Comparison.groups`` compares, but for idle times; 0: unreadable."""
+    """Hash the consumer groups of a stream, without idle times; 0 if unreadable."""
     total = 0
     try:
         for part in group_state(KeyReader(store, key)):
@@ -112,7 +112,9 @@ class Comparison:
         self._tolerance_ms = 0 if is_exact and not from_ttls else TTL_TOLERANCE_MS
 
     def small(self, keys: Sequence[Key]) -> dict[Key, Verdict]:
-        """Compare up to ``BATCH_KEYS`` keys, as far as their values are small."""
+        """
+        Compare up to ``BATCH_KEYS`` keys, but give a large value the verdict ``Large``.
+        """
         verdicts: dict[Key, Verdict] = {}
         for db in sorted({db for db, _ in keys}):
             names = list(dict.fromkeys(name for one, name in keys if one == db))
@@ -225,7 +227,7 @@ class Comparison:
         """
         Return how a key differs; empty if it is equal.  Nothing is written.
 
-        :param poll: called between the pages of a large value.
+        :param poll: called between the parts of a large value.
         """
         if verdict == [[b"DEL", key[1]]]:
             return "only the copy has it"
@@ -247,7 +249,7 @@ class Comparison:
         return ""
 
     def fingerprint(self, key: Key, poll: Callable[[], None]) -> Fingerprint:
-        """Read a key of the source whole; ``poll`` is as for ``difference``."""
+        """Read and hash a whole key of the source; call ``poll`` between its parts."""
         meta, total, last = _Metadata(_NONE, 0), 0, None
         try:
             meta = _check_type(_metadata_of(source := KeyReader(self.source, key)))
@@ -274,7 +276,7 @@ class KeyScan:
         self._remaining = [(store, db) for store in stores for db in numbers]
         self._cursor = ""
         self.count = 0
-        """How many keys of the source it has returned; a scan may repeat some."""
+        """How many keys of the source ``next`` has returned; a scan may repeat some."""
 
     @property
     def has_ended(self) -> bool:
@@ -289,8 +291,8 @@ class KeyScan:
         if store is self._source:
             self.count += len(names)
         else:
-            found = _ask_each(self._source, db, {n: [b"EXISTS", n] for n in names})
-            names = [name for name in names if found[name] == 0]
+            exists = _ask_each(self._source, db, {n: [b"EXISTS", n] for n in names})
+            names = [name for name in names if exists[name] == 0]
         self._cursor = cursor
         if not cursor:
             del self._remaining[0]
@@ -413,7 +415,7 @@ def addition_command(name: bytes, kind: ValueKind, items: Any) -> Words:
 
 
 def _collection_repairs(source: KeyReader, target: KeyReader, type_: bytes) -> Repairs:
-    name, kind, count = source.name, TYPES[type_].kind, TYPES[type_].measure
+    name, kind, measure = source.name, TYPES[type_].kind, TYPES[type_].measure
     for items in _chunks(source, kind):
         existing = _look_up(target, kind, list(items))
         hashes = {name: list(existing)} if kind is ValueKind.HASH else {}
@@ -421,7 +423,7 @@ def _collection_repairs(source: KeyReader, target: KeyReader, type_: bytes) -> R
             existing = {}  # HSET ends the TTL of a field.
         different = {item: x for item, x in items.items() if existing.get(item) != x}
         yield [addition_command(name, kind, different)] if different else []
-    if source.ask(count, name) == target.ask(count, name):
+    if source.ask(measure, name) == target.ask(measure, name):
         return
     for items in _chunks(target, kind):
         existing = _look_up(source, kind, list(items))

@@ -1,10 +1,10 @@
 """
 Keeps a target equal to a source that its clients go on changing.
 
-The source names a key by reporting that it has changed.  That begins before a scan of
-all keys.  Each named key is compared after it was named, so the last comparison of a
-key sees its last change.  If names may be missing, as after a lost connection, the scan
-begins again.
+The source reports each key that changes.  It begins to do so before the follower scans
+all keys.  The follower compares a key after each report, so the last comparison of a
+key sees its last change.  If reports may be missing, as after a lost connection, the
+scan begins again.
 
 Invariant: a key leaves its queue only when its comparison begins, and returns if the
 comparison fails.  So the copy is exact when the scan has ended, the queues are empty,
@@ -48,22 +48,22 @@ READY_S = 1.0
 """Clients can switch once the scan has ended, and small values lag by less than
 this."""
 QUIET_S, FINISH_S = 0.25, 5.0
-"""At the end, the source must be quiet for ``QUIET_S``, at the latest after
-``FINISH_S``."""
+"""At the end, the source must not change for ``QUIET_S``.  The follower waits
+``FINISH_S`` for such a pause."""
 GROUPS_S, STREAM_S = 1.0, 0.05
 """Consumer groups are compared every ``GROUPS_S``, plus ``STREAM_S`` per stream, even
-if the source names no change: a node of 0.5.0 names none for a new consumer."""
+if the source reports no change: a node of 0.5.0 does not report a new consumer."""
 LIBRARIES_S = 5.0
-"""No store names a change of its functions, so they are compared at this interval."""
+"""The interval at which functions are compared; no store reports their changes."""
 RETRY_S, GIVE_UP_S = 1.0, 600.0
-"""The pause after a store has failed, and for how long it may fail."""
+"""The pause before a failed store is asked again, and how long it may keep failing."""
 QUEUE_BYTES_MAX, _KEY_BYTES = 64 * 2**20, 200
-"""The memory limit for changed keys that wait, and the overhead of a key beside its
-name.  Beyond the limit the keys are dropped, and the scan begins again."""
+"""The memory limit for the queue of changed keys, and the estimated overhead in bytes
+per key.  Beyond the limit the keys are dropped, and the scan begins again."""
 SCAN_AHEAD = 1000
 """The scan pauses while this many keys wait for their first comparison."""
 TRACKED_MAX = 100_000
-"""Limit for the streams, for the large values that wait, and for the keys left out."""
+"""Limit for each of three counts: streams, queued large values, and keys left out."""
 _INTERRUPTED = "interrupted before all keys were copied"
 
 
@@ -81,14 +81,14 @@ class _Interrupted(KVSError):
 
 @define(eq=False, repr=False, slots=False)
 class Follower:
-    """One copy that follows its source; ``run`` does all the work."""
+    """Copies a source into a target, and then each change; ``run`` does the work."""
 
     _comparison: Comparison
     _database: int | None
     """The only database to copy; None copies all."""
     _progress: Progress
     _migration: Migration
-    """Names the keys that are left out."""
+    """Warns of the keys that are left out."""
     _now: Callable[[], float] = clock.seconds
     _sleep: Callable[[float], object] = time.sleep
 
@@ -104,16 +104,16 @@ class Follower:
         self._is_target_watched = True
         self._failed_at: float | None = None
         self._changed: dict[Key, float] = {}
-        """The keys to compare, oldest first, each with the time when it was named."""
+        """The keys to compare, oldest first, each with the time when it was queued."""
         self._changed_bytes = 0
         self._large: dict[Key, tuple[float, bool]] = {}
-        """The large values to compare, each with the time when it was named, and
+        """The large values to compare, each with the time when it was queued, and
         whether only its consumer groups may differ."""
         self._cooldowns: dict[Key, float] = {}
         self._streams: dict[Key, int | None] = {}
         """For each stream, the ``groups_hash`` of the target after its last copy."""
         self._polled_at, self._is_current = self._now(), False
-        """When the stores were last polled, and whether they named all changes."""
+        """When the stores were last polled, and whether they reported all changes."""
         self._groups_due_at = self._libraries_due_at = 0.0
         self._is_ready = self._was_ready = self._is_ending = False
         self._refused_libraries: list[Library] = []
@@ -121,11 +121,11 @@ class Follower:
         """How many times a key was written or deleted."""
         self.left_out: dict[Key, None] = {}
 
-    def begin(self, *, replaces: bool) -> None:
+    def begin(self, *, may_replace: bool) -> None:
         """
-        Let the source name its changes.
+        Make the source report its changes.
 
-        :raises BadRequest: if the target has keys, unless these may be replaced.
+        :raises BadRequest: if the target has keys, unless ``may_replace``.
         """
         self._target.catch_up()
         try:
@@ -133,13 +133,13 @@ class Follower:
         except BadRequest as error:
             self._is_target_watched = False
             self._progress.warn(f"writes of other clients may go unnoticed: {error}")
-        for db in () if replaces else self._databases:
+        for db in () if may_replace else self._databases:
             if _first_names(self._target, db):
                 raise BadRequest(
                     f"{self._target} is not empty: it has keys in database {db}; with "
                     "--replace they are overwritten or deleted"
                 )
-        existing = [] if replaces else self._target.libraries() or []
+        existing = [] if may_replace else self._target.libraries() or []
         if overwritten := {x.name for x in existing} & {
             x.name for x in self._library_changes()
         }:
@@ -147,7 +147,7 @@ class Follower:
                 f"{self._target} is not empty: it has the library {min(overwritten)}; "
                 "with --replace that is overwritten or deleted"
             )
-        # This raises for a replica that never reached its master, and so has no keys.
+        # Refuse a replica that never reached its master, and so has no keys.
         self._source.catch_up()
         self._source.watch()
         self._target.poll()
@@ -211,10 +211,10 @@ class Follower:
 
     def _is_caught_up(self) -> bool:
         """Whether all keys of the scan are copied and audited, and few changes lag."""
-        if self._scanned_at is None or self._oldest_named_at() <= self._scanned_at:
+        if self._scanned_at is None or self._oldest_queued_at() <= self._scanned_at:
             return False
         if self._copied_at is None:
-            # The audit sees the last writes in the next call.
+            # Wait for one more poll, in which the audit sees the last writes.
             self._copied_at = self._now() + POLL_S
         if min(self._polled_at, self._audit.waiting_since()) <= self._copied_at:
             return False
@@ -228,12 +228,12 @@ class Follower:
         quiet_since = self._now()
         while True:
             self._poll()
-            written, began = self.written, self._polled_at
-            # What the source names from now on is for the next round.
-            while not self._scan.has_ended or self._oldest_named_at() <= began:
+            written_before, began = self.written, self._polled_at
+            # Leave the keys that the source reports from now on for the next round.
+            while not self._scan.has_ended or self._oldest_queued_at() <= began:
                 self.advance()
             has_backlog = self._changed or not all(x for _, x in self._large.values())
-            is_quiet = self.written == written and self._is_current
+            is_quiet = self.written == written_before and self._is_current
             if not is_quiet:
                 # Compare consumer groups again: a slow XCLAIM leaves a wrong idle time.
                 quiet_since, self._groups_due_at = self._now(), 0.0
@@ -254,7 +254,7 @@ class Follower:
         return flaws + self._end_audit()
 
     def _end_audit(self) -> list[str]:
-        """Return a sentence if keys differ although the source is quiet."""
+        """Return a sentence if keys differ although the source no longer changes."""
         for db in () if self._is_target_watched else self._databases:
             self._audit_later((db, name) for name in _first_names(self._source, db))
         self._target.catch_up()
@@ -279,14 +279,14 @@ class Follower:
         ]
 
     def _audit_all(self) -> dict[Key, str]:
-        # Nothing is copied any more, so what the source has named since is audited.
+        # Also audit the keys that the source has reported: nothing copies them now.
         self._audit.enqueue([*self._audit.different, *self._changed])
         self._audit.compare_some(is_last=True)
         return self._audit.different
 
-    def _oldest_named_at(self) -> float:
-        """Return when the key that has waited longest was named."""
-        times = [named_at for named_at, _ in self._large.values()]
+    def _oldest_queued_at(self) -> float:
+        """Return when the key that has waited longest was queued."""
+        times = [queued_at for queued_at, _ in self._large.values()]
         times += islice(self._changed.values(), 1)
         return min(times, default=float("inf"))
 
@@ -335,11 +335,11 @@ class Follower:
         if self._failed_at is not None:
             self._progress.show(f"failing for {self._now() - self._failed_at:.0f} s")
             return
-        lag_s = max(self._now() - self._oldest_named_at(), 0.0)
-        read = "" if self._scan.has_ended else f"{self._scan.count:,} keys read, "
+        lag_s = max(self._now() - self._oldest_queued_at(), 0.0)
+        scan = "" if self._scan.has_ended else f"{self._scan.count:,} keys read, "
         waiting = len(self._changed) + len(self._large)
         self._progress.show(
-            f"{read}{self.written:,} written, {waiting:,} waiting, lag {lag_s:.1f} s"
+            f"{scan}{self.written:,} written, {waiting:,} waiting, lag {lag_s:.1f} s"
         )
 
     def _enqueue(self, keys: Iterable[Key]) -> None:
@@ -394,12 +394,12 @@ class Follower:
         for key, verdict in verdicts.items():
             if isinstance(verdict, KeyRefused):
                 self._leave_out(key, str(verdict))
-            named_at = self._changed.pop(key)
+            queued_at = self._changed.pop(key)
             self._changed_bytes -= _KEY_BYTES + len(key[1])
             self._streams.pop(key, None)
             self._audit.forget(key)
             if isinstance(verdict, Large):
-                self._large[key] = self._large.get(key, (named_at,))[0], False
+                self._large[key] = self._large.get(key, (queued_at,))[0], False
                 if verdict.is_stream:
                     self._track(self._streams, key, "streams")
             elif isinstance(verdict, KeyChanged):
@@ -416,8 +416,8 @@ class Follower:
         cooldowns = self._cooldowns = {
             k: at for k, at in self._cooldowns.items() if at > began
         }
-        for key, (named_at, _) in list(self._large.items()):
-            is_urgent = self._is_ending or named_at <= (self._scanned_at or 0.0)
+        for key, (queued_at, _) in list(self._large.items()):
+            is_urgent = self._is_ending or queued_at <= (self._scanned_at or 0.0)
             if key in cooldowns and not is_urgent:
                 continue
             if (at := self._now()) - began > SLICE_S:
@@ -430,7 +430,7 @@ class Follower:
             except KeyChanged:
                 self._enqueue([key])
             except KVSError:
-                # Queue the key again, unless only its consumer groups were due: these
+                # Queue the key again, unless only its consumer groups were due: they
                 # are compared regularly anyway.
                 self._enqueue([] if only_groups else [key])
                 raise
@@ -481,7 +481,7 @@ class Follower:
             self._poll_if_due()
 
     def _leave_out(self, key: Key, why: str) -> None:
-        """Name a key that cannot be copied, and delete its old or partial copy."""
+        """Warn of a key that cannot be copied, and delete its old or partial copy."""
         self._target.ask(key[0], [[b"DEL", key[1]]], writes=True)
         self._audit.forget(key)
         if key not in self.left_out:

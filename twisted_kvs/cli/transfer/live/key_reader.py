@@ -16,8 +16,9 @@ _CHANGED = re.compile("WRONGTYPE|NOGROUP|BUSYGROUP|no such key|its type has chan
 
 Repairs: TypeAlias = Iterator[Sequence[Words]]
 """
-The commands that make the target's key equal to the source's, in batches.  The caller
-runs each batch before it asks for the next.  A batch is empty where a page is equal.
+The commands that make the target's key equal to the source's key, in batches.  The
+caller runs each batch before it asks for the next.  A batch is empty if the compared
+part is equal.
 """
 
 
@@ -50,29 +51,31 @@ class KeyReader(NamedTuple):
         return self.key[1]
 
     def pipeline(self, commands: Sequence[Words]) -> Iterator[Any]:
-        """Return the replies to reads, also the errors."""
+        """Run read commands, and return their replies, including errors."""
         return iter(self.store.ask(self.key[0], commands, writes=False))
 
     def ask(self, *words: bytes) -> Any:
-        """Return the reply to a read, as ``checked`` does."""
+        """Run one read command, and return its reply; raise as ``checked`` does."""
         return checked(next(self.pipeline([words])))
 
 
 class Pager:
-    """Reads pages of about ``PAGE_BYTES``, whatever the size of the elements."""
+    """
+    Reads a value in pages: replies of about ``PAGE_BYTES``, whatever its elements.
+    """
 
     def __init__(self, reader: KeyReader) -> None:
         self._reader = reader
         self._next_count = FIRST_COUNT
 
     def read(self, command: Callable[[int], Words]) -> tuple[Any, int]:
-        """Return the reply to a command for some count, and that count."""
+        """Choose an element count, run ``command(count)``; return reply and count."""
         while True:
             count = self._next_count
             [reply] = self._reader.pipeline([command(count)])
             if not isinstance(reply, TooLarge) or count == 1:
-                fitting = count * PAGE_BYTES // (1 + size_of(checked(reply)))
-                self._next_count = min(1 + fitting, PAGE_ITEMS)
+                fitting_count = count * PAGE_BYTES // (1 + size_of(checked(reply)))
+                self._next_count = min(1 + fitting_count, PAGE_ITEMS)
                 return reply, count
             self._next_count = max(count // 10, 1)
 

@@ -2,7 +2,7 @@
 Finds few edits that turn one list into another, given a digest of each element.
 
 Invariant: the edits are right for any two lists.  They are few if elements were pushed,
-popped, set, inserted or removed in few places.
+popped, set, inserted or removed at few indexes.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ from typing import NamedTuple
 MATCH_MIN = 4
 """This many consecutive equal elements count as the same part of both lists."""
 INNER_MAX = 200
-"""How many elements may be edited away from the ends.  Each such edit goes through the
-list, so beyond this number the rest of the list is written anew."""
+"""How many elements may be edited away from the ends.  Each such edit makes the store
+scan the list, so beyond this number the rest of the list is written anew."""
 
 
 class Edit(NamedTuple):
-    """Replaces some elements of the old list by some of the new one, by index."""
+    """Replaces a range of the old list by a range of the new list."""
 
     old: range
     new: range

@@ -19,7 +19,7 @@ from .key_reader import PAGE_BYTES, PAGE_ITEMS, KeyReader, Pager, Repairs
 from .list_edits import MATCH_MIN, Edit, edits
 
 MEMORY_BYTES = 16 * 2**20
-"""The memory for the source's elements; more go to the temporary file."""
+"""The memory for the source's elements; further ones go to a temporary file."""
 
 
 class _Elements:
@@ -68,11 +68,11 @@ def list_repairs(source: KeyReader, target: KeyReader) -> Repairs:
 
 def list_pages(reader: KeyReader) -> Iterator[list[bytes]]:
     """
-    Yield the elements of a list.
+    Yield the elements of a list in pages, one for each ``LRANGE``.
 
     Pushes and pops at the left end shift the indexes, so pages overlap, and each page
-    continues behind the last elements of the previous page.  That only keeps the
-    repairs few: a list that changes is compared again.
+    continues behind the last elements of the previous page.  The overlap only reduces
+    the repairs.  It need not be exact, because a list that changes is compared again.
     """
     pager, at, last = Pager(reader), 0, list[bytes]()
     # Limit the read: a list that grows as fast as it is read would never end.
@@ -95,7 +95,7 @@ def list_pages(reader: KeyReader) -> Iterator[list[bytes]]:
 
 
 def _index_after(overlap: list[bytes], page: list[bytes], expected: int) -> int:
-    """Return the index after ``overlap`` in a page; the nearest to ``expected``."""
+    """Return the index after the match of ``overlap`` nearest to ``expected``."""
     if page[expected - len(overlap) : expected] == overlap:
         return expected
     ends = range(len(overlap), len(page) + 1)

@@ -35,13 +35,14 @@ from .key_reader import (
 PLACEHOLDER = b"", b""
 """The field and value of the entry that stands for a deleted pending entry."""
 IDLE_SLACK_S = 2.0
-"""The idle times of pending entries count as equal if they differ by less."""
+"""The idle times of pending entries count as equal if they differ by less than this."""
 CLAIMS_MAX = 100
-"""Limit for the claims of a batch: idle times become too short by its duration."""
+"""Limit for the claims in one batch.  The time that a batch takes is missing from the
+idle times that it sets."""
 _Records = Iterator[tuple[int, Any]]
 """Entries or pending entries, each with its id, in the order of the ids."""
 _Attempt = Generator[Sequence[Words], None, bool]
-"""Repairs that return False if the stream must be written anew."""
+"""A generator of repairs that returns False if the stream must be written anew."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +67,7 @@ class _Delivery:
         return hash((self.consumer, self.count))
 
 
-def creation(name: bytes) -> list[Words]:
+def creation_commands(name: bytes) -> list[Words]:
     """Return the commands that create a stream without entries and without an id."""
     return [
         [b"XGROUP", b"CREATE", name, b"creating", b"0", b"MKSTREAM"],
@@ -79,8 +80,8 @@ def stream_repairs(source: KeyReader, target: KeyReader) -> Repairs:
     name = source.name
     if target.ask(b"EXISTS", name) and (yield from _edits(source, target)):
         return
-    yield [[b"DEL", name], *creation(name)]
-    # If this fails, the source has changed, and names the stream again.
+    yield [[b"DEL", name], *creation_commands(name)]
+    # If this fails, the source has changed, and will report the stream again.
     yield from _edits(source, target)
 
 
@@ -108,8 +109,8 @@ def group_state(reader: KeyReader) -> Iterator[object]:
 
 def stream_state(reader: KeyReader) -> Iterator[object]:
     """
-    Yield all that is compared.  The latest delivery comes last, since the hash of a
-    delivery omits its time.
+    Yield the entries and consumer groups of a stream, for a hash.  The latest delivery
+    comes last, since the hash of a delivery omits its time.
     """
     yield (end := last_id(reader))
     yield from ((at, *fields) for at, fields in _range(reader, end))
@@ -130,7 +131,7 @@ def _with_placeholders(source: KeyReader, end: int, after: int) -> _Records:
     """
     groups = _groups(source) if after < end else {}
     pending = [_pending(source, group, id_text(after + 1)) for group in groups]
-    # Of equal ids, the entry comes first.
+    # For equal ids, the merge yields the entry before the pending entries.
     merged = heapq.merge(_range(source, end), *pending, key=lambda record: record[0])
     for at, records in groupby(merged, key=lambda record: record[0]):
         if at > end:
@@ -195,8 +196,8 @@ def _pending_repairs(source: KeyReader, target: KeyReader, group: bytes) -> _Att
     for page in _differences(_pending(source, group), _pending(target, group)):
         yield [[b"XACK", name, group, id_text(at)] for at, new in page if new is None]
         claims = {at: new for at, new in page if new is not None}
-        if lacking := {at: claims.pop(at) for at in _missing_ids(target, list(claims))}:
-            is_done = is_done and _has_pending(target, group, lacking)
+        if deleted := {at: claims.pop(at) for at in _missing_ids(target, list(claims))}:
+            is_done = is_done and _has_pending(target, group, deleted)
         remaining = iter(claims.items())
         while batch := list(islice(remaining, CLAIMS_MAX)):
             yield [_claim(name, group, at, new) for at, new in batch]
@@ -234,25 +235,25 @@ def _differences(new: _Records, old: _Records) -> Iterator[list[tuple[int, Any]]
     """
     Yield the ids whose records differ, in batches, each with the new record or None.
     """
-    page: list[tuple[int, Any]] = []
+    batch: list[tuple[int, Any]] = []
     count = size = 0
     left, right = next(new, None), next(old, None)
     while left or right:
         at = min(one[0] for one in (left, right) if one)
         records = [one[1] if one and one[0] == at else None for one in (left, right)]
         if records[0] != records[1]:
-            page.append((at, records[0]))
+            batch.append((at, records[0]))
         count, size = count + 1, size + size_of(records[0])
         if count == PAGE_ITEMS or size >= PAGE_BYTES:
-            yield page
-            page, count, size = [], 0, 0
+            yield batch
+            batch, count, size = [], 0, 0
         left = left if records[0] is None else next(new, None)
         right = right if records[1] is None else next(old, None)
-    yield page
+    yield batch
 
 
 def _range(reader: KeyReader, end: int, after: int = 0) -> _Records:
-    """Yield the entries after one id, up to another."""
+    """Yield the entries with ids above ``after``, up to ``end``."""
     pager, last = Pager(reader), after
 
     def command(count: int) -> Words:
@@ -275,7 +276,7 @@ def _range(reader: KeyReader, end: int, after: int = 0) -> _Records:
 
 
 def _pending(reader: KeyReader, group: bytes, first: bytes = b"-") -> _Records:
-    """Yield the pending entries of a group, from an id on."""
+    """Yield the pending entries of a consumer group, from the id ``first`` on."""
     while True:
         count, asked_at = b"%d" % PAGE_ITEMS, clock.seconds()
         page = reader.ask(b"XPENDING", reader.name, group, first, b"+", count)

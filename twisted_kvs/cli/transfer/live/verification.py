@@ -1,11 +1,11 @@
 """
 Compares all keys of a source and its copy, also while the copy follows the source.
 
-A key that differs is compared again for some seconds, since the copy may only lag.  If
-it still differs, it counts as different unless the source has changed it meanwhile.
+A key that differs is compared again for some seconds, since the copy may merely lag.
+If it still differs, it counts as different unless the source has changed it meanwhile.
 The source's ``RecentChanges`` only hint at a change: Redis reports neither the database
-of a key, nor the stream whose consumer groups have changed.  So the key must also have
-been seen in two states.
+of a key, nor the stream whose consumer groups have changed.  So a key counts as
+changing only if it was also seen in two states.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from .following import READY_S
 RECHECK_S, RECHECK_MAX_S = 3.0, 60.0
 """For how long keys that differ are compared again; longer if they are large."""
 DIFFERENT_MAX = 10_000
-"""With this many keys that differ, the verification ends."""
+"""The verification ends early when this many keys differ."""
 
 
 class Verified(NamedTuple):
@@ -63,7 +63,7 @@ class Verification:
         self._different: dict[Key, str] = {}
         self._streams: set[Key] = set()
         self._changing: set[Key] = set()
-        self._named: set[Key] = set()
+        self._reported: set[Key] = set()
         """The keys that differ, and that the source has reported as changed."""
         self._states: dict[Key, Fingerprint | int] = {}
         """The source's state of each key that differs; for a small value, the hash of
@@ -93,7 +93,7 @@ class Verification:
     def _compare_again(self) -> None:
         # Forget the changes during the scan: the copy has had time for them.
         self._poll()
-        for key in self._named | self._changing:
+        for key in self._reported | self._changing:
             self._states.pop(key, None)
         self._changing.clear()
         self._compare([key for key in self._different if key not in self._states])
@@ -112,7 +112,8 @@ class Verification:
                 if how := self._comparison.difference(key, verdict, self._poll_if_due):
                     self._different[key] = how
                     self._record_state(key, verdict)
-                    # Wait longer for a large value, which a follower gives a cooldown.
+                    # Wait longer for a large value: a follower pauses between its
+                    # copies.
                     wait_s = RECHECK_S + 2 * COOLDOWN_FACTOR * (self._now() - began)
                     self._recheck_s = min(max(self._recheck_s, wait_s), RECHECK_MAX_S)
                 else:
@@ -122,9 +123,9 @@ class Verification:
     def _record_state(self, key: Key, verdict: Verdict) -> None:
         """Count a key that differs as changing if the source has another state now."""
         comparison = self._comparison
-        if key in self._changing or (key in self._states and key not in self._named):
+        if key in self._changing or (key in self._states and key not in self._reported):
             return
-        self._named.discard(key)
+        self._reported.discard(key)
         if verdict == Large(is_stream=True):
             self._streams.add(key)
         new: Fingerprint | int
@@ -148,6 +149,6 @@ class Verification:
         changes, self._polled_at = self._comparison.source.poll(), self._now()
         if changes.reset_reason:
             raise Unanswered(f"{changes.reset_reason}; verify again")
-        self._named.update(filter(self._different.__contains__, changes.keys))
+        self._reported.update(filter(self._different.__contains__, changes.keys))
         if changes.groups:
-            self._named |= self._streams
+            self._reported |= self._streams

@@ -2,7 +2,8 @@
 Restores backups into a cluster that may have a cap.
 
 A backup is a log in the order of the change feed, where a value may precede the deletes
-that made room for it.  To replay it would exceed the cap, and evict other keys.
+that made room for it.  Replaying it in that order could exceed the cap, and evict other
+keys.
 
 Invariant: only lines of the backups are sent, and only the last value or delete of each
 key.  Their order lets the data first shrink, and then grow to its final size.
@@ -51,7 +52,7 @@ ahead."""
 
 @dataclass
 class CappedRestore:
-    """The restores of one import; errors have the line numbers of their input."""
+    """Restores the backups of one import; errors name the lines of the input."""
 
     client: Client
     status: TargetStatus
@@ -69,8 +70,10 @@ class CappedRestore:
         """
         Restore backups that continue each other.
 
-        :param read: returns their lines from the first, in chunks of whole lines.
-        :param is_full: False if they continue what the cluster has under ``prefix``.
+        :param read: returns all their lines anew at each call, in chunks of whole
+            lines.
+        :param is_full: False if they are incremental, and so change the keys that the
+            cluster has under ``prefix``.
         """
         try:
             with indexed(read()) as index:
@@ -111,7 +114,7 @@ class CappedRestore:
 
     def _stream(self, total: Loaded, remaining: Iterable[bytes]) -> Loaded:
         if total.lines:
-            # Begin with a skipped line, or the load would accept a reset as its first.
+            # Begin with a skipped line, or the load would accept a reset as line 1.
             total = Loaded(total.lines - 1, total.written, total.skipped - 1)
             remaining = chain([SKIPPED], remaining)
         return add_load(total, partial(self.load, remaining))
@@ -134,8 +137,8 @@ class CappedRestore:
         return Loaded(last.lines, last.written + written_earlier, skipped)
 
     def _count_missing(self, index: BackupIndex, prefix: str) -> None:
-        # List the keys, since the counts of evictions may be hidden, out of reach, or
-        # lost in a restart.
+        # List the keys, since the eviction counts are unreliable: they may be forbidden
+        # to this client, out of reach, or lost in a restart.
         try:
             index.find(expiries(self.client, prefix))
             now = time.time() + EXPIRY_MARGIN_S
@@ -177,7 +180,7 @@ class _Pipe:
         return self._lines[0] + b"\n" if self._lines else b""
 
     def save_backups(self, spool: _Spool) -> str:
-        """Spool backups while they follow at once; return their key prefix."""
+        """Spool the backups that arrive without a pause; return their key prefix."""
         backups = BackupChain()
         while line := self.peek(should_wait=not backups.is_complete):
             if backups.is_complete and line.strip() and not is_increment_header(line):

@@ -25,11 +25,11 @@ from .migration import LeftOut
 RELEASES = {3: "0.1.0", 4: "0.2.0", 5: "0.3.0", 6: "0.4.0"}
 """The releases that cannot hold all keys, by their protocol version."""
 _CRDTS, _SEQUENCES = 5, 6
-"""``_CRDTS`` is the first protocol version with CRDTs, databases and hidden versions;
-``_SEQUENCES`` is the first with lists."""
+"""``_CRDTS`` is the first protocol version with CRDTs, databases and losing siblings
+(the field ``hidden``); ``_SEQUENCES`` is the first with lists."""
 _LINE_BYTES = {4: 2**24 + 128 * 1024}
-"""The longest line that a release takes, by protocol version, if a value may need
-more."""
+"""The longest line that a release accepts, by protocol version; only for releases whose
+values may need longer lines."""
 _STORED_BYTES, _FIRST_STORED_BYTES = 2**24, 2**20 + 2
 """Limits for a value with its quotes or media type: up to 0.4.0, and in 0.1.0."""
 _COLLECTIONS = "hash", "set", "zset"
@@ -61,7 +61,7 @@ class Downgrade:
         self._has_groups = False
 
     def pieces(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
-        """Yield a chunk of whole lines for each chunk."""
+        """Yield one chunk of whole, converted lines for each chunk of the input."""
         splitter = LineSplitter()
         for piece in pieces:
             yield b"".join(map(self._convert, splitter.feed(piece)))
@@ -85,11 +85,11 @@ class Downgrade:
             return before + _SKIPPED * bool(line.offset)
         return before + self._encode(line)
 
-    def _flush(self, following: _Line | None) -> bytes:
+    def _flush(self, next_line: _Line | None) -> bytes:
         buffered, self._buffered = self._buffered, None
         if buffered is None:
             return b""
-        if following is None or not following.offset:
+        if next_line is None or not next_line.offset:
             return self._encode(buffered)
         why = f"{self._release} has no value above {ITEMS_MAX} items or 4 MiB"
         return self._drop(buffered, why)
@@ -129,9 +129,9 @@ class Downgrade:
     def _encode(self, line: _Line) -> bytes:
         """Return a line without the parts that the release lacks."""
         fields, key = dict(line.fields), LeftOut.key(line.db, line.name, "").what
-        follows_group, self._has_groups = self._has_groups, "group" in fields
+        had_group, self._has_groups = self._has_groups, "group" in fields
         if fields.pop("group", None) is not None:
-            if follows_group and line.offset:
+            if had_group and line.offset:
                 return _SKIPPED
             why = f"{self._release} has none"
             self._leave_out(LeftOut(f"the consumer groups of {key}", why, 0))
@@ -150,7 +150,7 @@ class Downgrade:
 
 
 def _library_in(text: bytes) -> str | None:
-    """Return the name of a library; empty for a deleted one, None for another line."""
+    """Return the name of a library; empty if deleted, None for any other line."""
     try:
         library = msgspec.json.decode(text, type=Library)
     except (ValueError, RecursionError):

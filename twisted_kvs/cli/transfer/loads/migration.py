@@ -24,7 +24,7 @@ from twisted_kvs.web.bulk.group_lines import GroupPart
 from twisted_kvs.web.messages.bodies import KeyLine, state_of, to_json
 
 NAMED_MAX = 5
-"""How many skipped keys an import names for each reason; it only counts the rest."""
+"""How many skipped keys an import names for each reason; it only counts the others."""
 _SHOWN_BYTES = 200
 """How many bytes of an overlong key name a warning shows."""
 _OUTCOMES_MAX = 500
@@ -34,8 +34,8 @@ that sends nothing, so skipped keys must end a chunk, too.
 """
 _PIECES_MAX = 6
 """
-The most chunks in one bulk load.  With more, socket buffers would hold seconds of work
-for the node, and a failure of the source would show only after that.
+The most chunks in one bulk load.  With more chunks, socket buffers would hold seconds
+of work for the node, and a failure of the source would show only after that work.
 """
 
 
@@ -60,7 +60,8 @@ class LeftOut(NamedTuple):
 
     what: str
     why: str
-    keys: int = 1
+    key_count: int = 1
+    """How many whole keys are skipped; 0 for other data, such as a library."""
 
     @classmethod
     def key(cls, database: int, name: bytes, why: str) -> LeftOut:
@@ -79,15 +80,13 @@ class Migration:
     The attributes are final when ``loads`` is exhausted.
     """
 
-    def __init__(
-        self, warn: Callable[[str], object], *, names_all: bool = False
-    ) -> None:
+    def __init__(self, warn: Callable[[str], object], *, verbose: bool = False) -> None:
         """
-        :param names_all: whether to name all skipped keys, not only ``NAMED_MAX`` for
+        :param verbose: whether to name all skipped keys, not only ``NAMED_MAX`` for
             each reason.
         """
         self._warn = warn
-        self._names_all = names_all
+        self._verbose = verbose
         self._reasons: Counter[str] = Counter()
         self._source_has_data = self._has_more = False
         self.left_out = 0
@@ -96,7 +95,7 @@ class Migration:
         """The error with which reading the source store has ended early, if any."""
 
     @property
-    def complete(self) -> bool:
+    def is_complete(self) -> bool:
         """Whether the import has skipped nothing."""
         return not self._reasons
 
@@ -108,7 +107,7 @@ class Migration:
         """
         for why, count in self._reasons.most_common():
             if count > NAMED_MAX:
-                hint = "" if self._names_all else "; --verbose names all"
+                hint = "" if self._verbose else "; --verbose names all"
                 self._warn(f"left out {count} in all: {why}{hint}")
         if not (self._source_has_data or self.error):
             where = "" if database is None else f" in database {database}"
@@ -165,11 +164,11 @@ class Migration:
         return b""
 
     def leave_out(self, outcome: LeftOut) -> None:
-        """Count skipped data, and name it unless its reason was named often."""
+        """Count skipped data; warn of it, unless its reason has had enough warnings."""
         self._source_has_data = True
         # Drop the numbers, so that all values that are too large share one reason.
         why = re.sub("(?<=has )[0-9]+|(?<=they are )[0-9]+", "N", outcome.why)
         self._reasons[why] += 1
-        if self._names_all or self._reasons[why] <= NAMED_MAX:
+        if self._verbose or self._reasons[why] <= NAMED_MAX:
             self._warn(f"left out {outcome.what}: {outcome.why}")
-        self.left_out += outcome.keys
+        self.left_out += outcome.key_count

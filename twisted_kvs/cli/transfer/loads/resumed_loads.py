@@ -22,8 +22,8 @@ from twisted_kvs.client import KVSError
 from twisted_kvs.client.results import Loaded
 
 LOAD_BYTES = 32 * 2**20
-"""A bulk load ends with the value that reaches this size.  A load of twice the size
-goes from memory to a temporary file."""
+"""A bulk load ends with the value that reaches this size.  A load is buffered in memory
+up to twice this size, and beyond that in a temporary file."""
 RETRY_S, PAUSE_S = 30.0, 1.0
 """For how long after its first failure a load is sent again, and how often."""
 _CONTINUATION = re.compile(rb'"offset"|"reset"')
@@ -39,9 +39,9 @@ def load_with_retries(
     """
     Bulk-load chunks of lines as ``load`` does, and outlast a node that fails.
 
-    :param only_new: whether ``load`` skips keys that have a value.  It would skip the
-        rest of a value that was begun, so a load that may have such a value is not sent
-        again.
+    :param only_new: whether ``load`` skips keys that have a value.  If so, a load that
+        may have a value of several lines is not sent again: the retry would skip the
+        rest of a partly written value.
     """
     splitter, total = _LoadSplitter(pieces), Loaded(0, 0, 0)
     while not splitter.has_ended:
@@ -52,7 +52,10 @@ def load_with_retries(
 
 
 def add_load(total: Loaded, load: Callable[[], Loaded]) -> Loaded:
-    """Run a further load; its counts, or the line of its error, add to ``total``."""
+    """
+    Run a further load, and add its counts to ``total``.  An error gets its line number
+    in the whole input.
+    """
     try:
         return Loaded(*map(sum, zip(total, load(), strict=True)))
     except KVSError as error:
@@ -95,7 +98,7 @@ class _LoadSplitter:
 
 
 class _ReplayableLoad:
-    """Chunks that can be read again from the first."""
+    """The chunks of one load, buffered so that they can be sent again."""
 
     def __init__(self, pieces: Iterator[bytes], file: IO[bytes]) -> None:
         self._pieces, self._file = pieces, file

@@ -1,8 +1,8 @@
 """
 Reads a large hash, set or sorted set of a running Redis by HSCAN, SSCAN or ZSCAN.
 
-A scan returns each item that exists throughout.  It may repeat an item, which does no
-harm.
+A scan returns each item that exists during the whole scan.  It may repeat an item,
+which does no harm.
 """
 
 from __future__ import annotations
@@ -21,14 +21,15 @@ from twisted_kvs.core.pages.paths import path_of
 from .sequences import FIRST_COUNT
 
 SORTED_ITEMS, SORTED_BYTES = 200_000, 16 * 2**20
-"""How many items, or bytes, are sorted at a time by the page that will store them.  In
-the order of Redis, each item would make the node write another page."""
+"""How many items, or bytes, are sorted at a time.  A node stores a large collection in
+pages, and the items are sorted by page.  In Redis's order, each item would make the
+node write another page."""
 _SCANS = {ValueKind.HASH: b"HSCAN", ValueKind.SET: b"SSCAN", ValueKind.ZSET: b"ZSCAN"}
 
 
 def items_of(kind: ValueKind, words: list[bytes]) -> Items:
     """
-    Convert the members in a reply of Redis, or its alternating names and contents.
+    Convert a Redis reply to items; it has members, or alternating names and contents.
     """
     if kind is ValueKind.SET:
         return dict.fromkeys(words, b"")
@@ -65,7 +66,7 @@ class SourceCollection:
         """Yield the items, as many at a time as are sorted together."""
         batch: Items = {}
         size = 0
-        for items in self._pages():
+        for items in self._scan_replies():
             for name, content in items.items():
                 if len(name) + len(content) > BYTES_MAX:
                     self.flaws[f"a field or member is above {BYTES_MAX} bytes"] = None
@@ -77,7 +78,7 @@ class SourceCollection:
                 batch, size = {}, 0
         yield batch
 
-    def _pages(self) -> Iterator[Items]:
+    def _scan_replies(self) -> Iterator[Items]:
         cursor, count = b"0", FIRST_COUNT
         while True:
             scan = [_SCANS[self._kind], self._name, cursor, b"COUNT", b"%d" % count]

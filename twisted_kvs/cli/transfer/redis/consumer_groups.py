@@ -1,8 +1,8 @@
 """
 Reads the consumer groups of a stream of a running Redis, part by part.
 
-The order is that of ``commands/sequences/group_chunks.py``, for the same reason: first
-the entries, then a consumer group's last delivered id, then its pending entries.
+It reads the entries first, then a consumer group's last delivered id, then its pending
+entries.  ``commands/sequences/group_chunks.py`` explains this order.
 """
 
 from __future__ import annotations
@@ -54,10 +54,10 @@ class SourceGroups:
         return []
 
     def parts(self, end: int) -> Iterator[tuple[bytes, FlatGroup]]:
-        """Yield the parts of all groups, after the entries up to ``end`` were read."""
-        listed = self._list(b"XINFO", b"GROUPS", self._name) if self._has_groups else []
-        groups = [g for g in map(as_dict, listed) if len(g[b"name"]) <= NAME_BYTES_MAX]
-        if len(groups[:GROUPS_MAX]) < len(listed):
+        """Yield all consumer groups in parts; call it after reading up to ``end``."""
+        infos = self._list(b"XINFO", b"GROUPS", self._name) if self._has_groups else []
+        groups = [g for g in map(as_dict, infos) if len(g[b"name"]) <= NAME_BYTES_MAX]
+        if len(groups[:GROUPS_MAX]) < len(infos):
             self._flaws["it has too many consumer groups, or too long names"] = None
         newest = self._inspect()[1] if groups else 0
         for group in groups[:GROUPS_MAX]:
@@ -97,25 +97,25 @@ class SourceGroups:
             consumers, first = [], parse_id(page[-1][0]) + 1
 
     def _consumers(self, group: bytes) -> tuple[list[Consumer], set[bytes]]:
-        """Return the consumers that fit, and the names of the others."""
-        listed = [*map(as_dict, self._list(b"XINFO", b"CONSUMERS", self._name, group))]
-        listed.sort(key=lambda one: (not one[b"pending"], one[b"idle"]))
-        fitting: list[Consumer] = []
-        for info in listed:
-            # Before 7.2, Redis has one time for both.
+        """Return the consumers within this store's limits, and the others' names."""
+        infos = [*map(as_dict, self._list(b"XINFO", b"CONSUMERS", self._name, group))]
+        infos.sort(key=lambda one: (not one[b"pending"], one[b"idle"]))
+        accepted: list[Consumer] = []
+        for info in infos:
+            # Before 7.2, Redis has only "idle", and no "inactive".
             name, inactive_ms = info[b"name"], info.get(b"inactive", info[b"idle"])
-            if len(fitting) < CONSUMERS_MAX and len(name) <= NAME_BYTES_MAX:
+            if len(accepted) < CONSUMERS_MAX and len(name) <= NAME_BYTES_MAX:
                 active_ms = -1 if inactive_ms < 0 else _ago(inactive_ms)
-                fitting.append(Consumer(name, _ago(info[b"idle"]), active_ms))
-        surplus = {one[b"name"] for one in listed} - {one.name for one in fitting}
+                accepted.append(Consumer(name, _ago(info[b"idle"]), active_ms))
+        surplus = {one[b"name"] for one in infos} - {one.name for one in accepted}
         if surplus:
             self._flaws[
                 "a group has too many consumers, or too long names; the consumer "
                 f"{STAND_IN.decode()!r} gets their pending entries"
             ] = None
-        return fitting, surplus
+        return accepted, surplus
 
 
 def _ago(ms: int) -> int:
-    """Return the time that was so many milliseconds ago."""
+    """Return the time ``ms`` milliseconds ago, in milliseconds since the epoch."""
     return max(time.time_ns() // 1_000_000 - ms, 0)

@@ -53,12 +53,12 @@ _FAULT = re.compile(
 
 
 @contextmanager
-def serving(path: str, warn: Callable[[str], object]) -> Iterator[RedisUrl]:
+def serve_rdb_file(path: str, warn: Callable[[str], object]) -> Iterator[RedisUrl]:
     """
     Yield the address of a server with the keys of a file, which may be gzipped.
 
-    :raises BadRequest: if no server is installed, none reads the file, or later writes
-        belong to it.
+    :raises BadRequest: if no server is installed, none reads the file, or an
+        append-only file has later writes.
     """
     programs = list(filter(None, map(shutil.which, PROGRAMS)))
     if not programs:
@@ -90,13 +90,13 @@ def serving(path: str, warn: Callable[[str], object]) -> Iterator[RedisUrl]:
 
 
 def _check_later_writes(path: Path, dump: Path, warn: Callable[[str], object]) -> None:
-    """Refuse a snapshot with the commands of an append-only file after or beside it."""
+    """Refuse a snapshot that an append-only file continues, in it or beside it."""
     with (
         dump.open("rb") as file,
         mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content,
     ):
         is_base = _AOF_BASE in content[:PREVIEW_BYTES]
-        # A value may have such bytes too, so the end of the file decides first.
+        # Check the end of the file first: a value may also match _END_AND_COMMAND.
         is_snapshot = content[-9:-8] == b"\xff" and content[-2:] != b"\r\n"
         has_more = not is_snapshot and bool(_END_AND_COMMAND.search(content))
     match = re.match(r"(.+)\.[0-9]+\.base\.rdb", path.name)
@@ -159,5 +159,5 @@ def _has_loaded(server: subprocess.Popen[bytes], url: RedisUrl, size: int) -> bo
 
 
 def _fault(log: Path) -> str:
-    found = _FAULT.search(log.read_text("utf-8", "replace"))
-    return found[1][:200] if found else ""
+    match = _FAULT.search(log.read_text("utf-8", "replace"))
+    return match[1][:200] if match else ""

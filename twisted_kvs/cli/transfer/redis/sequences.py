@@ -1,5 +1,5 @@
 """
-Reads a list or stream of a running Redis page by page.
+Reads a list or stream of a running Redis, one range (page) at a time.
 
 Redis reads a list only by index.  So each page checks that the element before it still
 has its index, and the import reports a list that has shifted.
@@ -35,7 +35,7 @@ class SourceSequence:
     def __init__(self, ask: Ask, name: bytes, kind: ValueKind, length: int) -> None:
         """
         :param ask: pipelines commands, and yields their replies.
-        :param length: at most so many elements are read, however many are pushed.
+        :param length: the most elements to read, even if clients push more meanwhile.
         """
         self._ask, self._name, self._kind, self._length = ask, name, kind, length
         self._groups: SourceGroups | None = None
@@ -73,10 +73,10 @@ class SourceSequence:
 
     def _elements(self) -> Iterator[tuple[int, bytes]]:
         """Yield each element's id, which is 0 in a list, and its content."""
-        done, count, last = 0, FIRST_COUNT, (0, b"")
-        while done < self._length:
-            count = min(count, self._length - done)
-            page = self._page(done, count, last)
+        offset, count, last = 0, FIRST_COUNT, (0, b"")
+        while offset < self._length:
+            count = min(count, self._length - offset)
+            page = self._page(offset, count, last)
             if page is None and count > 1:
                 count = max(count // 10, 1)
                 continue
@@ -88,13 +88,13 @@ class SourceSequence:
             yield from page
             if len(page) < count:
                 return
-            done, last = done + count, page[-1]
+            offset, last = offset + count, page[-1]
             count = min(
                 1 + count * SEQUENCE_CHUNK_BYTES // (1 + sum(sizes)), ELEMENTS_MAX
             )
 
     def _page(
-        self, done: int, count: int, last: tuple[int, bytes]
+        self, offset: int, count: int, last: tuple[int, bytes]
     ) -> list[tuple[int, bytes]] | None:
         """Return the elements that follow ``last``; None if they are too large."""
         name = self._name
@@ -104,8 +104,8 @@ class SourceSequence:
                 [[b"XRANGE", name, start, b"+", b"COUNT", b"%d" % count]]
             )
         else:
-            span = [b"LRANGE", name, b"%d" % done, b"%d" % (done + count - 1)]
-            check = [[b"LINDEX", name, b"%d" % (done - 1)]] if done else []
+            span = [b"LRANGE", name, b"%d" % offset, b"%d" % (offset + count - 1)]
+            check = [[b"LINDEX", name, b"%d" % (offset - 1)]] if offset else []
             reply, *before = self._ask([span, *check])
             if before and before != [last[1]]:
                 why = "it has changed while it was read; stop its clients, import again"

@@ -1,12 +1,12 @@
 """
 Reads all keys of a running Redis, Valkey or KeyDB, or of all masters of a cluster.
 
-Invariants: nothing is written to the source.  The size of a value is asked first, so
-that a huge value does not block the server.  Of a large value, only a part is in
-memory.
+Invariants: nothing is written to the source.  The import asks for the size of a value
+before it reads the value, so that a huge value does not block the server.  Only one
+part of a large value is in memory at a time.
 
-There is no ``MULTI``: a Redis at ``maxmemory`` refuses even reads in it, and a cluster
-refuses keys of several slots.
+There is no ``MULTI``: a Redis at ``maxmemory`` refuses even reads inside a transaction,
+and a cluster refuses keys of several slots.
 """
 
 from __future__ import annotations
@@ -66,8 +66,10 @@ _KEY_ERRORS = {
     "MOVED |ASK ": "it is moving to another node of the cluster",
     "NOPERM .*(?i:to access)": "this user may not read it",
 }
-"""The Redis errors that concern only one key, with reasons; the import skips it."""
-FIELDS_EXPIRE = re.compile("(?:subexpiry|keys_with_volatile_items)=([1-9][0-9]*)")
+"""The Redis errors that concern only one key, each with the reason to report.  The
+import skips that key."""
+FIELD_TTLS = re.compile("(?:subexpiry|keys_with_volatile_items)=([1-9][0-9]*)")
+"""Matches the number of hashes whose fields have TTLs, in an ``INFO``."""
 
 
 class RedisType(NamedTuple):
@@ -94,14 +96,15 @@ TYPES = {
 
 def read_redis(url: RedisUrl, tls: RedisTls) -> Iterator[Outcome]:
     """
-    Yield the keys of a Redis server or cluster: of all databases, or the URL's.
-    Its libraries of functions come last.
+    Yield the keys of a Redis server or cluster, and then its libraries of functions.
+
+    The keys are from the database that the URL names, or else from all databases.
 
     :raises KVSError: if a server fails or refuses, or may lack the data.
     """
     libraries: list[Outcome] = []
     for redis, info in masters(url, tls):
-        with answering(redis.url):
+        with translate_bad_replies(redis.url):
             for db in databases_in(redis.url, info):
                 if isinstance(db, LeftOut):
                     yield db
@@ -110,13 +113,13 @@ def read_redis(url: RedisUrl, tls: RedisTls) -> Iterator[Outcome]:
                     redis.ask(b"SELECT", b"%d" % db)
                 yield from _scan(redis, db)
             # Skip duplicates: each master of a cluster has all libraries.
-            found = [x for x in read_libraries(redis, info) if x not in libraries]
-            libraries += found
+            new = [x for x in read_libraries(redis, info) if x not in libraries]
+            libraries += new
     yield from libraries
 
 
 def masters(url: RedisUrl, tls: RedisTls) -> Iterator[tuple[RedisSocket, str]]:
-    """Yield a connection to a server, or to each master of a cluster, with its INFO."""
+    """Yield a connection and its INFO for the server, or for each cluster master."""
     with logged_in(url, tls) as (redis, info):
         if "cluster_enabled:1" not in info:
             yield redis, info
@@ -125,7 +128,8 @@ def masters(url: RedisUrl, tls: RedisTls) -> Iterator[tuple[RedisSocket, str]]:
     for master in dict.fromkeys(master for _, _, master in slots):
         with logged_in(master, tls) as (redis, info):
             yield redis, info
-            # Fail if slots have moved: keys may have gone to a master already read.
+            # Fail if slots have moved: keys may now be at a master that was read
+            # before.
             if _slots(redis) != slots:
                 raise Unanswered(
                     f"the slots of the cluster of {url} have moved; import again"
@@ -146,12 +150,12 @@ def logged_in(url: RedisUrl, tls: RedisTls) -> Iterator[tuple[RedisSocket, str]]
             raise Unanswered(f"Redis at {url} is loading its data; try again later")
         if "# Keyspace" not in info:
             raise Unanswered(f"{url} is no Redis: its INFO names no databases")
-        with answering(url):
+        with translate_bad_replies(url):
             yield redis, info
 
 
 @contextmanager
-def answering(url: RedisUrl) -> Iterator[None]:
+def translate_bad_replies(url: RedisUrl) -> Iterator[None]:
     """Turn the errors that a reply of the wrong shape causes into ``Unanswered``."""
     try:
         yield
@@ -183,7 +187,7 @@ def _slots(redis: RedisSocket) -> list[tuple[int, int, RedisUrl]]:
 
 
 def _check_master(url: RedisUrl, info: str) -> Iterator[LeftOut]:
-    """Refuse a Redis replica that never synced; warn if one has lost its master."""
+    """Refuse a Redis replica that never synced; warn if it has lost its master."""
     for down_s in map(int, _LINK_DOWN.findall(info)):
         if not (0 <= down_s < _NEVER_S and _DATABASE.search(info)):
             raise BadRequest(
@@ -195,23 +199,23 @@ def _check_master(url: RedisUrl, info: str) -> Iterator[LeftOut]:
 
 
 def databases_in(url: RedisUrl, info: str) -> Iterator[int | LeftOut]:
-    """Yield the databases to read, and what an ``INFO`` shows that a copy will lack."""
+    """Yield the databases to read, and a ``LeftOut`` for data that cannot be copied."""
     yield from _check_master(url, info)
-    listed = _DATABASE.findall(info)
+    db_lines = _DATABASE.findall(info)
     if "server_name:twisted-kvs" in info:
         # Read all databases: a node counts keys in the background, so INFO may lag.
-        listed = [(number, 0, "") for number in range(DATABASES)]
-    for number, keys, more in listed:
+        db_lines = [(number, 0, "") for number in range(DATABASES)]
+    for number, key_count, rest_of_line in db_lines:
         database = int(number)
         if url.database not in {None, database}:
             continue
         if database >= DATABASES:
             why = f"there are only databases 0 to {DATABASES - 1}"
-            yield LeftOut(f"database {database}", why, int(keys))
+            yield LeftOut(f"database {database}", why, int(key_count))
             continue
-        if found := FIELDS_EXPIRE.search(more):
+        if match := FIELD_TTLS.search(rest_of_line):
             subject = f"the times to live of single fields in database {database}"
-            yield LeftOut(subject, f"they do not expire here (hashes: {found[1]})", 0)
+            yield LeftOut(subject, f"they do not expire here (hashes: {match[1]})", 0)
         yield database
 
 
@@ -233,10 +237,10 @@ def ask_about_keys(redis: RedisSocket, commands: Sequence[Words]) -> Iterator[An
     """
     for words, reply in zip(commands, redis.pipeline(commands), strict=True):
         if isinstance(reply, Refusal):
-            reasons = [y for x, y in _KEY_ERRORS.items() if re.match(x, reply.message)]
-            if not reasons:
+            patterns = [one for one in _KEY_ERRORS if re.match(one, reply.message)]
+            if not patterns:
                 raise redis.refused(words[0], reply)
-            yield Refusal(reasons[0])
+            yield Refusal(_KEY_ERRORS[patterns[0]])
         else:
             yield reply
 
@@ -244,11 +248,11 @@ def ask_about_keys(redis: RedisSocket, commands: Sequence[Words]) -> Iterator[An
 def _read_keys(
     redis: RedisSocket, database: int, names: list[bytes]
 ) -> Iterator[Outcome]:
-    """Yield some keys; read a key again if its type changes before the read."""
+    """Yield the named keys; read a key again if its type changes before the read."""
     for _ in range(_REREADS):
         changed = set()
         for item in _fetch(redis, database, names):
-            if isinstance(item, LeftOut) and item.keys and item.why == _OTHER_TYPE:
+            if isinstance(item, LeftOut) and item.key_count and item.why == _OTHER_TYPE:
                 changed.add(item)
             else:
                 yield item
@@ -271,18 +275,19 @@ def _fetch(redis: RedisSocket, database: int, names: list[bytes]) -> Iterator[Ou
     counts = list(ask_about_keys(redis, [[t.measure, n] for n, t in typed]))
     batch: list[tuple[bytes, RedisType]] = []
     size = 0
-    for (name, spec), count in zip(typed, counts, strict=True):
-        # After a refusal, reading the value reports the error.
+    for (name, type_), count in zip(typed, counts, strict=True):
+        # If the size was refused, assume 0: the read of the value will fail too, and
+        # report the error.
         length = 0 if isinstance(count, Refusal) else count
-        if spec.kind.is_sequence or (spec.kind.is_collection and length > ITEMS_MAX):
-            yield from _in_parts(redis, database, name, spec)
+        if type_.kind.is_sequence or (type_.kind.is_collection and length > ITEMS_MAX):
+            yield from _in_parts(redis, database, name, type_)
             continue
         if length > VALUE_BYTES_MAX:
             why = f"the value has {length} bytes; the limit is {VALUE_BYTES_MAX}"
             yield LeftOut.key(database, name, why)
             continue
-        size += length if spec is _STRING else length * _ITEM_BYTES
-        batch.append((name, spec))
+        size += length if type_ is _STRING else length * _ITEM_BYTES
+        batch.append((name, type_))
         if size >= PIPELINE_BYTES:
             yield from _values(redis, database, batch)
             batch, size = [], 0
@@ -290,20 +295,20 @@ def _fetch(redis: RedisSocket, database: int, names: list[bytes]) -> Iterator[Ou
 
 
 def _in_parts(
-    redis: RedisSocket, database: int, name: bytes, spec: RedisType
+    redis: RedisSocket, database: int, name: bytes, type_: RedisType
 ) -> Iterator[Outcome]:
-    """Yield the parts of a value, and then what the copy lacks."""
+    """Yield the parts of a value, then a ``LeftOut`` for each flaw of the copy."""
     ask, now_us = partial(ask_about_keys, redis), time.time_ns() // 1000
-    length, ttl_ms = ask([[spec.measure, name], [b"PTTL", name]])
+    length, ttl_ms = ask([[type_.measure, name], [b"PTTL", name]])
     if refusals := [one for one in (length, ttl_ms) if isinstance(one, Refusal)]:
         yield LeftOut.key(database, name, refusals[0].message)
     elif ttl_ms != _GONE:
         source: SourceSequence | SourceCollection
-        if spec.kind.is_collection:
-            source = SourceCollection(ask, name, spec.kind)
+        if type_.kind.is_collection:
+            source = SourceCollection(ask, name, type_.kind)
         else:
-            source = SourceSequence(ask, name, spec.kind, length)
-            if spec.kind is ValueKind.STREAM:
+            source = SourceSequence(ask, name, type_.kind, length)
+            if type_.kind is ValueKind.STREAM:
                 source.inspect(redis.pipeline)
         for part in source.parts():
             has_more, group = part.after > 0, None
@@ -325,38 +330,38 @@ def _values(
     redis: RedisSocket, database: int, batch: list[tuple[bytes, RedisType]]
 ) -> Iterator[Outcome]:
     commands: list[Words] = []
-    for name, spec in batch:
+    for name, type_ in batch:
         # Read the TTL last, so that a key that expires in between is not kept for ever.
-        commands += [spec.read, name, *spec.arguments], [b"PTTL", name]
+        commands += [type_.read, name, *type_.arguments], [b"PTTL", name]
     # Take the time before the server answers, so that no TTL becomes longer here.
     now_us = time.time_ns() // 1000
     replies, large = ask_about_keys(redis, commands), []
-    for (name, spec), reply, ttl_ms in zip(batch, replies, replies, strict=True):
+    for (name, type_), reply, ttl_ms in zip(batch, replies, replies, strict=True):
         if refusals := [one for one in (reply, ttl_ms) if isinstance(one, Refusal)]:
             yield LeftOut.key(database, name, refusals[0].message)
         elif reply not in (None, []) and ttl_ms != _GONE:
             try:
                 yield ImportedKey(
-                    database, name, _to_value(spec, reply), _expiry(now_us, ttl_ms)
+                    database, name, _to_value(type_, reply), _expiry(now_us, ttl_ms)
                 )
             except TooLarge as error:
-                if spec is _STRING:
+                if type_ is _STRING:
                     yield LeftOut.key(database, name, str(error))
                 else:
-                    large.append((name, spec))
+                    large.append((name, type_))
     # Read large values last: only now is the connection free for other commands.
-    for name, spec in large:
-        yield from _in_parts(redis, database, name, spec)
+    for name, type_ in large:
+        yield from _in_parts(redis, database, name, type_)
 
 
-def _to_value(spec: RedisType, reply: Any) -> bytes:
+def _to_value(type_: RedisType, reply: Any) -> bytes:
     """Convert a Redis reply to this store's encoding; raise ``TooLarge`` if too big."""
     if isinstance(reply, TooLarge):
         raise reply
-    if spec is _STRING:
+    if type_ is _STRING:
         return to_stored(reply, VALUE_BYTES_MAX)
-    items = items_of(spec.kind, reply)
+    items = items_of(type_.kind, reply)
     size = sum(map(len, items)) + sum(map(len, items.values()))
     if size > BYTES_MAX or len(items) > ITEMS_MAX:
         raise TooLarge("the value does not fit into one line")
-    return pack_content(Content(spec.kind, items))
+    return pack_content(Content(type_.kind, items))

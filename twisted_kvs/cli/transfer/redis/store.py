@@ -1,9 +1,10 @@
 """
 A Redis or Valkey as a ``Store``.
 
-Broadcast tracking names the changed keys, which needs neither the rights of a replica
-nor a setting.  It names no database, and misses ``SWAPDB`` and the changes of consumer
-groups; the counts in ``INFO commandstats`` show these two.
+Redis reports the changed keys by broadcast tracking (``CLIENT TRACKING ON BCAST``),
+which needs neither the rights of a replica nor a setting.  Tracking does not say in
+which database a key is.  It also misses ``SWAPDB`` and the changes of consumer groups,
+so ``poll`` detects these by the counts in ``INFO commandstats``.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge, Unanswered
 from twisted_kvs.core.formats.functions import Library
 from twisted_kvs.core.keys.databases import DATABASES
 
-from .source import FIELDS_EXPIRE, SCAN_COUNT, databases_in, fields_of, logged_in
+from .source import FIELD_TTLS, SCAN_COUNT, databases_in, fields_of, logged_in
 
 ASK_BYTES_MAX = 32 * 2**20
 """Once the replies of one pipeline have this many bytes, later replies are
@@ -90,12 +91,12 @@ class RedisStore:
             for words, reply in zip(commands, redis.pipeline(commands), strict=True):
                 if isinstance(reply, Refusal) and not _KEY_ERRORS.match(reply.message):
                     raise _error(redis, words[0], reply)
-                is_kept = redis.received <= limit or isinstance(reply, int | Refusal)
-                replies.append(reply if is_kept else TooLarge("the value is too large"))
+                fits = redis.received <= limit or isinstance(reply, int | Refusal)
+                replies.append(reply if fits else TooLarge("the value is too large"))
         return replies
 
     def scan(self, db: int, cursor: str) -> tuple[list[bytes], str]:
-        # Skip an empty database: the server may have fewer, and refuse SELECT.
+        # Skip an empty database: the server may not have it at all, and refuse SELECT.
         if not cursor and f"\ndb{db}:" not in self._info(b"keyspace"):
             return [], ""
         with self._connected(db) as redis:
@@ -107,9 +108,9 @@ class RedisStore:
         return last
 
     def libraries(self) -> list[Library] | None:
-        found = self._libraries()
-        readable = [one for one in found if isinstance(one, Library)]
-        return readable if readable == found else None
+        items = self._libraries()
+        readable = [one for one in items if isinstance(one, Library)]
+        return readable if readable == items else None
 
     def _libraries(self) -> list[Library | LeftOut]:
         with self._connected() as redis:
@@ -159,8 +160,8 @@ class RedisStore:
         return RecentChanges(keys, is_complete, groups, reset_reason)
 
     def catch_up(self) -> list[LeftOut]:
-        found = *databases_in(self._url, self._info(b"default")), *self._libraries()
-        return [one for one in found if isinstance(one, LeftOut)]
+        items = *databases_in(self._url, self._info(b"default")), *self._libraries()
+        return [one for one in items if isinstance(one, LeftOut)]
 
     def evictions(self) -> str:
         if fields_of(self._info(b"stats")).get("evicted_keys") == self._old_evictions:
@@ -223,8 +224,8 @@ class RedisStore:
         if (redis := self._listener) is None:
             return names, True
         # PING twice.  Redis sends names at the end of a turn of its event loop, maybe
-        # after the reply to a PING of the same turn.  The second PING is of a later
-        # turn.
+        # after the reply to a PING of the same turn.  The second PING arrives in a
+        # later turn.
         for _ in range(2):
             mark = b"%d" % redis.received
             redis.send([[b"PING", mark]])
@@ -250,7 +251,7 @@ class RedisStore:
             texts = [_ask(redis, b"INFO", one) for one in sections]
             info = b"".join(texts).decode(errors="replace")
         if "# Keyspace" in info:
-            self._has_field_ttls = bool(FIELDS_EXPIRE.search(info))
+            self._has_field_ttls = bool(FIELD_TTLS.search(info))
         return info
 
 
