@@ -140,13 +140,13 @@ class AnsweringTests(PeerApiCase):
         held.addErrback(cancelled.append)
         self.there.node.answer = lambda _: held
         self.send(CODEC.encode(ASK))
-        self.assertEqual(self.there.api.answering, 1)
+        self.assertEqual(self.there.api.in_flight, 1)
         self.net.connections[-1][0].abortConnection()
         self.net.flush()
         self.assertEqual(cancelled, [])
-        self.assertEqual(self.there.api.answering, 1)
+        self.assertEqual(self.there.api.in_flight, 1)
         held.callback(ANSWER)
-        self.assertEqual(self.there.api.answering, 0)
+        self.assertEqual(self.there.api.in_flight, 0)
 
     def test_askers_that_hang_up_still_count(self) -> None:
         """A request counts towards the limit until it ends, even without its peer."""
@@ -157,7 +157,7 @@ class AnsweringTests(PeerApiCase):
             return held[-1]
 
         self.there.node.answer = hold
-        self.there.api.answering = PEER_REQUESTS_MAX - 1
+        self.there.api.in_flight = PEER_REQUESTS_MAX - 1
         self.send(CODEC.encode(ASK))
         self.net.connections[-1][0].abortConnection()
         self.net.flush()
@@ -178,7 +178,7 @@ class AnsweringTests(PeerApiCase):
             self.assertEqual(refused.status, 500)
             self.assertNotIn("secret", refused.message)
             self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 1)
-        self.assertEqual(self.there.api.answering, 0)
+        self.assertEqual(self.there.api.in_flight, 0)
 
     def test_error_of_the_node_keeps_its_status(self) -> None:
         """A refusal has the status of the node's error."""

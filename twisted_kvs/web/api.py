@@ -22,7 +22,7 @@ class Answer(NamedTuple):
     body: bytes
     headers: tuple[tuple[str, str], ...] = ()
     """Further headers: ``KVS-*``, ``ETag``, ``Allow``, ``Retry-After``,
-    ``WWW-Authenticate``, and for browsers those of ``INERT``."""
+    ``WWW-Authenticate``, and for browsers the headers in ``INERT``."""
     content_type: str = JSON
 
 
@@ -62,9 +62,9 @@ class Chunks(Protocol):
         """
         Wait for the next piece of a streamed HTTP body; return None at its end.
 
-        The port asks for a piece when the client has taken the last one, never for two
-        at once.  A client receives a piece completely, or its connection breaks.  Keep
-        pieces near 64 KiB: each waits in memory until its client has read it.
+        The port asks for a piece when the client has read the previous piece, never for
+        two at once.  A client receives a piece completely, or its connection breaks.
+        Keep pieces near 64 KiB: each waits in memory until its client has read it.
 
         If this raises, the client gets an incomplete answer.
         """

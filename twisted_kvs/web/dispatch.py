@@ -6,8 +6,8 @@ token and the limits of the route before it reads the body.  Then the app's reso
 renders the request.  Rendering would double the CPU time of a GET, so for the ``HOT``
 kinds of requests Klein executes the matched endpoint directly.
 
-Klein matches only the prefix of a path, without the key, and that match is cached for
-all keys.
+Klein matches only the prefix of a path, without the key, so one cached match serves all
+keys.
 """
 
 from __future__ import annotations
@@ -108,7 +108,7 @@ class Dispatcher:
         allowed = self._allowed(prefix)
         if not allowed:
             return _refusal(request, NotFound(_NO_PATH))
-        # If a path has one endpoint only, other methods still count as its kind.
+        # If the path has only one endpoint, count the request under its kind.
         first, *others = set(allowed.values())
         intended, allow = None if others else first, b", ".join(allowed).decode()
         if request.key in RESERVED and request.method in _KEY_METHODS:
@@ -123,8 +123,8 @@ class Dispatcher:
         """Yield method, path and route of the API; ``{key}`` stands for a key."""
         for name, route in self.endpoints.items():
             for rule in app.url_map.iter_rules(name):
-                # Skip HEAD, which Klein adds to each GET.  The route of peers names no
-                # methods.
+                # Skip HEAD, which Klein adds to each GET.  The route for peers has no
+                # methods, so it is skipped.
                 for method in (rule.methods or set()) - {"HEAD"}:
                     if rule.rule != "/":
                         yield method, rule.rule.replace("<path:key>", "{key}"), route
@@ -143,7 +143,7 @@ class Dispatcher:
 
 
 def _bind(api: Any, name: str) -> Route:
-    """Return the route of an endpoint, with an operation that has Klein call it."""
+    """Return the route of an endpoint, whose operation calls it through Klein."""
     route: Route = getattr(api, name).route
     if route.kind in HOT:
         return route._replace(operation=partial(api.app.execute_endpoint, name))

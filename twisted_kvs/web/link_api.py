@@ -21,7 +21,7 @@ from .port.request import HttpRequest, Right
 PATH, GZIP = "/v1/link", "application/gzip"
 BODY_BYTES_MAX = 32 * 2**20
 """Limit for a message of a link, also when it is decompressed.  The largest value fits
-in base64, with the changes that come before it."""
+in base64, together with the changes before it in the message."""
 
 
 class Resume(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -96,5 +96,5 @@ class LinkApi:
             body = msgspec.json.decode(request.body, type=Resume)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise BadRequest(f"expected JSON with holds and choice: {error}") from None
-        resuming = ensureDeferred(self._links().resume(body))
-        return resuming.addCallback(lambda _: Answer(200, to_json(Success())))
+        pending = ensureDeferred(self._links().resume(body))
+        return pending.addCallback(lambda _: Answer(200, to_json(Success())))

@@ -26,8 +26,8 @@ class TokenParts(Protocol):
 
     def open(self, tokens: Sequence[str]) -> tuple[Payload, Callable[[str], str]]:
         """
-        Return this group's part of causal payloads, and a function that adds the other
-        groups' parts to the payload of the answer.
+        Take encoded causal payloads (``tokens``).  Return this group's part, and a
+        function that adds the other groups' parts to the payload of the answer.
         """
 
     def split_checkpoint(self, token: str, *, prefix: str) -> dict[int, str]:
@@ -47,11 +47,16 @@ class OtherGroups(Protocol):
         """
 
     def all_keys(
-        self, tokens: Sequence[str], client_left: Callable[[], bool] = bool
+        self, tokens: Sequence[str], client_left: Callable[[], bool] = lambda: False
     ) -> LoadTarget:
         """Return a ``LoadTarget`` for all groups; ``tokens`` are causal payloads."""
 
     async def watch(
         self, watch_options: WatchOptions, tokens: Sequence[str], *, ends: bool
     ) -> Stream:
-        """Open one change feed for a prefix across all groups."""
+        """
+        Open one change feed for a prefix across all groups.
+
+        :param tokens: the encoded causal payloads of the request.
+        :param ends: whether the feed ends when the reader has caught up.
+        """

@@ -2,7 +2,7 @@
 The page that shows a cluster in a browser: ``GET /ui``.
 
 It is put together from the files in ``ui/``, and loads nothing from anywhere else.  Its
-policy allows its own script and style only, by their hashes.
+Content-Security-Policy allows its own script and style only, by their hashes.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ def build_web_ui(nodes: tuple[str, ...] = ()) -> WebUi:
     """
     Assemble the web UI into one HTML page with its security headers.
 
-    :param nodes: addresses of all nodes, for a port that passes requests for
+    :param nodes: addresses of all nodes, for the demo, whose port passes requests for
         ``/nodes/N/PATH`` on to the node with number N; empty: the page belongs to the
         node that serves it.
     """

@@ -2,10 +2,10 @@
 Parse the body of a bulk load: lines, each with a JSON object.
 
 The lines of ``GET /v1/watch`` are valid here, and so are the lines of a backup.  Their
-metadata, such as ``timestamp``, is ignored.  But a line with an ``etag`` has a value
-that a cluster has stored.  This cluster accepts such a value even above its own limit
-for values.  The same holds for the losing siblings in ``hidden``.  A line with a
-``type`` or a ``db`` may have any name as its ``key``.
+metadata, such as ``timestamp``, is ignored.  But an ``etag`` shows that a cluster has
+already stored the value.  This cluster then accepts the value even above its own size
+limit.  It also accepts the losing siblings in the field ``hidden`` above that limit.  A
+line with a ``type`` or a ``db`` may have any name as its ``key``.
 """
 
 from __future__ import annotations
@@ -110,7 +110,7 @@ def parse_line(
 
     :param text: a line that ``check_line_nesting`` has accepted.
     :param first: whether it is the first line.
-    :param value_bytes_max: limit for values that no cluster has stored yet.
+    :param value_bytes_max: limit for a value without an ``etag``.
     :raises KVSError: if it is invalid.
     """
     text = text.removeprefix(BOM_UTF8).strip()
@@ -183,21 +183,21 @@ class LineSplitter:
 
     def __init__(self) -> None:
         self._partial_line: list[bytes] = []
-        self.begun_bytes = 0
-        """Length of the last line, whose end has not arrived."""
+        self.partial_bytes = 0
+        """The length of the incomplete line at the end of the input so far."""
 
     def feed(self, data: bytes) -> list[bytes]:
         """Return the lines that end in ``data``, without their ends."""
         start, newline, remaining = data.partition(b"\n")
         self._partial_line.append(start)
-        self.begun_bytes += len(start)
+        self.partial_bytes += len(start)
         if not newline:
             return []
         lines = [b"".join(self._partial_line), *remaining.split(b"\n")]
         last = lines.pop()
-        self._partial_line, self.begun_bytes = [last], len(last)
+        self._partial_line, self.partial_bytes = [last], len(last)
         return lines
 
     def end(self) -> list[bytes]:
         """Return the last line, if the body does not end with a line break."""
-        return [b"".join(self._partial_line)] if self.begun_bytes else []
+        return [b"".join(self._partial_line)] if self.partial_bytes else []

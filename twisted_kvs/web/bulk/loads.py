@@ -6,12 +6,12 @@ all other writes.  Up to ``IN_FLIGHT`` batches are written at the same time.  A 
 load buffers consecutive lines (a window) and sorts them into batches: see
 ``window.py``.
 
-Invariants: if a load ends with an error, every line before the one that the error's
-field ``at`` names is stored.  An invalid line and the lines after it are not stored.
+Invariants: if a load ends with an error, the error's field ``at`` names a line, and all
+lines before it are stored.  An invalid line and the lines after it are not stored.
 After an error of the node, some later lines may be stored.  Writes of one key are made
-in the order of their lines.  Of all loads, only one at a time has a line of more than
+in the order of their lines.  Only one load at a time holds a line of more than
 ``LONG_BYTES``.  The lines of a large value follow each other in one load, and the first
-line replaces the key's value, so loading a list again does not duplicate its elements.
+line replaces the key's value.  So loading a list again does not duplicate its elements.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ class Load:
     """The access token, which must allow every key of the load; None: none is
     needed."""
     _only_new: bool
-    """Whether to skip keys that have a value of another writer."""
+    """Whether to skip keys that have a value, unless this load has written it."""
     _client_left: Callable[[], bool]
     _long_line_lock: DeferredLock
     """Shared by all loads of this node; held while a load has a long line."""
@@ -110,12 +110,12 @@ class Load:
         the load recognizes its own writes.  It grows by some bytes per batch."""
 
     async def run(self) -> Answer:
-        """Write all lines, or those before the first error; return the HTTP answer."""
+        """Write the lines up to the first error, if any; return the HTTP answer."""
         error: KVSError | None = None
         try:
             await self._read()
-        except KVSError as ended:
-            error = ended
+        except KVSError as read_error:
+            error = read_error
         except Exception:
             # Go on: the lines before the failed line must still be stored.
             number = self._line_count + 1
@@ -169,9 +169,9 @@ class Load:
                     await self._end_long_line()
             if data is None:
                 return
-            if splitter.begun_bytes > bytes_max:
+            if splitter.partial_bytes > bytes_max:
                 raise _error_at_line(self._line_count + 1, _too_long(bytes_max))
-            if splitter.begun_bytes > LONG_BYTES and not self._has_long_line:
+            if splitter.partial_bytes > LONG_BYTES and not self._has_long_line:
                 await self._begin_long_line()
 
     async def _begin_long_line(self) -> None:
@@ -261,15 +261,15 @@ class Load:
             keys = batch.writes.keys()
             if any(not keys.isdisjoint(b.writes) for b, _ in self._in_flight):
                 await self._wait_for_batches(0)
-            if isinstance(stopping := self._body.error, NotServing):
+            if isinstance(stop_error := self._body.error, NotServing):
                 # Fail now: a stopping node would close the connection before the whole
                 # window is written.
-                self._fail(batch, stopping)
+                self._fail(batch, stop_error)
             if self._batch_error is not None:
                 break
             by_group = self._target.divide(tuple(batch.writes.values()))
-            writing = [ensureDeferred(self._write(batch, part)) for part in by_group]
-            self._in_flight.append((batch, gatherResults(writing, consumeErrors=True)))
+            pending = [ensureDeferred(self._write(batch, part)) for part in by_group]
+            self._in_flight.append((batch, gatherResults(pending, consumeErrors=True)))
             if len(window) > WRITES_MAX:
                 # Let the event loop run: an in-memory store commits without waiting.
                 await deferLater(self._clock, 0)
@@ -278,8 +278,8 @@ class Load:
 
     async def _wait_for_batches(self, in_flight_max: int) -> None:
         while len(self._in_flight) > in_flight_max:
-            _, written = self._in_flight.popleft()
-            await written
+            _, pending = self._in_flight.popleft()
+            await pending
 
     async def _write(self, batch: LoadBatch, writes: tuple[Write, ...]) -> None:
         try:
@@ -315,16 +315,16 @@ class Load:
                 # Choose the writes again: another client has written a key first.
                 chosen = None
                 error: KVSError = Overloaded("other clients write the same keys")
-            except KVSError as failed:
-                error = failed
+            except KVSError as write_error:
+                error = write_error
             is_late = self._clock.seconds() >= until
             must_stop = self._body.error or self._batch_error or is_late
             # Retry a batch with lists only after a 503, when nothing was written.
             # After a timeout another replica would not recognize the batch, and would
             # add its elements again.
             has_lists = any(is_sequence(write.value) for write in writes)
-            may_double = has_lists and error.status != Overloaded.status
-            if must_stop or may_double or error.status not in _RETRIED_STATUSES:
+            may_duplicate = has_lists and error.status != Overloaded.status
+            if must_stop or may_duplicate or error.status not in _RETRIED_STATUSES:
                 raise error
             await deferLater(self._clock, wait_s)
             wait_s = min(2 * wait_s, RETRY_WAIT_MAX_S)
@@ -346,7 +346,7 @@ class Load:
         self, batch: LoadBatch, writes: tuple[Write, ...]
     ) -> tuple[Write, ...]:
         """
-        With ``only_new``, leave out the keys that have a value of another writer.
+        With ``only_new``, leave out the keys that another client has written.
 
         Each write has a condition, so it fails if another client writes the key first.
         """
@@ -360,15 +360,15 @@ class Load:
             result = await self._target.list_page(options)
             entries = {entry.key: entry for entry in result.entries}
             for write in portion:
-                listed = entries[write.key]
+                current = entries[write.key]
                 if write.key in batch.appended:
                     # Append without a condition, if the first line was written: clients
                     # may have popped since, which changes the ETag.
                     chosen += [write] * batch.large_values[write.key].is_written
-                elif not listed.etag:
+                elif not current.etag:
                     chosen.append(msgspec.structs.replace(write, expects=()))
-                elif (listed.node, listed.ts) in self._own_batches:
-                    expects = (listed.etag,)
+                elif (current.node, current.ts) in self._own_batches:
+                    expects = (current.etag,)
                     chosen.append(msgspec.structs.replace(write, expects=expects))
         return tuple(chosen)
 

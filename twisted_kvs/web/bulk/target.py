@@ -1,4 +1,4 @@
-"""How a bulk load reads and writes keys: the interface, and its form for one group."""
+"""How a bulk load reads and writes keys: ``LoadTarget`` and ``NodeTarget``."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class LoadTarget(Protocol):
     """Whether any result so far was marked as stale."""
 
     def token(self) -> str:
-        """Return a causal payload that includes the client's, and all writes so far."""
+        """Return the client's causal payload with all writes so far added, encoded."""
 
     def divide(self, writes: tuple[Write, ...]) -> Iterable[tuple[Write, ...]]:
         """Split writes by group, so that ``change`` can write each part atomically."""
@@ -101,8 +101,8 @@ class NodeTarget:
         name: str,
     ) -> BatchResult:
         node = self._node
-        # Write as the owner of links' keys: head office must be able to restore the
-        # keys of shops that are connected.
+        # Allow writes of keys that belong to a link: head office must be able to
+        # restore the keys of connected shops.
         is_owner = node.protocol.version >= LINKS_PROTOCOL and not node.linked_keys.own
         result = await node.writes.change(
             Operation.BATCH,

@@ -1,8 +1,8 @@
 """
 Sorts the lines of a bulk load by key, a window at a time, and splits them into batches.
 
-In a large store each scattered key is on another SQLite page of the index, and a commit
-writes every such page that it has changed.  Sorted keys share these pages.  A
+In a large store, unsorted keys each land on a different page of SQLite's index, and a
+commit writes every page that it has changed.  Sorted keys share these pages.  A
 ``LoadWindow`` holds the consecutive lines that are sorted together.
 
 Invariant: a window has one line for each key at most, so the writes of a key keep their
@@ -25,13 +25,14 @@ BATCH_BYTES = 2**20
 """A batch ends at this size; a larger value has a batch of its own."""
 WINDOW_BATCHES_MAX, WINDOW_BYTES_MAX = 100, 8 * 2**20
 EARLIER_LINES_PER_LINE = 8
-"""A window may hold one line per this many earlier lines of the load: sorting pays more
-as the index grows."""
+"""A window may hold one line per this many earlier lines of the load: sorting saves
+more as the index grows."""
 PAUSE_S = 0.05
 """How long a window waits for more lines; the next line of a change feed may take an
 hour."""
 LINE_S = 0.0002
-"""Each line keeps its window open this much longer, so only fast clients fill it."""
+"""Each line keeps its window open this much longer, so only a fast client fills a
+window."""
 
 
 @dataclass(slots=True)
@@ -62,7 +63,7 @@ class LoadBatch:
 
     def __init__(self, first: int) -> None:
         self.first_line = first
-        """The lowest line number of this batch and all later ones, for errors."""
+        """The lowest line number in this batch and all later batches, for errors."""
         self.writes: dict[str, Write] = {}
         self.hidden: dict[str, tuple[Hidden, ...]] = {}
         self.large_values: dict[str, LoadedValue] = {}

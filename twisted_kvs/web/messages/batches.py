@@ -27,8 +27,8 @@ from .kinds import KindName, kind_named, parse_collection_chunk, parse_sequence_
 from .names import Database, key_of
 
 BODY_BYTES_MAX = 22 * 2**20
-"""Limit for the body of a batch, whatever the limit of values; the largest value fits
-in base64."""
+"""Limit for the body of a batch, whatever the limit for values is.  The largest value
+fits in base64."""
 DEPTH_MAX = parsing.JSON_DEPTH_MAX + 2
 """Limit for JSON nesting in a batch, whose values are two levels deeper."""
 _ELEMENT_ITEMS = ITEMS_MAX // ELEMENTS_MAX
@@ -91,7 +91,7 @@ OPTIONS = frozenset(BatchWrite.__struct_fields__) - {
     "last_id",
 }
 """Fields of a batch write that a request about one key refuses.  Such a request ignores
-the other fields, as 0.2.0 did."""
+all other batch fields, as 0.2.0 did."""
 _OBJECTS = msgspec.json.Decoder(list[dict[str, msgspec.Raw]])
 _LIST = msgspec.json.Decoder(list[msgspec.Raw])
 _WRITE = msgspec.json.Decoder(BatchWrite)
@@ -143,7 +143,7 @@ def parse_writes(fields: parsing.Fields, *, value_bytes_max: int) -> tuple[Write
 
 
 def count_items(value: bytes | None) -> int:
-    """Return how many fields or members a CRDT has; a write takes time for each."""
+    """Return how many fields or members a CRDT has, as a measure of write time."""
     if chunk := chunk_of(value):
         groups = chunk.groups if isinstance(chunk, SequenceChunk) else ()
         rows = sum([len(one.consumers) + len(one.pending) for _, one in groups])
@@ -156,7 +156,7 @@ def check_single(fields: Iterable[str]) -> None:
     """
     Check that a request about one key has no field that only a batch has.
 
-    :raises BadRequest: if it has such a field: to ignore a condition would lose a
+    :raises BadRequest: if it has such a field: ignoring a condition could overwrite a
         value.
     """
     if not OPTIONS.isdisjoint(fields):
@@ -258,7 +258,7 @@ def parse_value(
 
 def _pack_if_complete(chunk: SequenceChunk | CollectionChunk, item: KeyWrite) -> bytes:
     """
-    Encode a value; refuse it if it is empty, or lacks its stated ``length``.
+    Encode a value; refuse it if it is empty, or has another ``length``.
 
     A read shows only a part of a large value; writing that back would lose the rest.
     """

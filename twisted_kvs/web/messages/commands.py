@@ -1,8 +1,8 @@
 """
 ``POST /v1/commands``: run Redis commands on keys as one transaction (R57).
 
-As in a batch, all of them are executed or none: an error of one command discards the
-others.
+As in a batch, all of them are executed or none: an error in one command discards the
+writes of the others.
 
 Rules: R22, repeated requests; R57, steps.
 """
@@ -119,7 +119,7 @@ def _call(words: list[Word], database: int | None, value_bytes_max: int) -> Redi
     if database is not None:
         return call
     for key in filter(is_encoded, call.named()):
-        # Such a key needs ``db``; one of these checks raises the reason.
+        # Refuse the key, which needs ``db``; one of these checks raises the reason.
         try:
             check_not_reserved(check_key(database_and_name(key)[1].decode()))
         except UnicodeDecodeError:
@@ -163,7 +163,7 @@ def results_of(packed: bytes) -> list[object] | KVSError | None:
 
 
 def _result(reply: Reply) -> object:
-    """Return a reply in the shape that RESP2 has, so an object is always ``Bytes``."""
+    """Convert a reply for JSON.  Maps become lists, so every object is ``Bytes``."""
     match reply:
         case bytes():
             return reply.decode() if is_readable(reply) else Bytes(reply)

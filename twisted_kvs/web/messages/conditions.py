@@ -1,8 +1,8 @@
 """
 Parse request headers: conditions, TTL, staleness, acks and idempotency keys.
 
-Invariant: a condition is never ignored.  A request is refused if it has a condition
-that it cannot have.
+Invariant: a condition is never ignored.  A request with a condition that does not apply
+to it is refused.
 """
 
 from __future__ import annotations
@@ -91,8 +91,8 @@ def parse_condition(
     """
     Parse the headers ``If-Match`` and ``If-None-Match`` of a request into ETags.
 
-    :returns: of a PUT or DELETE: ``Write.expects``; of a GET:
-        ``RequestOptions.unless``; None if there is no condition.
+    :returns: ``Write.expects`` for a PUT or DELETE, ``RequestOptions.unless`` for a
+        GET; None if there is no condition.
     :raises BadRequest: if it is invalid, or the operation cannot have it.
     """
     if _CONDITIONS.isdisjoint(headers):

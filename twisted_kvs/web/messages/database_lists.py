@@ -45,13 +45,13 @@ async def list_database(
             break
         after = query.after if is_encoded(query.after) == is_encoded(prefix) else ""
         selection = replace(query, prefix=prefix, after=after, limit=remaining)
-        listed = await list_range(page.payload, replace(options, selection=selection))
-        if not isinstance(listed, Listed):
-            return listed
+        result = await list_range(page.payload, replace(options, selection=selection))
+        if not isinstance(result, Listed):
+            return result
         page = replace(
-            listed,
-            entries=page.entries + listed.entries,
-            folders=page.folders + listed.folders,
-            fresh=page.fresh and listed.fresh,
+            result,
+            entries=page.entries + result.entries,
+            folders=page.folders + result.folders,
+            fresh=page.fresh and result.fresh,
         )
     return replace(page, next=page.next and cursor_of(page.next))

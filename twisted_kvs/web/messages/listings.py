@@ -98,8 +98,8 @@ def parse_watch_options(query: bytes) -> tuple[WatchOptions, bool, str]:
     """
     Parse the query of ``GET /v1/watch``.
 
-    :returns: the options, whether the stream ends at the first live checkpoint, and the
-        causal payload.
+    :returns: the options, whether the stream ends when the reader has caught up, and
+        the causal payload.
     :raises BadRequest: if a parameter is unknown, repeated or invalid.
     :raises TooLarge: if the prefix is longer than a key can be.
     """
@@ -112,8 +112,8 @@ def parse_watch_options(query: bytes) -> tuple[WatchOptions, bool, str]:
         all=_boolean(fields, "all", default="false"),
         hidden=_boolean(fields, "hidden") or fields.get("all") != "true",
     )
-    ends = not _boolean(fields, "follow")
-    return watch_options, ends, fields.get("causal_payload", "")
+    should_end = not _boolean(fields, "follow")
+    return watch_options, should_end, fields.get("causal_payload", "")
 
 
 def _boolean(fields: Mapping[str, str], name: str, *, default: str = "true") -> bool:
@@ -125,7 +125,7 @@ def _boolean(fields: Mapping[str, str], name: str, *, default: str = "true") -> 
 
 def listed_names(query: bytes) -> list[str]:
     """
-    Return the keys and prefixes that a client wants to have listed.
+    Return the keys and prefixes that the query of a listing or feed names.
 
     The client's access token must allow all of them.
 

@@ -55,7 +55,7 @@ class Named(Protocol):
 
 
 def fields_of(key: str) -> NameFields:
-    """Return how an answer names a stored key."""
+    """Return the JSON fields by which an answer names a stored key."""
     if not is_encoded(key):
         return {"key": key}
     database, name = database_and_name(key)
@@ -129,8 +129,8 @@ def refuse_database(query: bytes) -> None:
     """
     Raise ``BadRequest`` if a query of ``/kv-store/`` names one of databases 1 to 15.
 
-    These paths ignore their parameters, and would use the key of database 0.  Any other
-    value of ``db`` is ignored: programs send it for their proxies or logs.
+    These paths ignore their parameters, so they would use database 0 by mistake.  Any
+    other value of ``db`` is ignored: programs send it for their proxies or logs.
     """
     for number in _PARAMETER.findall(query):
         if percent_decoded(number).lstrip(b"0") in _NUMBERS:

@@ -36,8 +36,8 @@ from twisted_kvs.core.values import (
 FIELDS_MAX = 100
 """Limit for the number of fields in a form, a query or the JSON object of a body."""
 JSON_BRACKETS_MAX = 2_000_000
-"""Limit for the brackets and braces of a body, without the innermost ones.  Checking
-the depth of so many takes 0.1 s."""
+"""Limit for the brackets and braces of a body, without the innermost pairs.  Checking
+the depth of this many takes 0.1 s."""
 JSON_DEPTH_MAX = 100
 """Limit for nested arrays and objects, not counting the body's own object."""
 
@@ -128,11 +128,11 @@ def parse_pairs(
     if text.count(b"&") >= fields_max:
         raise BadRequest(f"too many fields; the limit is {fields_max}")
     pairs = []
-    escaped = _PERCENT in text
+    has_escapes = _PERCENT in text
     errors = "surrogateescape" if any_bytes else "strict"
     for pair in text.replace(b"+", b" ").split(b"&"):
         name, _, value = pair.partition(b"=")
-        if escaped:
+        if has_escapes:
             name, value = percent_decoded(name), percent_decoded(value)
         try:
             pairs.append((name.decode(), value.decode(errors=errors)))
@@ -191,8 +191,8 @@ def parse_json(
     """
     Read a JSON object.
 
-    :param depth_max: limit for nested arrays and objects inside of it; None if the text
-        was checked.
+    :param depth_max: limit for nested arrays and objects inside of it; None if the
+        caller has checked it.
     :param subject: what error messages call the text.
     :returns: its members by name, as the JSON text received: valid UTF-8 without lone
         surrogates, nested at most ``depth_max`` deep.
@@ -319,7 +319,7 @@ def check_value(text: bytes, name: str, *, bytes_max: int) -> bytes:
     """
     Return a value, which is JSON text, if it is not too large.
 
-    :param name: of the field, for the error message.
+    :param name: the field's name, for the error message.
     :raises TooLarge: as ``value_field`` does.
     """
     length = len(text)
@@ -372,7 +372,7 @@ def check_nesting(
         the caller can let the reactor run; for a short text it never yields.
     :raises BadRequest: if the nesting is too deep, or there are too many brackets.
     """
-    # Exact for valid JSON, and for invalid JSON up to its first error.
+    # The check is exact for valid JSON, and for invalid JSON up to its first error.
     if text.count(b"[") + text.count(b"{") <= depth_max + 1:
         return
     bare = text.replace(b"\\\\", b"").replace(b'\\"', b"")
@@ -387,8 +387,8 @@ def check_nesting(
             "contain others"
         )
     depth = 1
-    # Count in slices, to find excessive depth early, and in C, because hundreds of
-    # thousands of brackets block the reactor while they are counted.
+    # Count in slices, to find excessive depth early.  Count in C, or hundreds of
+    # thousands of brackets would block the reactor.
     for at in range(0, len(changes), _BRACKETS_AT_ONCE):
         if at:
             yield
@@ -411,11 +411,11 @@ def _has_unique_names(text: bytes, members: Mapping[str, msgspec.Raw]) -> bool:
     seen: set[str] = set()
     while member := _MEMBER.match(text, at):
         name = _TEXT.decode(member[1])
-        kept = bytes(members[name])
-        if name in seen or not text.startswith(kept, member.end()):
+        value = bytes(members[name])
+        if name in seen or not text.startswith(value, member.end()):
             return False
         seen.add(name)
-        at = member.end() + len(kept)
+        at = member.end() + len(value)
     return _OBJECT_END.match(text, at) is not None
 
 

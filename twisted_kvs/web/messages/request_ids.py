@@ -1,8 +1,8 @@
 """
 Makes the id of a request from its ``Idempotency-Key`` and its access token (R22).
 
-Invariant: a client gets a remembered result only if its access token allows the same as
-the token with which the request was executed.
+Invariant: a client gets a remembered result only if its access token allows the same
+reads and writes as the token with which the request was executed.
 
 Rule: R22, repeated requests.
 """

@@ -1,8 +1,8 @@
 """
 Recent request rates and replication lag, for the web UI: ``GET /kvs/activity``.
 
-The node takes the samples itself, so an operator who opens the page after an incident
-still sees it.  For longer times there is ``/metrics``.
+The node takes the samples itself, so an operator who opens the web UI after an incident
+still sees the incident.  For longer times there is ``/metrics``.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ SAMPLE_S = 2.0
 SAMPLES_KEPT = 150
 PAUSE_FACTOR = 200
 """If counting needs a listing of the keys, the next listing waits this many times as
-long as the last listing took.  The web UI stays open for days, so listing gets half a
-percent of the time."""
+long as the last listing took.  The web UI stays open for days, and should use only half
+a percent of the time."""
 _WRITES = (Kind.PUT, Kind.DELETE, Kind.BATCH, Kind.BULK)
 _SERVER_ERROR = 500
 

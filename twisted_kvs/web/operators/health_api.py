@@ -1,8 +1,8 @@
 """
 Health checks: ``/health/live``, ``/health/ready`` and ``/health/primary``.
 
-A process is live if it answers; ``requests/status/readiness.py`` says when a node is
-ready.
+The liveness check passes if the process answers; ``requests/status/readiness.py`` says
+when a node is ready.
 
 Invariant: all checks are answered at once, even by an overloaded node (see
 ``Right.NONE``).

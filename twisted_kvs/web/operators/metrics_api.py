@@ -5,8 +5,9 @@ Each scrape creates the metric families from what the node's parts declare
 (``metrics.py``).  Each node has a registry of its own: two nodes in one process share
 nothing.
 
-Invariant: the values of labels are from a fixed set, or members and their sites.  Only
-``backlog_metrics.py`` and the refused Redis commands have other values, up to a limit.
+Invariant: the value of a label is from a fixed set, or is a member or a site.  Only
+``consumer_group_metrics.py`` and the refused Redis commands have other values, up to a
+limit.
 """
 
 from __future__ import annotations

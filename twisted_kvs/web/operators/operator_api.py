@@ -22,9 +22,9 @@ from twisted_kvs.web.port.request import HttpRequest, Right
 from twisted_kvs.web.web_ui import CONTENT_TYPE, build_web_ui
 
 from .activity_api import ActivityApi
-from .backlog_metrics import ConsumerGroupMetrics
 from .conflicts_api import answer_conflicts
 from .console_api import RunCommand, answer_console
+from .consumer_group_metrics import ConsumerGroupMetrics
 from .metrics_api import MetricsApi
 
 

@@ -19,7 +19,7 @@ from twisted_kvs.core.messages.requests import Write
 
 from .request import HttpRequest, Right
 
-# Attributes of an enum are slow before Python 3.12.
+# Keep these as globals: attributes of an enum are slow before Python 3.12.
 _NONE, _KNOWN, _ADMIN, _LINK = Right.NONE, Right.KNOWN, Right.ADMIN, Right.LINK
 
 
@@ -28,8 +28,8 @@ class ClientGate:
     """Authenticates and authorizes a client's HTTP request by its access token."""
 
     _decode: Callable[[bytes], AccessToken | None]
-    """Returns the token in a header ``Authorization``, which may have expired, or
-    raises ``Unauthorized``.  None: clients need no token."""
+    """Returns the access token in an ``Authorization`` header, even an expired one, or
+    raises ``Unauthorized``.  Returns None if clients need no token."""
     _wall_us: Callable[[], int]
     """Wall clock in microseconds since the epoch."""
     _decode_link: Callable[[bytes], LinkToken | None] = lambda _: None
@@ -74,7 +74,7 @@ class ClientGate:
             raise Unauthorized(f"the token of {name} has expired")
 
     def reads_all(self, request: HttpRequest) -> bool:
-        """Whether the client of a route that needs no token may read all keys."""
+        """Whether a client may read all keys; for routes that ``check`` skips."""
         try:
             token = self._decode(request.headers.get(b"authorization", b""))
         except Unauthorized:

@@ -27,8 +27,8 @@ class HttpPort(Connections, Factory):
     @cached_property
     def _handshakes(self) -> TurnBudget:
         """
-        The time budget of TLS handshakes; separate, so that commands do not queue
-        behind them.
+        The time per turn for TLS handshakes.  They have their own budget, so that
+        commands do not queue behind them.
         """
         return TurnBudget(self.reactor)
 

@@ -26,7 +26,7 @@ class IncomingBody:
         self._client, self._clock = client, clock
         self._pieces: list[bytes] = []
         self._buffered_bytes = 0
-        self._paused = False
+        self._is_paused = False
         self._wakeup: Deferred[None] | None = None
         self._waiting_since = clock.seconds()
         self.complete = False
@@ -51,8 +51,8 @@ class IncomingBody:
         if not self._pieces:
             return None if self.complete else b""
         data, self._pieces, self._buffered_bytes = b"".join(self._pieces), [], 0
-        if self._paused:
-            self._paused = False
+        if self._is_paused:
+            self._is_paused = False
             self._client.resumeProducing()
         return data
 
@@ -66,12 +66,12 @@ class IncomingBody:
         self._pieces.append(data)
         self._buffered_bytes += len(data)
         if self._buffered_bytes > BUFFER_BYTES_MAX:
-            self._paused = True
+            self._is_paused = True
             self._client.pauseProducing()
         self._wake()
 
     def end(self) -> None:
-        self.complete, self._paused = True, False
+        self.complete, self._is_paused = True, False
         self._wake()
 
     def fail(self, error: KVSError) -> None:

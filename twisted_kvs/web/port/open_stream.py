@@ -4,7 +4,7 @@ An answer that leaves in pieces, for as long as its client reads them.
 An operation returns a ``Stream`` instead of an ``Answer``.  ``Connection`` starts and
 ends it, and applies the limits; ``OpenStream`` asks for one piece after another.
 
-Invariants: a stream has at most one piece that its client has not taken.  Its
+Invariants: a stream has at most one piece that its client has not read.  Its
 ``Chunks`` are closed once, whether the stream was complete, was ended by the node, or
 its client disconnected.
 """
@@ -34,26 +34,26 @@ class OpenStream:
     _stream: Stream
     _chunked: bool = field(kw_only=True)
     _send: Callable[[bytes], None] = field(kw_only=True)
-    """Sends bytes; the caller calls ``fetch_next`` for the first piece, and when there
-    is room for more."""
+    """Sends bytes.  The connection calls ``fetch_next`` for the first piece, and
+    whenever there is room for more."""
     _end: Callable[[bool], None] = field(kw_only=True)
-    """Called when there are no more pieces; False: because of an error."""
+    """Called at the end, with True if the stream is complete, False after an error."""
 
     def __attrs_post_init__(self) -> None:
         self.status = self._stream.status
         self._pieces = self._stream.pieces
-        self._fetching: Deferred[bytes | None] | None = None
-        self._closed = False
+        self._next_piece: Deferred[bytes | None] | None = None
+        self._is_closed = False
 
     def fetch_next(self) -> None:
         """Fetch and send the next piece, unless a fetch is in progress."""
-        if self._fetching is None and not self._closed:
-            self._fetching = ensureDeferred(self._pieces.next())
-            self._fetching.addCallbacks(self._send_piece, self._fail)
+        if self._next_piece is None and not self._is_closed:
+            self._next_piece = ensureDeferred(self._pieces.next())
+            self._next_piece.addCallbacks(self._send_piece, self._fail)
 
     def _send_piece(self, piece: bytes | None) -> None:
-        self._fetching = None
-        if self._closed:
+        self._next_piece = None
+        if self._is_closed:
             return
         if piece is None:
             self.end()
@@ -64,7 +64,7 @@ class OpenStream:
             self._send(piece)
 
     def _fail(self, failure: Failure) -> None:
-        if self._closed:
+        if self._is_closed:
             return
         if not failure.check(KVSError):
             self._log.failure("internal error in a stream", failure)
@@ -78,9 +78,9 @@ class OpenStream:
 
     def close(self) -> None:
         """Close the ``Chunks``, and cancel the wait for the next piece."""
-        self._closed = True
-        if self._fetching is not None:
-            self._fetching.cancel()
+        self._is_closed = True
+        if self._next_piece is not None:
+            self._next_piece.cancel()
         try:
             self._pieces.close()
         except Exception:

@@ -2,8 +2,8 @@
 Turn the bytes of a connection into events: a request, and pieces of its body.
 
 ``SimpleReader`` reads nearly all requests of clients and peers.  twisted.web can read
-any request, but takes ten times as long; ``WebReader`` uses it for all others.  A test
-sends the same requests through both.
+any request, but takes ten times as long; ``WebReader`` uses it for all other requests.
+A test sends the same requests through both.
 
 Readers know no route, and answer nothing.
 """
@@ -23,7 +23,7 @@ from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge
 from .request import HttpRequest
 
 HEAD_BYTES_MAX = 64 * 1024
-"""Limit for a request line and its headers; a causal payload fits into each."""
+"""Limit for a request line and its headers; a causal payload fits into either."""
 _FIRST_LINE = re.compile(
     rb"(GET|HEAD|PUT|DELETE|POST) (/[!->@-~]*)(?:\?([!-~]*))? HTTP/1\.1\r\n"
 )

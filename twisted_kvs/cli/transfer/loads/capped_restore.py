@@ -169,7 +169,7 @@ class _Pipe:
         while not self._lines:
             piece = next(self._pieces, None)
             # Stop at an overlong line: the node refuses it, and so ends the import.
-            if piece is None or self._splitter.begun_bytes > 2 * LINE_BYTES_MAX:
+            if piece is None or self._splitter.partial_bytes > 2 * LINE_BYTES_MAX:
                 self._lines.extend(self._splitter.end())
                 self._pieces, self._splitter = iter(()), LineSplitter()
                 break

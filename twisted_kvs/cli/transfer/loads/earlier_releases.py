@@ -65,7 +65,7 @@ class Downgrade:
         splitter = LineSplitter()
         for piece in pieces:
             yield b"".join(map(self._convert, splitter.feed(piece)))
-            if splitter.begun_bytes > 2 * LINE_BYTES_MAX:
+            if splitter.partial_bytes > 2 * LINE_BYTES_MAX:
                 break  # The node refuses such a line.
         yield b"".join(map(self._convert, splitter.end())) + self._flush(None)
 

@@ -15,7 +15,7 @@ from twisted_kvs.requests.local import consumer_lag
 from twisted_kvs.resp.port import RedisPort
 from twisted_kvs.service.auth_file import AuthFile
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
-from twisted_kvs.web.operators import backlog_metrics
+from twisted_kvs.web.operators import consumer_group_metrics
 
 LAG, PENDING = "kvs_consumer_group_lag_entries", "kvs_consumer_group_pending_entries"
 
@@ -61,7 +61,7 @@ class BacklogTests(MetricsCase):
         """Scrapes share the work, and name only the groups with the most entries."""
         self.begin()
         self.patch(consumer_lag, "WORK_US", 0)
-        self.patch(backlog_metrics, "NAMED_MAX", 1)
+        self.patch(consumer_group_metrics, "LABELLED_MAX", 1)
         self.redis("XGROUP", "CREATE", "t", "g", 0, "MKSTREAM")
         counts = [self.value("kvs_consumer_groups") for _ in range(4)]
         self.assertEqual(counts, [1, 2, 3, 3])

@@ -1,7 +1,8 @@
 """
-The metrics of consumer groups.
+The backlog metrics of the consumer groups of Redis streams.
 
-Invariant: only a client that may read all keys gets the names of streams and groups.
+Invariant: only a client that may read all keys gets the names of streams and consumer
+groups.
 """
 
 from __future__ import annotations
@@ -13,8 +14,8 @@ from twisted_kvs.core.keys.databases import database_and_name
 from twisted_kvs.metrics import Metric, gauge
 from twisted_kvs.requests.local.consumer_lag import ConsumerLag, GroupLag
 
-NAMED_MAX = 100
-"""Limit for the series of one metric."""
+LABELLED_MAX = 100
+"""At most this many consumer groups get a time series of their own."""
 _LABELS = "db", "stream", "consumer_group"
 _HELP_BY_FIELD = {
     "lag": "Entries that a consumer group has not been given",
@@ -23,35 +24,35 @@ _HELP_BY_FIELD = {
 
 
 class ConsumerGroupMetrics:
-    """Collects the metrics of consumer groups; yields nothing if there is no group."""
+    """Collects the metrics of consumer groups; yields nothing if there are none."""
 
     def __init__(self, consumer_lag: ConsumerLag) -> None:
         self._consumer_lag = consumer_lag
         self.shows_names = False
-        """Whether the client of the running scrape may read all keys."""
+        """Whether to label with names: the client of this scrape may read all keys."""
 
     def metrics(self) -> Iterator[Metric]:
-        if not (backlogs := self._consumer_lag.count()):
+        if not (lags := self._consumer_lag.count()):
             return
-        yield gauge("kvs_consumer_groups", "Consumer groups of streams.", len(backlogs))
+        yield gauge("kvs_consumer_groups", "Consumer groups of streams.", len(lags))
         for field, help_text in _HELP_BY_FIELD.items():
-            counts = [getattr(backlog, field) for backlog in backlogs]
+            counts = [getattr(lag, field) for lag in lags]
             name = f"kvs_consumer_groups_{field}_entries"
             yield gauge(name, f"{help_text}; the sum of all.", sum(counts))
             if not self.shows_names:
                 continue
-            largest = nlargest(NAMED_MAX, zip(counts, backlogs, strict=True))
+            largest = nlargest(LABELLED_MAX, zip(counts, lags, strict=True))
             yield gauge(
                 f"kvs_consumer_group_{field}_entries",
-                f"{help_text}; of the {NAMED_MAX} groups with the most.",
-                {_labels(backlog): count for count, backlog in largest},
+                f"{help_text}; of the {LABELLED_MAX} groups with the most.",
+                {_labels(lag): count for count, lag in largest},
                 *_LABELS,
             )
 
 
-def _labels(backlog: GroupLag) -> tuple[str, str, str]:
-    db, stream = database_and_name(backlog.key)
-    return str(db), _label(stream), _label(backlog.group)
+def _labels(lag: GroupLag) -> tuple[str, str, str]:
+    db, stream = database_and_name(lag.key)
+    return str(db), _label(stream), _label(lag.group)
 
 
 def _label(name: bytes) -> str:
