@@ -71,10 +71,10 @@ class OrderTests(SynchronousTestCase):
         a, b, c = parse_nodes("a:1,b:1,c:1", tls=False)
         nodes = Nodes((a, b, c))
         for _ in range(2):
-            nodes.failed(a)
+            nodes.mark_failed(a)
             self.assertEqual(nodes.first, b)
-        nodes.failed(b)
-        nodes.failed(c)
+        nodes.mark_failed(b)
+        nodes.mark_failed(c)
         self.assertEqual(nodes.first, a)
 
     def test_calls_look_up_the_same_name(self) -> None:
@@ -84,5 +84,5 @@ class OrderTests(SynchronousTestCase):
         for _ in range(3):
             first = nodes.set_addresses(name, ["10.0.0.1", "10.0.0.2"])
         self.assertEqual(len(nodes), 3)
-        nodes.failed(first)
+        nodes.mark_failed(first)
         self.assertEqual(nodes.first.ip, "10.0.0.2")

@@ -378,7 +378,7 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
                 return node, self._open(node, ANSWER_S)
             except OSError as error:
                 failures[node.url] = reason(error)
-                self._session.nodes.failed(node)
+                self._session.nodes.mark_failed(node)
         raise NoNodeReached(f"no node answers: {describe_failures(failures)}")
 
     def _open(self, node: NodeAddress, timeout_s: float) -> BlockingConnection:
@@ -400,20 +400,20 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
             raise
 
     def _resolve(self, action: Resolve) -> list[str]:
-        resolved: list[str] = []
+        ips: list[str] = []
         options = {"type": socket.SOCK_STREAM}
 
         def look_up() -> None:
             with suppress(OSError):
                 results = self._look_up(action.host, action.port, **options)
-                resolved.extend(addresses(results))
+                ips.extend(addresses(results))
 
         # Use a thread: the resolver has no time limit, and cannot be stopped.  As a
         # daemon, the thread does not keep the program from ending.
         thread = Thread(target=look_up, daemon=True)
         thread.start()
         thread.join(action.limit_s)
-        return resolved.copy()
+        return ips.copy()
 
     def _in_background(self, work: Callable[[], None]) -> None:
         # Use a daemon thread, which does not keep the program from ending.
@@ -472,13 +472,14 @@ class BlockingConnection:
 
     def is_open(self) -> bool:
         """
-        Whether this process opened the connection, and no input or EOF waits.
+        Whether the connection is reusable: this process opened it, and it has no input.
         """
         if self._pid != os.getpid():
             # Do not reuse it after a fork: parent and child would mix up answers.
             return False
         if not hasattr(select, "poll"):
-            # Only Windows and eventlet use select, which fails above descriptor 1023.
+            # Use select only on Windows and with eventlet: it fails above descriptor
+            # 1023.
             return not select.select([self._socket], [], [], 0)[0]
         ready = select.poll()
         ready.register(self._socket, select.POLLIN)

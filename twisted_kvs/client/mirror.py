@@ -71,8 +71,8 @@ class Mirror(Mapping[str, Value]):
     def copy(self) -> dict[str, Value]:
         """Return a snapshot of the mirror: the values of all its keys at one moment."""
         with self._lock:
-            found = list(self._entries.items())
-        return {key: one.value for key, one in found if self._is_unexpired(one)}
+            entries = list(self._entries.items())
+        return {key: one.value for key, one in entries if self._is_unexpired(one)}
 
     def close(self) -> None:
         """Stop following the change feed; the mirror keeps its last content."""
@@ -85,7 +85,7 @@ class Mirror(Mapping[str, Value]):
         self.close()
 
     def __getitem__(self, key: str) -> Value:
-        # With the lock, a reader that sees one write of a batch sees all of them.
+        # Take the lock, so that a reader sees all writes of a batch or none.
         with self._lock:
             found = self._entries[key]
         if self._is_unexpired(found):
@@ -115,7 +115,7 @@ class Mirror(Mapping[str, Value]):
 
         :raises KVSError: if the nodes refuse, and the mirror has no content yet.
         """
-        # Collect changes up to a live checkpoint: before it, the state is incomplete.
+        # Collect changes until the feed has caught up; earlier states are incomplete.
         reset, live = False, False
         keys: dict[str, Found | None] = {}
         while not live:

@@ -148,10 +148,10 @@ class TwistedClient(
         self, node: NodeAddress, limit_s: float, protocol: Callable[[], _C]
     ) -> _C:
         """Connect, with TLS if the URL asks for it; raise ``OSError`` if this fails."""
-        connecting = ensureDeferred(self._connect_endpoint(node, protocol))
+        pending = ensureDeferred(self._connect_endpoint(node, protocol))
         try:
             # Raise the timeout here: a cancelled endpoint gives no ``CancelledError``.
-            return await connecting.addTimeout(limit_s, self._reactor, raise_timeout)
+            return await pending.addTimeout(limit_s, self._reactor, raise_timeout)
         except ConnectError as error:
             raise ConnectionError(reason(error)) from None
 
@@ -297,9 +297,9 @@ class TwistedStream(TwistedConnection):
 
 def _start_task(work: Coroutine[Any, Any, None]) -> Deferred[None]:
     """Run an endless coroutine; cancelling the Deferred ends it without an error."""
-    running = ensureDeferred(work)
-    running.addErrback(lambda failure: failure.trap(CancelledError) and None)
-    return running
+    task = ensureDeferred(work)
+    task.addErrback(lambda failure: failure.trap(CancelledError) and None)
+    return task
 
 
 class _QuietFactory(Factory):

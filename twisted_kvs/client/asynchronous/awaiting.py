@@ -220,7 +220,7 @@ class PendingResponse:
             self._timer = self._later(max(0, self._until - self._now()), self._time_out)
 
     def closed(self) -> None:
-        """End the request: it fails, unless the close marks the end of the response."""
+        """End the request: it fails, unless the response ends with the close."""
         if not self._has_ended:
             self._end(self._response if self._response.end() else NoResponse(CLOSED))
 

@@ -4,10 +4,10 @@ Route a request straight to the port of its key's group; no I/O (G2).
 Each group has its own port, but every port answers for all keys, so a wrong choice only
 costs time.
 
-Invariant: the separate port of a group gets a request of the program, or an access
-token, only if the client knows the machine by its name, and the port has answered a
-probe with that name and its group.  Behind a port mapping, that port may belong to
-another service.
+Invariant: the client sends a request or an access token to the port of a group only if
+two things hold.  It knows the machine by its name, and the port has answered a probe
+with that name and its group.  Behind a port mapping, that port may belong to another
+service.
 
 Rule: G2, groups.
 """
@@ -32,7 +32,7 @@ class GroupPorts:
     """
     What a client knows of one machine's groups, and which ports it reaches.
 
-    Threads share it without a lock: a lost change costs a probe, or a detour.
+    Threads share it without a lock: a lost update costs only a probe, or a relay.
     """
 
     def __init__(self, url: str) -> None:

@@ -2,7 +2,7 @@
 Read HTTP/1.1 responses from bytes, in whatever pieces they arrive; no I/O.
 
 The standard library reads responses from blocking sockets only.  h11 would be a
-dependency, and take as long as the rest of a request.
+dependency, and would double the time of a request.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class Response:
     def __init__(self) -> None:
         self.status = 0
         self.headers: dict[str, str] = {}
-        """The response headers by lower-case name; the last of repeated ones wins."""
+        """The response headers by lower-case name; for a repeated name, the last."""
         self.body = b""
         self.keep_alive = False
         """Whether the connection can be used again."""
@@ -75,7 +75,7 @@ class Response:
 
     def take(self) -> bytes:
         """
-        Remove and return the bytes so far of a body that has no ``Content-Length``.
+        Remove and return the body bytes so far, if there is no ``Content-Length``.
 
         If the response is complete, ``body`` has the rest.
         """

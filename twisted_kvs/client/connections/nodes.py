@@ -95,12 +95,12 @@ class Nodes:
     The nodes of one cluster in the order in which they are tried.
 
     Threads share it without a lock: each change replaces the whole order, and a lost
-    change only costs a useless try.
+    update only costs a useless try.
     """
 
     def __init__(self, given: tuple[NodeAddress, ...]) -> None:
         self._given = self._order = given
-        self.answered = False
+        self.has_answered = False
         """Whether any node has ever answered this client."""
         self._timed_out_at: dict[NodeAddress, float] = {}
         self.group_ports = {node.url: GroupPorts(node.url) for node in given}
@@ -115,14 +115,14 @@ class Nodes:
 
     def set_addresses(self, node: NodeAddress, addresses: Iterable[str]) -> NodeAddress:
         """Replace a host name by its IP addresses, at the front; return the first."""
-        resolved = [node._replace(ip=ip) for ip in addresses]
+        new_entries = [node._replace(ip=ip) for ip in addresses]
         # Also remove the resolved addresses: a concurrent call may have added them.
-        old_entries = {node, *resolved}
+        old_entries = {node, *new_entries}
         others = [other for other in self._order if other not in old_entries]
-        self._order = (*resolved, *others)
-        return resolved[0]
+        self._order = (*new_entries, *others)
+        return new_entries[0]
 
-    def failed(self, node: NodeAddress) -> None:
+    def mark_failed(self, node: NodeAddress) -> None:
         """Move a failed node to the end of the order, if it is still the first."""
         if self.first == node:
             self._order = (*self._order[1:], node)

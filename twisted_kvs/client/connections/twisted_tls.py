@@ -35,7 +35,7 @@ def tls_options(ca: str | None, host: str) -> IOpenSSLClientConnectionCreator:
     """
     Return TLS client options that verify the certificate of ``host``.
 
-    :param ca: file with the certificates to trust; None: those of the system.
+    :param ca: file with the certificates to trust; None: the system's certificates.
     :raises OSError: if the file cannot be read, or has no certificate.
     """
     # This call raises the usual error if the file has no certificate.
@@ -59,7 +59,8 @@ def explain(error: object) -> str:
     """Say why a handshake has failed, in the words of the other clients."""
     if isinstance(error, VerificationError):
         return f"{VERIFY_FAILED}: {OTHER_NAME}"
-    # Name both causes: pyOpenSSL has only OpenSSL's text, which is the same for both.
+    # Name both causes: pyOpenSSL has only OpenSSL's text, which does not tell them
+    # apart.
     if VERIFY_FAILED in str(error):
         return f"{VERIFY_FAILED}: {UNTRUSTED}, or it has expired"
     if re.search("wrong version number|record layer failure", str(error)):

@@ -49,7 +49,7 @@ def get_many(session: Session, keys: Iterable[AnyStr]) -> Actions[dict[AnyStr, V
         raise wrong_type("keys", keys, "a list of keys")
     pairs = [(key, session.name("key", key)) for key in keys]
     chunks = list(_split_keys(dict.fromkeys(name for _, name in pairs)))
-    found: dict[Text, Value] = {}
+    values: dict[Text, Value] = {}
     while chunks:
         chunk = chunks.pop()
         query = "".join(f"&key={quote(key)}" for key in chunk)
@@ -57,7 +57,7 @@ def get_many(session: Session, keys: Iterable[AnyStr]) -> Actions[dict[AnyStr, V
         call = Call("GET", path, prefix=chunk[0], key=chunk[0])
         try:
             fields = (yield from session.request(call)).fields
-            found |= {session.name("key", key): one for key, one in _values(fields)}
+            values |= {session.name("key", key): one for key, one in _values(fields)}
         except TooLarge:
             if len(chunk) == 1:
                 raise
@@ -66,9 +66,9 @@ def get_many(session: Session, keys: Iterable[AnyStr]) -> Actions[dict[AnyStr, V
             chunks += [chunk[:half], chunk[half:]]
     # Return each key in the type that the caller used: str or bytes.
     return {
-        key if isinstance(key, str) else bytes(key): found[name]
+        key if isinstance(key, str) else bytes(key): values[name]
         for key, name in pairs
-        if name in found
+        if name in values
     }
 
 

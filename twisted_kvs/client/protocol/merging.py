@@ -1,9 +1,9 @@
 """
 The client's calls for CRDTs, without I/O.
 
-Invariant: a change is sent to one node only, unless that node has certainly not
-executed it.  The other side of a partition does not know the ``Idempotency-Key``, so
-the change would count twice.
+Invariant: a change is sent to a second node only if the first has certainly not
+executed it.  The other side of a partition does not know the ``Idempotency-Key``, so it
+would apply the change again.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ def run(
     encoded = [[_word(word) for word in command] for command in commands]
     headers: tuple[str, ...] = ()
     if acks is not None:
-        # The id is for retries of pops, and for gateways that repeat requests.
+        # Send an id: pops are retried, and gateways may repeat requests.
         acks = whole_number("acks", acks)
         headers = (f"Idempotency-Key: {os.urandom(12).hex()}", f"KVS-Acks: {acks:d}")
     key = commands[0][1] if len(commands[0]) > 1 else ""
@@ -121,7 +121,7 @@ def incr(
     ttl_s: Duration | None,
     acks: int,
 ) -> Actions[Value]:
-    """Add to a counter, or to the hash field that ``field`` holds; return the sum."""
+    """Add to a counter, or to a hash field if ``field`` has one; return the sum."""
     name = f"{'H' * len(field)}INCRBY{'' if isinstance(by, int) else 'FLOAT'}"
     total = yield from run_one(session, name, key, (*field, by), acks=acks, ttl_s=ttl_s)
     if isinstance(total, str):
@@ -159,8 +159,8 @@ def get_field(
     session: Session, key: Text, field: Word, default: Value
 ) -> Actions[Value]:
     """Read a field of a hash."""
-    found = yield from run_one(session, "HGET", key, (field,))
-    return default if found is None else found
+    value = yield from run_one(session, "HGET", key, (field,))
+    return default if value is None else value
 
 
 def incr_score(
@@ -172,8 +172,8 @@ def incr_score(
 
 def scores(session: Session, key: Text) -> Actions[dict[Value, float]]:
     """Read a sorted set."""
-    found = yield from _read_all(session, key, "ZSCAN", "ZRANGE", 0, -1, "WITHSCORES")
-    return by_score(dict(zip(found[::2], map(float, found[1::2]), strict=True)))
+    words = yield from _read_all(session, key, "ZSCAN", "ZRANGE", 0, -1, "WITHSCORES")
+    return by_score(dict(zip(words[::2], map(float, words[1::2]), strict=True)))
 
 
 def _read_all(

@@ -1,4 +1,4 @@
-"""Reads hashes, sets, sorted sets, lists and streams page by page, without I/O."""
+"""Reads hashes, sets, sorted sets, lists and streams in parts, without I/O."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from .session import PAUSE_MAX_S, Actions, Call, Pause, Session
 
 
 class ElementPages:
-    """Reads one value of any size page by page, with the command ``KVS.ELEMENTS``."""
+    """Reads a value of any size in pages; each is one reply of ``KVS.ELEMENTS``."""
 
     def __init__(
         self,

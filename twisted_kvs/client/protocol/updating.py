@@ -45,14 +45,15 @@ def update(
                 f"the calls for a {kind}, or put"
             )
         value = function([one.value for one in found.versions if not one.deleted])
-        # Send no condition after a stale read: such a node checks no condition.
+        # Send no condition after a stale read: a stale node does not check conditions.
         is_conditional = not scoped.stale
         etag = found.etag if is_conditional and found.etag else None
         write = writes.put(key, value, etag, is_conditional and not etag, ttl_s)
         try:
             yield from calls.write_one(scoped, write, acks)
         except ConditionFailed:
-            # Give up without time for a whole try: a timeout leaves the write in doubt.
+            # Give up if no time is left for a whole try: a timeout would leave the
+            # write in doubt.
             if until - session.now() <= 2 * (session.now() - began):
                 raise
             continue
@@ -63,7 +64,7 @@ def update(
 def _read_versions(
     session: Session, key: Text, until: float
 ) -> Actions[tuple[Session, Versions]]:
-    """Read all versions; also return the session that can replace exactly these."""
+    """Read all versions; also return the session whose write replaces exactly them."""
     sent = session.payload
     scoped = session.with_deadline(sent, until)
     versions = yield from calls.versions(scoped, key, None)
@@ -71,8 +72,8 @@ def _read_versions(
     if scoped.stale:
         # Read again without the payload, and use only this node.  The payload names
         # writes that no reachable node has.  They may be versions of this key, which a
-        # write with this payload would replace.  Another node may have more of them, so
-        # this node must take the write, too.
+        # write with this payload would replace.  Another node may have other versions,
+        # so the write must go to this node, too.
         one_node = Nodes((session.nodes.first,))
         scoped = session.with_deadline("", until, one_node)
         versions = yield from calls.versions(scoped, key, None)

@@ -2,14 +2,14 @@
 Follow the changes of a prefix, without I/O: streams, their checkpoints, reconnecting.
 
 Like a call in ``session``, ``ChangeFeed.next`` is a generator of actions.  It also
-yields ``Listen`` and ``Receive``, which a client performs on a connection of this feed
-alone.
+yields ``Listen`` and ``Receive``, which a client performs on a connection that only
+this feed uses.
 
 Invariants:
 
 * Changes are returned when their checkpoint has arrived.  The changes after the last
   checkpoint of a broken stream are dropped, and the next stream repeats them.
-* Once a feed has returned anything, it goes on for ever, on any node.  Only an answer
+* Once a feed has returned a batch, it goes on for ever, on any node.  Only an answer
   that would be the same on all nodes ends it, such as an expired access token.
 """
 
@@ -100,8 +100,8 @@ class ChangeFeed:
         :param values: whether values are transferred, too.
         :param read: returns what ``Changes.keys`` has for a key, from the fields of its
             line and the line itself.
-        :param extra_query: query parameters that only a backup needs.  With them, each
-            name in ``Changes.keys`` follows the number of its database.
+        :param extra_query: query parameters that only a backup needs.  If there are
+            any, each name in ``Changes.keys`` starts with the number of its database.
         """
         self._decode = read or (lambda fields, _: decode_found(fields))
         # With ``read``, leave numbers as text: only the strings of such a line are
@@ -151,10 +151,10 @@ class ChangeFeed:
             except (BadResponse, NoNodeReached, Unanswered, *NOT_EXECUTED) as error:
                 self._node = None
                 failures[node.url] = str(error)
-                nodes.failed(node)
+                nodes.mark_failed(node)
                 self._failure_count += 1
                 if self._failure_count % len(nodes) == 0:
-                    may_retry = nodes.answered and now() < until
+                    may_retry = nodes.has_answered and now() < until
                     if not (self._has_checkpoint or may_retry):
                         raise NoNodeReached(
                             f"no node answers: {describe_failures(failures)}"
@@ -196,11 +196,11 @@ class ChangeFeed:
                 raise answer
             session.accept(answer)
             raise BadResponse(f"answers {response.status}")
-        session.nodes.answered = True
+        session.nodes.has_answered = True
         self._node = node
 
     def _receive(self, limit_s: float) -> StreamActions[bool]:
-        """Read a piece; return whether it completes an answer that is no stream."""
+        """Read more bytes; return whether they complete an answer such as an error."""
         response = self._response
         piece = yield Receive(limit_s)
         if isinstance(piece, NoResponse):

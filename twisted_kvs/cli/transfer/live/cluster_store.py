@@ -122,12 +122,12 @@ class ClusterStore:
 
     def watch(self, *, is_source: bool = True) -> None:
         self._is_source = is_source
-        self._checkpoint = copying.changed(self._client, "now").checkpoint
+        self._checkpoint = copying.changed_keys(self._client, "now").checkpoint
 
     def poll(self) -> RecentChanges:
         if not self._checkpoint:
             return RecentChanges()
-        changes = copying.changed(self._client, self._checkpoint)
+        changes = copying.changed_keys(self._client, self._checkpoint)
         if changes.reset and changes.stale:
             event = "the cluster lacks writes that it has had"
             if self._is_source:
