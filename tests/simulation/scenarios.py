@@ -343,7 +343,7 @@ def delete_during_long_step(sim: Simulation, node: int, key: int) -> None:
     testbed.monitor.renewals.sent(renewal)
     script = "EVAL", LUA["slow"], "0", str(FORGOTTEN_S)
     commands = ("MULTI",), renewal, script, ("EXEC",)
-    line = sim.redis_races.connect(process)
+    line = sim.testbed.connect(process)
     line.write(b"".join([encode_command(*words) for words in commands]))
     testbed.cluster.advance(0.5)
     clients.delete(0, node + 1, key)
@@ -425,7 +425,7 @@ def _forgets_s(sim: Simulation) -> float:
 
 def _proxy(sim: Simulation, node: int) -> int | None:
     """Return the index of a running proxy, picked by ``node``, or None."""
-    proxies = [n for n in sim.names if sim.scenarios.is_running_proxy(n)]
+    proxies = sim.testbed.proxies()
     return sim.names.index(proxies[node % len(proxies)]) if proxies else None
 
 

@@ -27,6 +27,7 @@ from .model.oracle import joined
 from .violation import Violation
 from .world.cluster import Died, Process, SimulatedCluster
 from .world.disk import SimulatedDisk
+from .world.redis_client import SimulatedRedisClient
 from .world.sites import Sites
 
 DISK_S = (0.0002, 0.003)
@@ -96,10 +97,20 @@ class Testbed:
         process = self.process_of(self.at(index))
         return process if process is not None and process.paused_at is None else None
 
-    def is_proxy(self, name: Name) -> bool:
-        """Return whether a running node is a member, but no replica."""
-        members = self.cluster.nodes[name].members
-        return not members.is_replica and not members.removed
+    def proxies(self) -> list[Name]:
+        """Return the running nodes that are members, but no replicas."""
+        nodes = self.cluster.nodes
+        running = [(name, nodes[name].members) for name in self.names if name in nodes]
+        return [name for name, one in running if not (one.is_replica or one.removed)]
+
+    def connect(self, process: Process) -> SimulatedRedisClient:
+        """Return a new Redis connection to a process."""
+        return SimulatedRedisClient(self.cluster, process.ports.redis)
+
+    def deliver(self, process: Process, arrive: Callable[[], None]) -> None:
+        """Call ``arrive`` now; if the process is suspended, when it resumes."""
+        if not self.cluster.network.queue_if_suspended(process.boot_id, arrive):
+            arrive()
 
     def primary(self, otherwise: int = 0) -> int:
         """Return the index of a node that acts as the primary."""

@@ -18,7 +18,7 @@ class PromiseTests(SynchronousTestCase):
         self.cluster = simulation.cluster
         self.cluster.advance(2)
         self.primary = self.cluster.processes[simulation.testbed.primary()]
-        simulation.redis_races.connect(self.primary).ask("SET", "key", "value")
+        simulation.testbed.connect(self.primary).ask("SET", "key", "value")
         self.written = dict(self.primary.disk.journaled())
         self.assertEqual(len(self.written), 1)
 

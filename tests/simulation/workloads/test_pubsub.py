@@ -36,7 +36,7 @@ class JoiningTests(SynchronousTestCase):
         simulation = Simulation(nodes=2, k=2)
         simulation.injector.partition(1)
         simulation.joins.join_by_seeds(0, 0)
-        crowd = ConcurrentClients(simulation.testbed, simulation.redis_races)
+        crowd = ConcurrentClients(simulation.testbed)
         call = RaceCall((("PUBLISH", "news", "early"),), is_transaction=True)
         crowd.add(simulation.cluster.processes[-1], [[call]])
         crowd.run(lambda: None)

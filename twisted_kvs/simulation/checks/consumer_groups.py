@@ -74,7 +74,8 @@ class ConsumerGroupChecks(QueueChecks):
                 excuse = self._why_redelivered(min(reads, key=lambda one: one.ended))
                 problem = "was delivered twice"
                 self._expect("once", len(reads) == 1, entry, problem, excuse)
-                if any(map(_acks_all, acks)) and not (claims or self._unseen_claim()):
+                is_acked = any(ack.reply == len(ids_in(ack)) for ack in acks)
+                if is_acked and not (claims or self._unseen_claim()):
                     problem = "was acknowledged, and is pending"
                     self._expect("once", entry not in pending, entry, problem, excuse)
 
@@ -94,7 +95,3 @@ class ConsumerGroupChecks(QueueChecks):
         killed = self._faults.find((Cause.KILL,), read.ended, until, read.node)
         faults = self._why_unseen(read.sent, read.ended, nodes, later)
         return next(filter(None, faults), killed)
-
-
-def _acks_all(ack: QueueCall) -> bool:
-    return ack.reply == len(ids_in(ack))

@@ -18,7 +18,6 @@ from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.violation import checking
 from twisted_kvs.simulation.workloads.queue_clients import QueueClients
 from twisted_kvs.simulation.workloads.stream_clients import StreamClients
-from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
 from .injector import FaultInjector
 
@@ -120,11 +119,8 @@ class QueueFaults:
         name, key = testbed.at(node), f"cancelled{next(self._numbers)}"
         near = [n for n in testbed.names if testbed.monitor.sites.are_together(n, name)]
         near = [name] if self._cluster.settings.redis_local else near
-        connections = [
-            SimulatedRedisClient(self._cluster, process.ports.redis)
-            for process in map(testbed.process_of, (name, near[other % len(near)]))
-            if process
-        ]
+        processes = map(testbed.process_of, (name, near[other % len(near)]))
+        connections = [testbed.connect(process) for process in processes if process]
         client, worker = connections
         client.ask("RPUSH", key, "cancelled", limit_s=FAILOVER_S)
         self._cluster.advance(2 * self._cluster.network.round_trip_s)

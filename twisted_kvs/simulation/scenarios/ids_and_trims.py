@@ -47,7 +47,7 @@ class IdsAndTrims(ScriptedClients):
         self, testbed: Testbed, clients: Clients, injector: FaultInjector
     ) -> None:
         super().__init__(testbed, clients)
-        self._injector, self._monitor = injector, testbed.monitor
+        self._injector = injector
 
     @operation
     def take_ids(self, draw: int) -> None:

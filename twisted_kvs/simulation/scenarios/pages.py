@@ -26,10 +26,8 @@ class PageScenarios:
     _testbed: Testbed
     _injector: FaultInjector
     _clients: Clients
-    _others: tuple[CrdtClients, EvictionScenarios]
-
-    def __attrs_post_init__(self) -> None:
-        self._crdts, self._evictions = self._others
+    _crdts: CrdtClients
+    _evictions: EvictionScenarios
 
     def _act(self, node: int, rng: Random) -> None:
         """Maybe delete, overwrite, expire or shrink a CRDT; then mostly add items."""

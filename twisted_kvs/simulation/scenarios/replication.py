@@ -149,7 +149,7 @@ class Scenarios:
     @operation
     def isolate_proxies(self, key: int) -> None:
         """Clients read at proxies that are cut off from all replicas (R15)."""
-        proxies = [n for n in self.names if self.is_running_proxy(n)]
+        proxies = self.testbed.proxies()
         at = self.compacting_replica()
         if len(proxies) < 2 or at is None:
             return
@@ -260,7 +260,7 @@ class Scenarios:
         A cut-off proxy stores writes, and drops them once all replicas but one have
         fetched them.  That replica is unreachable meanwhile, and then returns (R12).
         """
-        proxies = [n for n in self.names if self.is_running_proxy(n)]
+        proxies = self.testbed.proxies()
         at = self.compacting_replica()
         if not proxies or at is None or len(self.names) < 3:
             return
@@ -301,10 +301,6 @@ class Scenarios:
         for _ in range(PAGES):
             self.clients.watch(WHOLE_READER, at, False)
             self.clients.readers.read()
-
-    def is_running_proxy(self, name: Name) -> bool:
-        """Return whether a node runs, and is a member but no replica."""
-        return name in self.cluster.nodes and self.testbed.is_proxy(name)
 
     def compacting_replica(self, *, but: Name | None = None) -> int | None:
         """Return the replica that compacts deletes, or would without ``but``."""

@@ -64,7 +64,7 @@ class CachingClients:
         """A client caches all keys, while another client writes at some node."""
         if (process := self._testbed.awake(node)) is None:
             return
-        redis = SimulatedRedisClient(self._cluster, process.ports.redis)
+        redis = self._testbed.connect(process)
         cache = _Cache(process, redis, self._cluster.clock.seconds() + STAY_S)
         self._caches.append(cache)
         self._send(cache, "", "HELLO", "3")
@@ -96,12 +96,8 @@ class CachingClients:
 
     def _leave(self, cache: _Cache) -> None:
         self._caches.remove(cache)
-        process, hang_up = cache.process, cache.redis.hang_up
-        is_up = process in self._cluster.processes
-        if is_up and not self._cluster.network.queue_if_suspended(
-            process.boot_id, hang_up
-        ):
-            hang_up()
+        if cache.process in self._cluster.processes:
+            self._testbed.deliver(cache.process, cache.redis.hang_up)
 
     def _keeps_running(self, cache: _Cache) -> bool:
         process, now = cache.process, self._cluster.clock.seconds()
@@ -149,8 +145,7 @@ class CachingClients:
     def _send(self, cache: _Cache, key: str, *words: str) -> None:
         cache.awaited.append(key)
         write = partial(cache.redis.write, encode_command(*words))
-        if not self._cluster.network.queue_if_suspended(cache.process.boot_id, write):
-            write()
+        self._testbed.deliver(cache.process, write)
 
     def _obsolete(self, cache: _Cache) -> list[str]:
         serves = cache.process.node.standing.serves

@@ -390,10 +390,7 @@ class Clients:
             action = f"{operation.lower()} {listing}"
             client = self.sessions.index(session)
             self.observe(f"  client {client} asks {node.me}: {action}")
-        if not self.cluster.network.queue_if_suspended(
-            process.boot_id, lambda: self._arrive(request)
-        ):
-            self._arrive(request)
+        self.testbed.deliver(process, lambda: self._arrive(request))
 
     def _arrive(self, request: OpenRequest) -> None:
         waiting = maybeDeferred(self._operate, request)

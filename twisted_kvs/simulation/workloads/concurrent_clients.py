@@ -19,8 +19,6 @@ from twisted_kvs.simulation.world.redis_client import (
     SimulatedRedisClient,
 )
 
-from .redis_races import RedisRaces
-
 LIMIT_S = 2 * BUSY_S
 """Seconds within which all calls of one set of concurrent clients must end."""
 _HARMLESS = frozenset({"GET", "PUBLISH", "READONLY"})
@@ -40,17 +38,12 @@ class ConcurrentClients:
     What they send to a busy process waits until that process is free.
     """
 
-    def __init__(
-        self,
-        testbed: Testbed,
-        redis_races: RedisRaces,
-        tick: Callable[[], int] | None = None,
-    ) -> None:
+    def __init__(self, testbed: Testbed, tick: Callable[[], int] | None = None) -> None:
         """
         :param tick: gives the time when each call is sent and answered; None: a new
             counter, so these calls are not ordered against those of other clients.
         """
-        self._testbed, self._redis_races = testbed, redis_races
+        self._testbed = testbed
         self._tick = tick or count().__next__
         self._clients: list[_RacingClient] = []
         self._sent_at: dict[RacingClient, float] = {}
@@ -69,7 +62,7 @@ class ConcurrentClients:
         """Connect a client; more pipelines may be appended to it during ``run``."""
         racer = RacingClient(pipelines, self._tick)
         self._clients.append(
-            _RacingClient(process, self._redis_races.connect(process), racer)
+            _RacingClient(process, self._testbed.connect(process), racer)
         )
         return racer
 

@@ -55,7 +55,7 @@ class Overload:
         testbed, rng = self._testbed, Random(draw)
         self._clients.finish()
         self._redis_races.finish()
-        crowd = ConcurrentClients(testbed, self._redis_races)
+        crowd = ConcurrentClients(testbed)
         awake, since = self._members(crowd), testbed.cluster.clock.seconds() - SETTLED_S
         if not awake:
             return

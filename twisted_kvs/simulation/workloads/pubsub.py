@@ -26,7 +26,6 @@ from twisted_kvs.simulation.world.redis_calls import RacingClient
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
 from .concurrent_clients import ConcurrentClients
-from .redis_races import RedisRaces
 
 CHANNEL, PATTERN = "news", "n*"
 SUBSCRIPTIONS = (("SUBSCRIBE", CHANNEL), ("PSUBSCRIBE", PATTERN))
@@ -55,8 +54,8 @@ class _Subscription:
 class PubSubClients:
     """Publishers and subscribers, and the checks of their messages."""
 
-    def __init__(self, testbed: Testbed, redis_races: RedisRaces) -> None:
-        self._testbed, self._redis_races = testbed, redis_races
+    def __init__(self, testbed: Testbed) -> None:
+        self._testbed = testbed
         self._tick, self._serial = count().__next__, count(1).__next__
         self._subscriptions: dict[tuple[int, Words], _Subscription] = {}
         """By boot id and subscribing command."""
@@ -70,7 +69,7 @@ class PubSubClients:
     def publish(self, draw: int) -> None:
         """Clients at several nodes publish, and subscribers at all nodes listen."""
         rng = Random(draw)
-        crowd = ConcurrentClients(self._testbed, self._redis_races, self._tick)
+        crowd = ConcurrentClients(self._testbed, self._tick)
         began, awake = self._testbed.cluster.clock.seconds(), crowd.awake()
         if not awake:
             return
@@ -105,7 +104,7 @@ class PubSubClients:
         old = self._subscriptions.get((process.boot_id, words))
         if old is not None and not old.redis.closed:
             return
-        redis, sent = self._redis_races.connect(process), self._testbed.timeline.now
+        redis, sent = self._testbed.connect(process), self._testbed.timeline.now
         reply = redis.ask(*words)
         if not self._testbed.monitor.refusals.check(
             process.name, reply, sent=sent, needs=Requires.NOTHING, what=words

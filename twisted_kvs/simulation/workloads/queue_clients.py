@@ -116,7 +116,7 @@ class ScriptedClients:
         name, number = self._testbed.at(node), next(self._numbers)
         running = [p for p in self._cluster.processes if p.name == name]
         if running and (process := running[number % len(running)]).paused_at is None:
-            redis = SimulatedRedisClient(self._cluster, process.ports.redis)
+            redis = self._testbed.connect(process)
             self._clients.append(_Worker(number, script, process, redis, patience_s))
             return True
         return False
