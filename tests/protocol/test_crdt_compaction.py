@@ -61,8 +61,8 @@ class DocumentedOutcomeTests(SynchronousTestCase):
 
         def undoes(seed: int) -> bool:
             simulation = play(history, settings=LOCAL, seed=seed, nodes=3, k=2, keys=1)
-            entries = simulation.run([], brief=True).monitor.crdts._entries
-            return any(entry.undone for entry in entries.values())
+            models = simulation.run([], brief=True).monitor.crdts._models
+            return any(model.undone for model in models.values())
 
         self.assertTrue(some_seed_shows(undoes, 10))
 

@@ -57,7 +57,7 @@ class AmbushTests(SynchronousTestCase):
 
     def test_a_rollback_in_the_step_of_an_early_answer(self) -> None:
         """The oracle learns of that write, although nothing else has shown it."""
-        hooks = "_batch_made", "_committing", "_sends"
+        hooks = "_on_batch", "_on_commit", "_on_send"
         for method in *hooks, "on_time_step", "record_writes":
             self.patch(Monitor, method, lambda *_: None)
         simulation = Simulation(replace(BRISK, redis_commit_ms=500), nodes=1, k=1)

@@ -16,7 +16,7 @@ from random import Random
 
 from .fault_kinds import FAULTS, NODE, Form, Op, form
 from .histories import SETTINGS, Plan
-from .knobs import LOOK, SHORT, draw_knobs
+from .knobs import LOOK_US, SHORT, draw_knobs
 from .modes import (
     EARLY,
     EVICTIONS,
@@ -103,7 +103,7 @@ def with_knobs(rng: Random, plan: Plan) -> Plan:
     if plan.page_items and SHORT in dict(plan.knobs):
         # Lengthen the slices of long steps: each page would end a slice, and small
         # commands would queue for seconds.
-        plan = replace(plan, knobs=tuple((dict(plan.knobs) | {LOOK: 1500}).items()))
+        plan = replace(plan, knobs=tuple((dict(plan.knobs) | {LOOK_US: 1500}).items()))
     if plan.sites and plan.sites.round_trip_ms / 1000 > FAR_S:
         # Drop these knobs: with so little data per round trip, replication falls
         # behind.
@@ -113,11 +113,11 @@ def with_knobs(rng: Random, plan: Plan) -> Plan:
 
 
 def _shifting(
-    rng: Random, usual: Plan, given: Collection[str], *, restarts: bool
+    rng: Random, usual: Plan, given_modes: Collection[str], *, restarts: bool
 ) -> Plan:
     """Return a history of shifting partitions with a plan's seed, knobs and pages."""
     modes = [MODES[name] for name in usual.modes]
-    if not given:
+    if not given_modes:
         modes = rng.choices((PLAIN, MERGING, QUEUES), (4, 4, 1))
         modes += [EVICTIONS] * (rng.random() < 0.7)
     forms = [one for mode in modes for one in mode.commands]
@@ -164,7 +164,7 @@ def draw_usual(
         if settings == "small limits" and trip_ms / 1000 > FAR_S:
             # One version for each round trip is less than the clients write.
             settings = "brisk"
-    harmless = [name for name in allowed if not FAULTS[name].destroys]
+    harmless = [name for name in allowed if not FAULTS[name].is_destructive]
     may_destroy = rng.random() < DESTRUCTIVE_SHARE or not harmless
     allowed = sorted(allowed if may_destroy else harmless)
     faults = _draw_faults(rng, allowed, None if is_long else chosen)
@@ -193,20 +193,20 @@ def draw_usual(
 
 
 def _draw_faults(
-    rng: Random, allowed: Sequence[str], short: Iterable[Mode] | None
+    rng: Random, allowed: Sequence[str], short_modes: Iterable[Mode] | None
 ) -> list[str]:
     """:param short: the modes of a short history; None for a long one."""
     if not allowed or rng.random() < 0.05:
         return []
-    if short is None:
+    if short_modes is None:
         share = rng.choice((0.1, 0.2, 0.4))
         faults = [name for name in allowed if rng.random() < share]
         faults = faults or [rng.choice(allowed)]
     else:
-        count = min(rng.choice(mode.kinds) for mode in short)
+        count = min(rng.choice(mode.kinds) for mode in short_modes)
         weights = [FAULTS[name].weight for name in allowed]
         faults = rng.choices(allowed, weights, k=count)
-    destructive = [name for name in allowed if FAULTS[name].destroys]
+    destructive = [name for name in allowed if FAULTS[name].is_destructive]
     if destructive and set(faults).isdisjoint(destructive):
         faults.append(rng.choice([*destructive, *{"lost-disk"}.intersection(allowed)]))
     return list(dict.fromkeys(faults))
@@ -280,7 +280,7 @@ def _long(
     history: list[Op] = []
     for next_form in chosen:
         history.append(next_form.draw(rng))
-        if next_form in causes and causes[next_form].lasts and rng.random() < 0.5:
+        if next_form in causes and causes[next_form].is_lasting and rng.random() < 0.5:
             history.append(("advance", rng.choice((50, 200, 700))))
     if faults and rng.random() < 0.4:
         at = rng.randint(len(history) // 2, len(history))

@@ -78,13 +78,13 @@ class Fault:
     """Its operations; the first one causes the fault."""
     provoke: tuple[Op, ...] = ()
     """Operations that are certain to cause it."""
-    lasts: bool = False
+    is_lasting: bool = False
     """Whether the fault persists, so that time must pass for it to do harm."""
     at_end: bool = False
     """Whether it may take effect only at the end of a history."""
     weight: int = 1
     """Its weight when a short history draws its faults."""
-    destroys: bool = False
+    is_destructive: bool = False
     """Whether only destructive histories have it."""
 
 
@@ -102,7 +102,7 @@ _ROWS = (
         "lost",
         (form("lose", (5, 20, 50)), _END_NOISE),
         (*_MEMBERS, ("lose", 100), ("advance", 4000), ("end_noise",)),
-        lasts=True,
+        is_lasting=True,
     ),
     Fault(
         "duplication",
@@ -110,7 +110,7 @@ _ROWS = (
         "duplicated",
         (form("duplicate", (10, 50)), _END_NOISE),
         (*_MEMBERS, ("duplicate", 100), ("advance", 4000), ("end_noise",)),
-        lasts=True,
+        is_lasting=True,
     ),
     Fault(
         "reordering",
@@ -126,7 +126,7 @@ _ROWS = (
             ("advance", 4000),
             ("end_noise",),
         ),
-        lasts=True,
+        is_lasting=True,
     ),
     Fault(
         "delay",
@@ -134,7 +134,7 @@ _ROWS = (
         "delayed",
         (form("delay", (20, 150)), _END_NOISE),
         (*_MEMBERS, ("delay", 2000), *_WRITES, ("advance", 5000), ("end_noise",)),
-        lasts=True,
+        is_lasting=True,
     ),
     Fault(
         "garbage",
@@ -142,7 +142,7 @@ _ROWS = (
         "garbage",
         (form("corrupt_messages", (10, 50)), _END_NOISE),
         (*_MEMBERS, ("corrupt_messages", 100), ("advance", 4000), ("end_noise",)),
-        lasts=True,
+        is_lasting=True,
     ),
     Fault(
         "one-way-cut",
@@ -150,7 +150,7 @@ _ROWS = (
         "lost by: one way",
         (form("cut_one_way", NODE, NODE), _HEAL),
         (*_MEMBERS, ("cut_one_way", 0, 1), ("advance", 5000), ("heal",)),
-        lasts=True,
+        is_lasting=True,
     ),
     Fault(
         "partition",
@@ -158,7 +158,7 @@ _ROWS = (
         "lost by: partition",
         (form("partition", range(1, 31)), _HEAL),
         (*_MEMBERS, ("partition", 1), ("advance", 4000), ("heal",)),
-        lasts=True,
+        is_lasting=True,
         weight=4,
     ),
     Fault(
@@ -167,7 +167,7 @@ _ROWS = (
         "lost by: isolated proxy",
         (form("isolate", NODE), _HEAL),
         (*_MEMBERS, ("advance", 5000), ("isolate", 0), ("advance", 4000), ("heal",)),
-        lasts=True,
+        is_lasting=True,
     ),
     Fault(
         "crash",
@@ -222,7 +222,7 @@ _ROWS = (
             ("advance", 1100),
             ("restore", 0),
         ),
-        destroys=True,
+        is_destructive=True,
     ),
     Fault(
         "twins",
@@ -230,7 +230,7 @@ _ROWS = (
         "two under one name",
         (form("twin", NODE, YES_NO), form("stop_twin", NODE)),
         (*_WELL, ("twin", 0, False)),
-        destroys=True,
+        is_destructive=True,
     ),
     Fault(
         "skew",
@@ -264,7 +264,7 @@ _ROWS = (
         "stood still",
         (form("pause", NODE, (40, 300, 1100, 4000)),),
         (("repair_nodes",), ("pause", 0, 1500), ("advance", 1600)),
-        lasts=True,
+        is_lasting=True,
     ),
     Fault(
         "busy",
@@ -286,7 +286,7 @@ _ROWS = (
         "commits slow",
         (form("slow", NODE, (40, 200, 900)), form("stall", NODE, (3000, 8000, 25_000))),
         (*_WELL, *_of_all("slow", 900), *(_WRITES * 3), ("advance", 1100)),
-        lasts=True,
+        is_lasting=True,
     ),
     Fault(
         "views",
@@ -307,7 +307,7 @@ _ROWS = (
         "exiled",
         (form("return_after_compaction", NODE, NODE),),
         (*_MEMBERS, ("advance", 3000), ("return_after_compaction", 0, 0)),
-        destroys=True,
+        is_destructive=True,
     ),
     Fault(
         "k-change",

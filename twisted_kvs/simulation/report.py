@@ -64,12 +64,12 @@ def summary(result: Result) -> list[str]:
 def mode_lines(totals: Totals) -> list[str]:
     """Return a table of the histories with each mode, and with each pair of modes."""
     names = list(MODES)
-    heads = [f" {'+' + name:>7}" for name in names[:-1]]
-    lines = [f"{'mode':<10}{'in histories':>12}{''.join(heads)}"]
+    titles = [f" {'+' + name:>7}" for name in names[:-1]]
+    lines = [f"{'mode':<10}{'in histories':>12}{''.join(titles)}"]
     for index, name in enumerate(names):
         cells = [
-            f"{totals.pairs[name, other]:>{len(head)},}"
-            for other, head in zip(names[:index], heads, strict=False)
+            f"{totals.pairs[name, other]:>{len(title)},}"
+            for other, title in zip(names[:index], titles, strict=False)
         ]
         lines.append(f"{name:<10}{totals.modes[name]:>12,}{''.join(cells)}")
     return lines + [f"{n:<10}{totals.modes[n]:>12,}" for n in (CONTROL, SMALL_HISTORY)]
@@ -130,13 +130,13 @@ def violation(
     left_out = len(trace) - TRACE_SHOWN
     is_checker = broken.checker in (*CHECKERS, CONTROL)
     kind = f"VIOLATION of {broken.checker}" if is_checker else "ERROR"
-    head = [f"{kind}, seed {broken.plan.seed}", broken.what, ""]
+    headline = [f"{kind}, seed {broken.plan.seed}", broken.what, ""]
     rerun = f"to run the original history again: {command(options, broken.plan.seed)}"
     if isinstance(broken.plan, ComparisonPlan):
-        return [*head, rerun]
+        return [*headline, rerun]
     has_sites, history = broken.plan.sites is not None, broken.plan.history
     return [
-        *head,
+        *headline,
         "shortest history found that breaks the same promise:",
         *broken.plan.lines(),
         "",

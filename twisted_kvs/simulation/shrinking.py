@@ -100,8 +100,8 @@ def _simplifiers(plan: Plan) -> Iterator[Callable[[Plan], Plan]]:
     for index, (name, *arguments) in enumerate(plan.history):
         known = forms.get(str(name))
         simplest = [values[0] for values in known.arguments] if known else []
-        for place in range(min(len(arguments), len(simplest))):
-            yield partial(_with, index=index, which=place + 1, to=simplest[place])
+        for at in range(min(len(arguments), len(simplest))):
+            yield partial(_with, index=index, which=at + 1, to=simplest[at])
 
 
 def _with_nodes(plan: Plan, *, nodes: int) -> Plan:

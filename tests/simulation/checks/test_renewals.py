@@ -30,7 +30,7 @@ class MovedBackTests(SynchronousTestCase):
         checks = RenewalChecks(
             oracle, Counter(), Verdicts(Timeline(SimulatedCluster(0)))
         )
-        checks.minted(back, vv, NOW_US)
+        checks.on_version(back, vv, NOW_US)
         self.assertEqual(oracle.renewals, set())
         with self.assertRaises(AssertionError):
-            checks.minted(back, vv, LATER_US)
+            checks.on_version(back, vv, LATER_US)

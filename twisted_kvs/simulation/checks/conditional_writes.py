@@ -33,7 +33,7 @@ class ConditionalWriteChecks:
         self._granted: dict[str, list[tuple[float, Version]]] = {}
         """The successful conditional writes of each key, each with its time."""
 
-    def minted(self, node: Node, version: Version) -> None:
+    def on_version(self, node: Node, version: Version) -> None:
         """Check that a node which grants a write has all writes granted before."""
         now, find = self._cluster.clock.seconds(), self._timeline.find
         excuse = find(TWO_WINNERS, since=now - SETTLED_S, clients=[node.me])
@@ -58,8 +58,8 @@ def etags_of(live: Sequence[Write], wall_us: int) -> tuple[str, ...]:
     dots = {w.dot for w in live if not (w.value and w.evicted)}
     # Count a freed value as its original, unless a sibling has replaced the original
     # (R46).
-    for named in [one for w in live if w.value for one in w.evicted]:
-        actor, counter, _ = named
-        if all(w.past.get(actor, 0) < counter for w in live if named not in w.evicted):
+    for entry in [one for w in live if w.value for one in w.evicted]:
+        actor, counter, _ = entry
+        if all(w.past.get(actor, 0) < counter for w in live if entry not in w.evicted):
             dots.add((actor, counter))
     return (etag(dots),)

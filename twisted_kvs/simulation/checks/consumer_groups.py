@@ -22,18 +22,18 @@ class ConsumerGroupChecks(QueueChecks):
     """Judges the calls of one stream; a delivery has the excuses of a pop."""
 
     def check(self) -> None:
-        *_, pending, listed, removal = self._calls
+        *_, pending, listing, removal = self._calls
         for call in self._of(Act.PUSH, Act.POP, Act.CLAIM, Act.ACK):
             if not call.error.startswith("NOGROUP"):
                 self._check_no_error(call)
         removals = [clear for clear in self._of(Act.CLEAR) if clear is not removal]
-        if listed.key in self._evicted_at or any(
+        if listing.key in self._evicted_at or any(
             clear.commands[0][0] == b"DEL" for clear in removals
         ):
             return
-        self._check_ids(listed)
+        self._check_ids(listing)
         if not removals:
-            self._check_deliveries(ids_in(listed), set(ids_in(pending)))
+            self._check_deliveries(ids_in(listing), set(ids_in(pending)))
 
     def _expect(
         self,
@@ -46,10 +46,10 @@ class ConsumerGroupChecks(QueueChecks):
         excuse = excuse or self._log.journal.loss(self._calls[-1].key, entry)
         self._demand(f"groups, {part}", holds, excuse, f"{entry} {what}", *self._calls)
 
-    def _check_ids(self, listed: QueueCall) -> None:
+    def _check_ids(self, listing: QueueCall) -> None:
         """Check that the stream has each acknowledged entry, under an id of its own."""
         added = Counter([one for call in self._of(Act.PUSH) for one in ids_in(call)])
-        stored = Counter(ids_in(listed))
+        stored = Counter(ids_in(listing))
         for entry in added | stored:
             self._expect("none skipped", stored[entry], entry, "is lost")
             is_unique = max(added[entry], stored[entry]) == 1
@@ -75,11 +75,11 @@ class ConsumerGroupChecks(QueueChecks):
                 problem = "was delivered twice"
                 self._expect("once", len(reads) == 1, entry, problem, excuse)
                 is_acked = any(ack.reply == len(ids_in(ack)) for ack in acks)
-                if is_acked and not (claims or self._unseen_claim()):
+                if is_acked and not (claims or self._has_unseen_claim()):
                     problem = "was acknowledged, and is pending"
                     self._expect("once", entry not in pending, entry, problem, excuse)
 
-    def _unseen_claim(self) -> bool:
+    def _has_unseen_claim(self) -> bool:
         """Return whether a claim may have taken entries that no reply shows."""
         return any(not c.answered or self._why_repeated(c) for c in self._of(Act.CLAIM))
 

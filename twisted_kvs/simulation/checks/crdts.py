@@ -46,11 +46,11 @@ from twisted_kvs.simulation.model.crdt_spec import (
     ModelVersion,
     Ttl,
     demand_left_out,
-    ends_whole,
     is_plain,
     not_evicted,
     numbers_of,
     replaced_items,
+    replaces_whole_value,
 )
 from twisted_kvs.simulation.model.crdt_ttl import (
     BeforeCommands,
@@ -82,7 +82,7 @@ RACED_KEYS = "m.r0", "m.r1"
 """The counters of races, whose replies ``model/linearizability.py`` checks."""
 RACED_SETS = "m.s0", "m.s1"
 """The sets of races."""
-DISTINCT = "m.distinct"
+HLL = "m.distinct"
 """A HyperLogLog, which its clients check."""
 
 
@@ -94,8 +94,8 @@ class CrdtChecks:
         self._events, self._verdicts, self._pages = facts.events, facts.verdicts, pages
         self._excuses: dict[Effect, Event] = {}
         """The event that first allowed each effect to be missing, or to come back."""
-        facts.oracle.merging.update(KEYS, RACED_KEYS, RACED_SETS, [DISTINCT])
-        self._entries: dict[Dot, ModelVersion] = {}
+        facts.oracle.crdt_keys.update(KEYS, RACED_KEYS, RACED_SETS, [HLL])
+        self._models: dict[Dot, ModelVersion] = {}
         self._stable: dict[Process, VersionVector] = {}
         self._ever_stable: set[ModelVersion] = set()
         """The versions that were ever stable at a node.  Their causal history may be
@@ -108,7 +108,7 @@ class CrdtChecks:
         """The versions that each command has made, to check that an increment counted
         as often as its reply allows."""
 
-    def minted(
+    def on_version(
         self, applied: AppliedBatch, dot: Dot, commands: list[Words], *, by_redis: bool
     ) -> None:
         """
@@ -122,16 +122,16 @@ class CrdtChecks:
         now, old_ts = applied.wall_us, [old.ts for old in siblings]
         # The renewal of a key that is read changes nothing, not even the TTL (R45).
         sent, commands = commands, [c for c in commands if c[0] != "KVS.KEEP"]
-        kept = (sent != commands or any(map(renews, commands))) and write.ts in old_ts
-        kept = kept or dot in self._oracle.evictions
+        is_old = (sent != commands or any(map(renews, commands))) and write.ts in old_ts
+        is_old = is_old or dot in self._oracle.evictions
         is_raised = is_plain(write) and write.ts - 1 in old_ts
-        assert kept or is_raised or write.ts == ts, f"{write} was made at {ts}"
+        assert is_old or is_raised or write.ts == ts, f"{write} was made at {ts}"
         if self._has_many_writers(self._oracle.by_key[write.key]):
             self._raised_actors.update(both_actors(write.actor))
         if write.key not in KEYS:
             return
         model = self._new_model(process, write, now)
-        included, model.left_out = self._join_parts(siblings)
+        included, model.left_out = self._split_siblings(siblings)
         for old in included:
             model.include(old)
         had, known = set(model.added), self._known(write.key, applied.vv, but=write)
@@ -144,7 +144,7 @@ class CrdtChecks:
             e for e in lacked if e.item in replaced_items(commands)
         } & model.live
         bounds = Bounds(bounds.must - lacked, bounds.may | lacked)
-        ttls = self._demand_ttl(siblings, known, bounds)
+        ttls = self._check_ttl(siblings, known, bounds)
         if has_expired(ttls, now):
             model.remove()
             model.uncounted |= model.added if paging else set()
@@ -156,7 +156,7 @@ class CrdtChecks:
                 model.uncounted |= old.added if is_paged(old.write.value) else set()
             model.run(words)
             self.executions.setdefault(words, []).append((process, write))
-        if ends_whole(commands):
+        if replaces_whole_value(commands):
             # SET and DEL also replace what the client knows and the node lacks.
             for other in self._known(write.key, write.past, but=write):
                 if other not in known:
@@ -179,11 +179,11 @@ class CrdtChecks:
         if write.actor in self._raised_actors:
             model.latest_us = self._oracle.latest_us()
         if write.key == COUNTER and write.expires != EMPTIED and not is_plain(write):
-            model.has_strict_ttl = True
+            model.is_crdt_string = True
         return model
 
-    def answered(
-        self, applied: AppliedBatch, key: str, answered: Sequence[tuple[Words, object]]
+    def check_replies(
+        self, applied: AppliedBatch, key: str, replies: Sequence[tuple[Words, object]]
     ) -> None:
         """Check the replies to commands against the value that they ran on."""
         read, siblings, vv = (
@@ -195,20 +195,20 @@ class CrdtChecks:
         before = numbers_of(self._pages.whole(shown, read))
         # Excuse the replies if the key exists, but the node may lack the pages with its
         # items.
-        is_open = not before and self._lacked(self._known(key, vv), siblings)
+        is_unsure = not before and self._lacked(self._known(key, vv), siblings)
         if self._verdicts.judges(
-            "merging: replies", Event.PARTITION if is_open else None
+            "merging: replies", Event.PARTITION if is_unsure else None
         ):
-            demand_replies(before, [one for one in answered if one[0][0] != "KVS.KEEP"])
+            demand_replies(before, [one for one in replies if one[0][0] != "KVS.KEEP"])
 
-    def evicted(self, dot: Dot, before: Antichain) -> None:
+    def on_eviction(self, dot: Dot, before: Antichain) -> None:
         """Model an eviction: it has seen no effect, and so removes none (R45)."""
         model = self._model_of(dot)
         model.is_eviction = True
-        for old in self._join_parts(before)[0] if has_crdt(before) else ():
+        for old in self._split_siblings(before)[0] if has_crdt(before) else ():
             model.evicted |= {old, *old.evicted}
 
-    def _join_parts(
+    def _split_siblings(
         self, siblings: Sequence[Version | Write]
     ) -> tuple[list[ModelVersion], set[ModelVersion]]:
         """Return the siblings that a join includes, and the versions it omits."""
@@ -232,7 +232,7 @@ class CrdtChecks:
         if len(model.ttls) == 1:
             model.ttls_seen |= model.ttls
 
-    def _demand_ttl(
+    def _check_ttl(
         self, siblings: Antichain, known: Sequence[ModelVersion], bounds: Bounds
     ) -> set[Ttl]:
         """Check the TTL that a node shows; return the changes that explain it."""
@@ -241,8 +241,8 @@ class CrdtChecks:
             return {NO_TTL}
         if any(one.expires > EMPTIED for one in siblings if one.value is not None):
             excuse = self._excuse_of(bounds) or Event.PARTITION
-            is_open = len({ttl.expires for ttl in allowed}) > 1
-            self._verdicts.judges("merging: TTL", excuse if is_open else None)
+            is_unsure = len({ttl.expires for ttl in allowed}) > 1
+            self._verdicts.judges("merging: TTL", excuse if is_unsure else None)
         matching = {ttl for ttl in allowed if ttl.expires == shown.expires}
         assert matching, (
             f"{shown.key} expires at {shown.expires}, but {[v.dot for v in siblings]} "
@@ -256,12 +256,12 @@ class CrdtChecks:
         known: Sequence[ModelVersion],
         bounds: Bounds,
     ) -> set[Ttl]:
-        joins = known if len(siblings) > 1 else ()
-        ignored = {one.write for one in joins if self._may_be_ignored(one, known)}
-        models, _ = self._join_parts(siblings)
-        may_fold = self._has_many_writers(one.write for one in joins)
+        merged = known if len(siblings) > 1 else ()
+        ignored = {one.write for one in merged if self._may_be_ignored(one, known)}
+        models, _ = self._split_siblings(siblings)
+        may_prune = self._has_many_writers(one.write for one in merged)
         lingering = self._lingering(models)
-        return allowed_ttls(models, bounds, ignored, lingering, may_fold=may_fold)
+        return allowed_ttls(models, bounds, ignored, lingering, may_prune=may_prune)
 
     def _lingering(self, siblings: Sequence[ModelVersion]) -> list[ModelVersion]:
         """
@@ -271,12 +271,14 @@ class CrdtChecks:
         writes = [old.write for old in siblings]
         if len(writes) < 2 or not trees_in(writes):
             return []
-        live = trees_in([visible(versions_of(writes))])
+        trees = trees_in([visible(versions_of(writes))])
         return [
             old
             for old in siblings
-            if live & trees_in([old.write])
-            or (live and old.write.expires != EMPTIED and not is_paged(old.write.value))
+            if trees & trees_in([old.write])
+            or (
+                trees and old.write.expires != EMPTIED and not is_paged(old.write.value)
+            )
         ]
 
     def _excuse(self, effects: set[Effect], event: Event) -> set[Effect]:
@@ -305,24 +307,24 @@ class CrdtChecks:
         return len(writers) > self._cluster.settings.writers_kept
 
     def _add(self, model: ModelVersion) -> None:
-        model.passed_us = self._oracle.latest_us()
+        model.cluster_us = self._oracle.latest_us()
         model.missed |= {e for e in self._ever_stable if e.write.key == model.write.key}
-        self._entries[model.write.dot] = model
+        self._models[model.write.dot] = model
 
     def _model_of(self, dot: Dot) -> ModelVersion:
         """Return a version's model; create it if no command wrote the version."""
-        if dot not in self._entries:
+        if dot not in self._models:
             write = self._oracle.writes[dot]
             model = ModelVersion(write)
             if write.ts < 0:
                 sealed = self._oracle.live(write.key, earlier_than(write))
-                _, model.left_out = self._join_parts(sealed)
+                _, model.left_out = self._split_siblings(sealed)
                 expired = self._expired_under(write)
                 model.unsure |= self._excuse(expired, Event.PARTITION)
             elif is_plain(write) and write.value is not None:
                 model.ttls = model.ttls_seen = {plain_ttl(write)}
             self._add(model)
-        return self._entries[dot]
+        return self._models[dot]
 
     def _expired_under(self, seal: Write) -> set[Effect]:
         """Return the effects that had expired when a seal was written."""
@@ -356,12 +358,12 @@ class CrdtChecks:
         # Look at the pasts, too: a version may come after a compacted removal that has
         # not arrived yet.
         past = joined(*[model.write.past for model in known])
-        named = self._known(known[0].write.key, past) if known else []
-        missing = [other for other in named if other not in known]
+        in_pasts = self._known(known[0].write.key, past) if known else []
+        missing = [other for other in in_pasts if other not in known]
         evictions = [one for one in (*known, *missing) if one.is_eviction]
-        gone, revived = self._revived(known, siblings)
+        evicted_removals, revived = self._revived(known, siblings)
         known, missing = not_evicted(known, evictions), not_evicted(missing, evictions)
-        included, left_out = self._join_parts(siblings)
+        included, left_out = self._split_siblings(siblings)
         left_out = left_out.union(*[one.left_out for one in (*known, *missing)])
         known = [one for one in known if one in included or one not in left_out]
         live, removed, unsure = set[Effect](), set[Effect](), set[Effect]()
@@ -369,7 +371,7 @@ class CrdtChecks:
             live |= model.added
             removed |= model.removed
             unsure |= model.unsure
-        unsure |= self._excuse(gone | (revived - live), Event.PARTITION)
+        unsure |= self._excuse(evicted_removals | (revived - live), Event.PARTITION)
         live |= revived
         for other in missing:
             unsure |= self._excuse(other.removed | other.unsure, Event.PARTITION)
@@ -391,15 +393,15 @@ class CrdtChecks:
         totals, and their process has incremented the item again, unaware of the
         removal.
         """
-        left = {e for model in known for e in model.uncounted if e.counts} - live
-        back, going_on = set[Effect](), [e for e in live if e.counts]
-        while left and going_on:
-            later = going_on.pop()
+        gone = {e for model in known for e in model.uncounted if e.is_incr} - live
+        back, to_visit = set[Effect](), [e for e in live if e.is_incr]
+        while gone and to_visit:
+            later = to_visit.pop()
             actors = both_actors(later.origin.actor)
-            if (model := self._entries.get(later.origin.dot)) is not None:
-                found = {e for e in left & model.live if e.item == later.item}
+            if (model := self._models.get(later.origin.dot)) is not None:
+                found = {e for e in gone & model.live if e.item == later.item}
                 found = {e for e in found if e.origin.actor in actors}
-                back, left, going_on = back | found, left - found, [*going_on, *found]
+                back, gone, to_visit = back | found, gone - found, [*to_visit, *found]
         return back
 
     def _revived(
@@ -440,7 +442,7 @@ class CrdtChecks:
         return {
             effect
             for old in models
-            if any(has_expired(old.ttls, e.passed_us) for e in models if e is not old)
+            if any(has_expired(old.ttls, e.cluster_us) for e in models if e is not old)
             for effect in old.live
         }
 
@@ -486,7 +488,7 @@ class CrdtChecks:
         return lost, back
 
     def _too_late(
-        self, known: Sequence[ModelVersion], named: Sequence[ModelVersion]
+        self, known: Sequence[ModelVersion], heard: Sequence[ModelVersion]
     ) -> tuple[set[Effect], set[Effect]]:
         """
         Return the effects that a merge may ignore, and those whose removal it may
@@ -496,14 +498,14 @@ class CrdtChecks:
         """
         lost, back = set[Effect](), set[Effect]()
         for model in known:
-            if self._may_be_ignored(model, named):
+            if self._may_be_ignored(model, heard):
                 lost |= {e for e in model.added if e.origin is model.write}
                 missed = model.missed.intersection(known)
                 back |= {e for o in missed for e in o.live & model.removed}
         return lost, back
 
     def _may_be_ignored(
-        self, model: ModelVersion, named: Sequence[ModelVersion]
+        self, model: ModelVersion, heard: Sequence[ModelVersion]
     ) -> bool:
         """
         Return whether a merge may ignore a version as too old (R34).
@@ -513,11 +515,11 @@ class CrdtChecks:
         name = actor_name(model.write.actor)
         if not (model.is_behind and name in self._cluster.set_back):
             return False
-        return self._has_many_writers(o.write for o in model.missed.intersection(named))
+        return self._has_many_writers(o.write for o in model.missed.intersection(heard))
 
     def on_time_step(self, changed: Iterable[Replica]) -> None:
         """Check the CRDTs of the replicas that have changed in this time step."""
-        if not self._entries:
+        if not self._models:
             return
         for process in self._cluster.processes:
             stable = process.node.replica.editor.stable
@@ -527,7 +529,7 @@ class CrdtChecks:
         with checking("merging"):
             for replica in changed:
                 for key in KEYS:
-                    self._judge(replica, key)
+                    self._check_key(replica, key)
 
     def _record_stable(self, process: Process, stable: VersionVector) -> None:
         """Record the versions that are stable at a node, and those that it lacks."""
@@ -539,14 +541,14 @@ class CrdtChecks:
                 if not covered(write, state.vv):
                     self._model_of(write.dot).missed.update(versions)
 
-    def _judge(self, replica: Replica, key: str) -> None:
+    def _check_key(self, replica: Replica, key: str) -> None:
         state, siblings = replica.applied, replica.antichains.applied(key)
         known = self._known(key, state.vv)
         read = replica.antichains.applied
-        seen = (*[v.dot for v in siblings], *known, *self._pages.dots(key, read))
-        if not known or seen in self._judged_states:
+        fingerprint = (*[v.dot for v in siblings], *known, *self._pages.dots(key, read))
+        if not known or fingerprint in self._judged_states:
             return
-        self._judged_states.add(seen)
+        self._judged_states.add(fingerprint)
         shown, bounds = visible(siblings), self.bounds(known, siblings)
         lacked = self._lacked(known, siblings)
         bounds = Bounds(bounds.must - lacked, bounds.may | lacked)
@@ -561,7 +563,7 @@ class CrdtChecks:
                 assert paging.is_rough or paging.count == len(numbers), (
                     f"its head counts {paging.count} of {numbers}"
                 )
-            self._demand_ttl(siblings, known, bounds)
+            self._check_ttl(siblings, known, bounds)
         except AssertionError as error:
             raise AssertionError(f"{key} at {replica.name}: {error}") from None
         self._events["joins judged"] += len(siblings) > 1

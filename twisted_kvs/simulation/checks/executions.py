@@ -30,13 +30,13 @@ class Executions:
     """Passes each batch of writes, with its commands, to the CRDT and TTL checkers."""
 
     _cluster: SimulatedCluster
-    _mint: Callable[[Version], None]
+    _record_version: Callable[[Version], None]
     """Records a new version in the oracle."""
     _is_strict: Callable[[], bool]
-    _merges: CrdtChecks
+    _crdts: CrdtChecks
     _renewals: RenewalChecks
 
-    def minted(self, applied: AppliedBatch) -> None:
+    def on_batch(self, applied: AppliedBatch) -> None:
         process = applied.process
         written = [
             (key, done)
@@ -50,7 +50,7 @@ class Executions:
             return
         try:
             for version in process.node.replica.uncommitted():
-                self._mint(version)
+                self._record_version(version)
             for key, accepted in written if self._is_strict() else ():
                 self._check(applied, key, accepted)
         except Violation as violation:
@@ -66,10 +66,10 @@ class Executions:
             self._renewals.executed(write, commands, siblings, wall_us=applied.wall_us)
         if key in KEYS or key in RACED_KEYS:
             with checking("merging"):
-                self._merges.minted(applied, write.dot, commands, by_redis=by_redis)
+                self._crdts.on_version(applied, write.dot, commands, by_redis=by_redis)
         if key in {HASH, SET, ZSET} and by_redis:
             with checking("merging"):
-                self._merges.answered(applied, key, with_replies)
+                self._crdts.check_replies(applied, key, with_replies)
 
 
 def commands_of(accepted: Accepted, key: str) -> list[tuple[Words, object]]:

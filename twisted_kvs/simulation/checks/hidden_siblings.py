@@ -19,7 +19,7 @@ from twisted_kvs.simulation.model.oracle import Oracle, after, covered
 from .sessions import OpenRequest
 
 
-def is_hidden(oracle: Oracle, version: Version) -> bool:
+def is_restored_loser(oracle: Oracle, version: Version) -> bool:
     """
     Return whether a version was restored as a losing sibling.  The sign is a timestamp
     1 µs below that of a concurrent write of the same actor.
@@ -31,11 +31,11 @@ def is_hidden(oracle: Oracle, version: Version) -> bool:
     )
 
 
-def check_hidden(
+def check_restored_losers(
     oracle: Oracle, load: OpenRequest, winners: Sequence[Dot]
 ) -> list[Dot]:
     """Check the hidden versions of a bulk load, and return their dots."""
-    hidden_dots: list[Dot] = []
+    loser_dots: list[Dot] = []
     for winner in map(oracle.writes.__getitem__, winners):
         siblings = [winner]
         for loser in (load.options.hidden or {}).get(winner.key, ()):
@@ -52,5 +52,5 @@ def check_hidden(
             is_concurrent = not (after(first, second) or after(second, first))
             assert is_concurrent, f"{first} and {second} are no siblings"
             assert first.rank > second.rank, f"{second} wins against {first}"
-        hidden_dots += [write.dot for write in siblings[1:]]
-    return hidden_dots
+        loser_dots += [write.dot for write in siblings[1:]]
+    return loser_dots

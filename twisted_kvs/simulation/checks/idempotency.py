@@ -77,7 +77,7 @@ class IdempotencyChecks:
             texts = words[2::2] if words[0] == "MSET" else words[2:3]
             self.sent(tuple(Write("", f'"{text}"'.encode()) for text in texts), "")
 
-    def minted(self, process: Process, version: Version) -> None:
+    def on_version(self, process: Process, version: Version) -> None:
         """Keep a new write for the check at the end of the time step."""
         self._new_versions.setdefault(process.boot_id, []).append(version)
 
@@ -100,7 +100,7 @@ class IdempotencyChecks:
             self._first_runs.setdefault(request.id, execution)
         # Count only the writes that the node still has: a full disk may have undone
         # some.
-        heard = meet(self.known(process), replica.applied_vv)
+        known_vv = meet(self.known(process), replica.applied_vv)
         for version in versions:
             value = version.value
             if value is None or value not in self._ids or value in self._repeatable:
@@ -113,14 +113,14 @@ class IdempotencyChecks:
             is_new = version.ts not in timestamps and not is_renewal
             if timestamps and is_new:
                 self._events["executed twice"] += 1
-                knew = covers(heard, first.dot) and self._remembers(
+                knew = covers(known_vv, first.dot) and self._remembers(
                     process, self._ids[value], first
                 )
                 assert self._may_repeat(self._ids[value], first), (
                     f"{value!r} is written as {first.dot} and as {version.dot}, and "
                     "nothing has repeated its request"
                 )
-                assert not self._judges(knew), (
+                assert not self._must_check(knew), (
                     f"{process.name} has written {value!r} as {version.dot}, and had "
                     f"heard of {first.dot}"
                 )
@@ -135,7 +135,7 @@ class IdempotencyChecks:
         causes, since = (*STALE, Cause.DUPLICATE), first.at - SETTLED_S
         return bool(request_id or self._timeline.find(causes, since=since))
 
-    def _judges(self, remembered: bool) -> bool:
+    def _must_check(self, remembered: bool) -> bool:
         excuse = None if remembered else Event.REPEATED_REQUEST
         return self._verdicts.judges("repeats", excuse)
 
@@ -161,7 +161,7 @@ class IdempotencyChecks:
     def not_executed_again(self, process: Process, request_id: str) -> None:
         """Count a retry that was rightly answered with its first result."""
         if first := self._first_runs.get(request_id):
-            self._judges(
+            self._must_check(
                 self._remembers(process, request_id, first)
                 or self._all_remember(request_id, first)
             )
@@ -187,6 +187,6 @@ class IdempotencyChecks:
         is_copied = any(
             packed_id in message for message in self._cluster.network.duplicates
         )
-        assert not self._judges(
+        assert not self._must_check(
             not is_copied and self._all_remember(request_id, first)
         ), f"{request_id} is answered with 404, and has deleted something: {first.dot}"

@@ -41,8 +41,8 @@ from twisted_kvs.simulation.model.oracle import (
     Write,
     after,
     covered,
+    is_compacted,
     joined,
-    reaped,
 )
 
 ReadKey = Callable[[str], Antichain]
@@ -184,12 +184,12 @@ class Invariants:
             if write.counter > state.cuts.get(write.actor, write.counter):
                 assert write.dot not in dots, f"{write} is above a cut: {state.cuts}"
             elif write in bulk:
-                left = [one for one in siblings if after(write, one)]
-                assert not left, f"the bulk seal {write} has left {left}"
+                survivors = [one for one in siblings if after(write, one)]
+                assert not survivors, f"the bulk seal {write} has left {survivors}"
             elif covered(write, vv) and write.dot not in dots:
                 later = siblings + bulk if covered(write, state.floor) else siblings
                 is_replaced = any(after(x, write) for x in later)
-                assert is_replaced or reaped(write, writes, state.floor), (
+                assert is_replaced or is_compacted(write, writes, state.floor), (
                     f"VV {vv} covers {write}, which is missing"
                 )
         return frozenset(write.dot for write in siblings if write.ts >= 0)

@@ -78,7 +78,7 @@ class MajoritySides:
     def _check_write(self, write: Write) -> None:
         is_evict = write.dot in self._oracle.evictions
         # Skip seals and CRDTs: compaction writes them, too, and changes no value.
-        if not is_evict and (write.ts < 0 or write.key in self._oracle.merging):
+        if not is_evict and (write.ts < 0 or write.key in self._oracle.crdt_keys):
             return
         name, now = actor_name(write.actor), self._timeline.now
         minority_s = now - self._minority_since.get(name, now)

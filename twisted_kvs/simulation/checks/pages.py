@@ -85,7 +85,7 @@ class PageChecks:
         self._last_states: dict[tuple[object, ...], object] = {}
         self._open_values = OpenValues()
 
-    def minted(self, version: Version) -> None:
+    def on_version(self, version: Version) -> None:
         """Record a new version, if it is a page."""
         key = head_of(version.key)
         name = version.key[len(rows_of(key)) :] if version.key[0] == ROWS else ""

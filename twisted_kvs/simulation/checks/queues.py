@@ -84,7 +84,7 @@ class QueueChecks:
         """
         :raises Violation: for the first promise that was broken without an excuse.
         """
-        self._check_kept()
+        self._check_none_lost()
         self._check_once()
         self._check_put_back()
         self._check_listed_order()
@@ -142,7 +142,7 @@ class QueueChecks:
         found += [find(_OUTSIDE, lately, end, call.node) for call in calls]
         return next(filter(None, found), None)
 
-    def _check_kept(self) -> None:
+    def _check_none_lost(self) -> None:
         """Check that each acknowledged element was popped, deleted or evicted."""
         cleared_at = dict(self._evicted_at)
         for call in self._of(Act.CLEAR, Act.TAKE):
@@ -210,16 +210,16 @@ class QueueChecks:
             absent, it gets the writes when it returns, so a fault counts then, too.
         """
         faults, until = self._faults, self._stored_by(at, nodes)
-        named = list(filter(None, nodes))
-        yield faults.find_for(named, TWO_WINNERS, at - SETTLED_S, until)
+        names = list(filter(None, nodes))
+        yield faults.find_for(names, TWO_WINNERS, at - SETTLED_S, until)
         # The pop was answered early, and then its commit failed.
-        yield from (faults.find([Cause.FULL_PENDING], sent, until, n) for n in named)
+        yield from (faults.find([Cause.FULL_PENDING], sent, until, n) for n in names)
         for node in later:
             since, until = at, self._stored_by(at, nodes)
-            while (back := faults.end_of(_ABSENT, since, until, node)) > since:
-                yield faults.find(_TAKES_COPIES, since, back)
-                since, until = back + PERIOD_S, self._stored_by(back, nodes)
-                yield faults.find(TWO_WINNERS, back - SETTLED_S, until)
+            while (back_at := faults.end_of(_ABSENT, since, until, node)) > since:
+                yield faults.find(_TAKES_COPIES, since, back_at)
+                since, until = back_at + PERIOD_S, self._stored_by(back_at, nodes)
+                yield faults.find(TWO_WINNERS, back_at - SETTLED_S, until)
 
     def _stored_by(self, at: float, nodes: set[Name | None]) -> float:
         """
@@ -262,8 +262,8 @@ class QueueChecks:
     def _check_listed_order(self) -> None:
         """Check that each reply lists the elements of one producer in its order."""
         for call in self._of(Act.READ, Act.POP, Act.TAKE):
-            listed = call.jobs if call.left else call.jobs[::-1]
-            for jobs in self._by_producer(listed if call.key != MOVED else ()):
+            in_reply = call.jobs if call.left else call.jobs[::-1]
+            for jobs in self._by_producer(in_reply if call.key != MOVED else ()):
                 for job, other in pairwise(jobs):
                     first, last = (self._pushes[n] for n in sorted((job, other)))
                     excuse = self._why_misplaced(first) or self._why_misplaced(last)

@@ -57,12 +57,12 @@ class RenewalChecks:
         self._commands_run: set[Words] = set()
         """The commands that have made a version, to notice a renewal that reported
         success and wrote nothing."""
-        self._asked: set[tuple[str, int]] = set()
+        self._sent: set[tuple[str, int]] = set()
         """The key and the TTL of each renewal that clients have sent."""
 
     def sent(self, words: Words) -> None:
         """Record that a client sends a renewal."""
-        self._asked.add((words[1], FOREVER if "PERSIST" in words else int(words[-1])))
+        self._sent.add((words[1], FOREVER if "PERSIST" in words else int(words[-1])))
 
     def executed(
         self,
@@ -106,7 +106,7 @@ class RenewalChecks:
             if renews(words) and result == 1 and words not in self._commands_run:
                 raise Violation("renewals", f"{words} got 1, and has written nothing")
 
-    def minted(self, write: Write, vv: VersionVector, now_us: int) -> None:
+    def on_version(self, write: Write, vv: VersionVector, now_us: int) -> None:
         """
         Check that a renewal keeps the value that its node showed, and replaces nothing
         that the node lacks.  Call this for each write, before the oracle has it.
@@ -149,14 +149,14 @@ class RenewalChecks:
         """
         ttl_s = _ttl_s(write)
         ttls_s = {_ttl_s(one) for one in earlier if one.value == write.value}
-        if write.value is None or not ttls_s or (write.key, ttl_s) not in self._asked:
+        if write.value is None or not ttls_s or (write.key, ttl_s) not in self._sent:
             return
         # Accept a TTL that the value has had before: a request that writes and renews a
         # value may be executed twice.
         assert ttl_s in ttls_s, f"{write} is a renewal with a new timestamp"
 
     def demand_no_return(
-        self, replicas: Iterable[Node], judges: Callable[[str], bool]
+        self, replicas: Iterable[Node], must_check: Callable[[str], bool]
     ) -> None:
         """
         Check that no replica shows a renewal instead of a later write or delete.
@@ -165,7 +165,7 @@ class RenewalChecks:
         """
         oracle = self._oracle
         keys = sorted({oracle.writes[dot].key for dot in oracle.renewals})
-        keys = list(filter(judges, keys))
+        keys = list(filter(must_check, keys))
         for node in replicas:
             for key in keys:
                 shown = node.replica.read(key, EMPTY_PAYLOAD).version

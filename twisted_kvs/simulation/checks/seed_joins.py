@@ -35,7 +35,7 @@ class SeedJoinChecks:
             older = [one for one in seeds if one in nodes and nodes[one].members.view]
             assert not older, f"{name} has founded a cluster beside that of {older}"
 
-    def minted(self, name: Name) -> None:
+    def on_version(self, name: Name) -> None:
         """Check that a node which has just made a write has no seeds, or has joined."""
         self.on_time_step()
         with checking("membership"):

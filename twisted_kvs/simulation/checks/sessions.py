@@ -43,7 +43,7 @@ class Session:
     """An HTTP client's causal payload, and all that it has seen."""
 
     payload: Payload = EMPTY_PAYLOAD
-    token: str = ""
+    payload_text: str = ""
     """The causal payload as it was received: encoded, with retired actors abbreviated
     (R20)."""
     groups: int = 1
@@ -52,8 +52,8 @@ class Session:
     """All writes that the client has made or read, with their pasts."""
     etags: dict[str, str] = field(default_factory=dict)
     """The ETag of each key as it was last read."""
-    asking: OpenRequest | None = None
-    repeatable: tuple[Operation, tuple[RequestedWrite, ...], RequestOptions] | None = (
+    request: OpenRequest | None = None
+    last_write: tuple[Operation, tuple[RequestedWrite, ...], RequestOptions] | None = (
         None
     )
     """The client's last write request with a request id, which it may send again."""
@@ -72,7 +72,7 @@ class OpenRequest:
     since: float
     """When its time limit began: ``sent``, plus its node's pauses since."""
     given: Payload
-    token: str
+    payload_text: str
     """``given``, encoded."""
     had: VersionVector
     """The writes that the asked node had on disk when the request arrived."""
@@ -105,7 +105,7 @@ class ReadChecks:
         self._on_disk, self._pages = on_disk, pages
         self.values: dict[bytes, list[Dot]] = {}
         """The writes of each value; several after a retry or a renewal."""
-        self.tokens: dict[Dot, Payload] = {}
+        self.payloads: dict[Dot, Payload] = {}
         """The payload of each acknowledged write and its past.  A read that shows
         the write must not have an earlier payload."""
         self.acknowledged: dict[Dot, float] = {}
@@ -115,7 +115,7 @@ class ReadChecks:
         """Check an answer, and add what it shows to what the client knows."""
         session = request.session
         found = self._fields_by_key(request, answer)
-        crdts = {key: found[key] for key in found if key in self._oracle.merging}
+        crdts = {key: found[key] for key in found if key in self._oracle.crdt_keys}
         shown = {
             key: self._writes(fields, session.payload) if fields else []
             for key, fields in found.items()
@@ -123,7 +123,7 @@ class ReadChecks:
         }
         joins = [self._check_join(request, *one, stale=stale) for one in crdts.items()]
         for dots in shown.values():
-            wrote = self.tokens.get(dots[0]) if len(dots) == 1 else None
+            wrote = self.payloads.get(dots[0]) if len(dots) == 1 else None
             with checking("sessions"):
                 later = wrote is None or wrote == session.payload
                 assert later or (wrote and before(wrote, session.payload)), (
@@ -293,7 +293,7 @@ class ReadChecks:
         """
         vector = request.session.payload.vector
         if fields:
-            self._check_named(self._oracle.by_key[key], fields, request.session.payload)
+            self._check_shown(self._oracle.by_key[key], fields, request.session.payload)
         if stale:
             return {}
         live = self._oracle.live(key, vector)
@@ -322,9 +322,9 @@ class ReadChecks:
     def _writes(self, fields: Fields, payload: Payload) -> list[Dot]:
         """Return the dots of the writes from which a plain value may come."""
         writes = [self._oracle.writes[d] for d in self.values[bytes(fields["value"])]]
-        return self._check_named(writes, fields, payload)
+        return self._check_shown(writes, fields, payload)
 
-    def _check_named(
+    def _check_shown(
         self, writes: Iterable[Write], fields: Fields, payload: Payload
     ) -> list[Dot]:
         """
@@ -335,11 +335,11 @@ class ReadChecks:
         dots = [write.dot for write in writes if stamp_of(write.ts) == text]
         with checking("sessions"):
             assert dots, f"no write of {bytes(fields['value'])!r} has timestamp {text}"
-            named = [d for d in dots if leq(self._oracle.upto([d]), payload.vector)]
-            assert named, "a payload must name what was shown"
+            known = [d for d in dots if leq(self._oracle.upto([d]), payload.vector)]
+            assert known, "a payload must name what was shown"
         with checking("durability"):
-            assert any(map(self._on_disk, named)), f"{named} is shown but on no disk"
-        return named
+            assert any(map(self._on_disk, known)), f"{known} is shown but on no disk"
+        return known
 
 
 def stamp_of(ts: int) -> str:

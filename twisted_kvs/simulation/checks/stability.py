@@ -60,7 +60,7 @@ class StabilityChecks:
     _facts: Facts
     _exists: Callable[[Dot], bool]
     """Whether a write is still on a disk or in a running process."""
-    _merges: CrdtChecks
+    _crdts: CrdtChecks
 
     def __attrs_post_init__(self) -> None:
         self._cluster, self._oracle = self._facts.cluster, self._facts.oracle
@@ -92,7 +92,7 @@ class StabilityChecks:
         """What all replicas had when each view was made, which its new replicas
         must get."""
 
-    def minted(self, write: Write) -> None:
+    def on_version(self, write: Write) -> None:
         """
         Record whether a wrong clock has dated a new write before an earlier delete.
         """
@@ -110,7 +110,7 @@ class StabilityChecks:
         is_late = any(write.dot in self._backdated for write in writes)
         return Cause.WRONG_CLOCK if is_late else None
 
-    def sealed(self, name: Name, seal: Version) -> None:
+    def check_seal(self, name: Name, seal: Version) -> None:
         """Check that a seal which a node is about to store hides no value."""
         if seal.dot in self._oracle.evictions:
             return  # See ``evictions.py``.
@@ -127,15 +127,15 @@ class StabilityChecks:
             members = process.node.members.view.members or (name,)
             passed_us = min(self._cluster.latest_us.get(m, 0) for m in members)
             live = self._oracle.live(seal.key, earlier_than(seal))
-            if seal.key in self._oracle.merging:
-                hidden = self._merges.hidden_by(seal, live, passed_us)
-                assert not hidden, f"{seal} hides {hidden}"
+            if seal.key in self._oracle.crdt_keys:
+                hidden_dots = self._crdts.hidden_by(seal, live, passed_us)
+                assert not hidden_dots, f"{seal} hides {hidden_dots}"
             elif winner := shown_of(live):
                 assert 0 < winner.expires <= passed_us, (
                     f"{seal} hides {winner}, which has not expired by {passed_us}"
                 )
 
-    def demand_held_back(self, applied: AppliedBatch) -> None:
+    def demand_not_reported(self, applied: AppliedBatch) -> None:
         """Check that a long step's node has reported no write that it has missed."""
         writer = applied.process
         had = writer.node.replica.applied.vv
@@ -161,11 +161,11 @@ class StabilityChecks:
         node = process.node
         own_vv = node.replica.durable.vv
         reports = [node.replica_set.of(peer).report for peer in node.members.peers]
-        seen = (own_vv, *reports)
+        inputs = (own_vv, *reports)
         last = self._last_inputs.get(process.boot_id, ())
-        if len(last) == len(seen) and all(map(is_, last, seen)):
+        if len(last) == len(inputs) and all(map(is_, last, inputs)):
             return
-        self._last_inputs[process.boot_id] = seen
+        self._last_inputs[process.boot_id] = inputs
         stable = node.compactor.stable
         if leq(stable, self._stable_at.get(process.boot_id, {})):
             return

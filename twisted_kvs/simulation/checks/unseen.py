@@ -30,7 +30,7 @@ class UnseenChecks:
         """What each write may replace: its node's version vector in that time step.
         For the node's second actor, also that actor's previous write and its past."""
 
-    def minted(self, node: Node, version: Version) -> None:
+    def on_version(self, node: Node, version: Version) -> None:
         """Record what a node has when it makes a write."""
         had = node.replica.applied.vv
         previous = version.actor, version.counter - 1

@@ -132,10 +132,10 @@ class Comparison:
 
     def _fail(self, key: str, problem: str) -> None:
         lines = [line for of, line in self._log if of in {"", key}]
-        head = f"after {self._now} s, {problem}", str(self._plan)
-        raise Difference(key, "\n".join([*head, *lines]))
+        headline = f"after {self._now} s, {problem}", str(self._plan)
+        raise Difference(key, "\n".join([*headline, *lines]))
 
-    def _judges(self, part: str, excuse: Event | None) -> bool:
+    def _must_check(self, part: str, excuse: Event | None) -> bool:
         self.verdicts[f"{CONTROL}: {part}", excuse] += 1
         return excuse is None
 
@@ -229,12 +229,12 @@ class Comparison:
             is_final = self._has_ended and reply not in (None, _MISSING)
             if self._forgotten.may_be_outdated(key) and not is_final:
                 excuse = Event.PARTITION
-            if self._judges("replies", excuse) and reply != other:
+            if self._must_check("replies", excuse) and reply != other:
                 problem = f"{command} gives {reply}, in the control {other}"
                 self._fail(key, problem)
 
     def _check_whole(self, read: Command, items: Sequence[str]) -> None:
-        self._judges("whole keys", None)
+        self._must_check("whole keys", None)
         shown = set(items)
         for item in items:
             if missing := self._shown_with.setdefault((read.key, item), shown) - shown:
@@ -243,16 +243,16 @@ class Comparison:
 
     def _check_listing(self, at: int, got: _Replies) -> None:
         paged = {key for key in self._keys if is_paged(self.tested.value(at, key))}
-        listed, size = self.tested.listing(at)
-        unsure = 0
+        scanned, size = self.tested.listing(at)
+        unsure_count = 0
         for key in self._keys:
             exists = got[reads_of(at, key)[0]] != _MISSING
             excuse = self._why_expired(key)
             # A head without items is listed until it is swept (R47).
             if self._forgotten.may_be_outdated(key) or (key in paged and not exists):
-                excuse, unsure = Event.PARTITION, unsure + 1
-            if self._judges("listings", excuse) and listed.count(key) != exists:
-                problem = f"at {at}: SCAN names {key} {listed.count(key)} times"
+                excuse, unsure_count = Event.PARTITION, unsure_count + 1
+            if self._must_check("listings", excuse) and scanned.count(key) != exists:
+                problem = f"at {at}: SCAN names {key} {scanned.count(key)} times"
                 self._fail(key, problem)
-        if not self._is_late and abs(size - len(listed)) > unsure:
-            self._fail("", f"at {at}: DBSIZE gives {size}, SCAN {listed}")
+        if not self._is_late and abs(size - len(scanned)) > unsure_count:
+            self._fail("", f"at {at}: DBSIZE gives {size}, SCAN {scanned}")

@@ -53,13 +53,13 @@ class DrivenCluster:
         self._clients: dict[int, SimulatedRedisClient] = {}
         self.written: dict[str, bool] = {}
         """For each key that the last commands have written: whether it is a CRDT."""
-        cluster.committing = self._committing
+        cluster.committing = self._on_commit
         # At its own site, a replica runs commands without waiting for a failover.
         for at, name in self._names.items():
             cluster.locate({name: f"site{plan.site(at)}"}, round_trip_s=0)
             cluster.set_skew(name, round(plan.skews_s[plan.site(at)] * 1e6))
 
-    def _committing(self, name: str, commit: Commit) -> None:
+    def _on_commit(self, name: str, commit: Commit) -> None:
         for version in commit.insert:
             if not version.is_seal:
                 self.written[version.key] = merges(version.value)

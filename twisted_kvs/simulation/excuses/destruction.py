@@ -38,7 +38,7 @@ class Destruction:
 
     def __attrs_post_init__(self) -> None:
         self._removed_at: dict[Name, float] = {}
-        self._was_alone = False
+        self._may_be_given_up = False
         """Whether a removed node has had an only copy until it could be given up."""
         self._missed_vv: dict[Name, VersionVector] = {}
         """For a node that was removed: what may have been compacted without it."""
@@ -55,7 +55,7 @@ class Destruction:
         others = cluster.disks.keys() - {name, *dropping, *self._removed_at}
         return not leq(self._on_disks([name]), self._on_disks(others))
 
-    def minted(self, process: Process, version: Version) -> None:
+    def on_version(self, process: Process, version: Version) -> None:
         """Notice a write at a node that is not added yet, or is back with old data."""
         timeline, name = self._timeline, process.name
         if timeline.find([Cause.NOT_ADDED], since=timeline.now, node=name):
@@ -90,8 +90,8 @@ class Destruction:
                         timeline.destroy(Cause.RAN_ALONE)
                     elif has_left:
                         timeline.destroy(Cause.EXILE)
-                    self._was_alone |= out_s >= cluster.settings.lost_after_s
-        if self._was_alone and any(
+                    self._may_be_given_up |= out_s >= cluster.settings.lost_after_s
+        if self._may_be_given_up and any(
             p.node.replica.cuts.known for p in cluster.processes
         ):
             timeline.destroy(Cause.EXILE)

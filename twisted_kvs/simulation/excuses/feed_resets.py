@@ -25,7 +25,7 @@ class LostGraves:
         self._writes_before: dict[Name, int] = {}
         """How many writes had been made when each node last lost graves."""
 
-    def committing(self, name: Name, commit: Commit, *, seals: int) -> None:
+    def on_commit(self, name: Name, commit: Commit, *, seals: int) -> None:
         """
         Record whether a commit may make a node lose graves.
 
@@ -36,10 +36,10 @@ class LostGraves:
         if is_full_join or commit.forget_all or may_overflow:
             self._writes_before[name] = len(self._oracle.writes)
 
-    def excuse_reset(self, name: Name, done: VersionVector) -> bool:
+    def excuse_reset(self, name: Name, received: VersionVector) -> bool:
         """
         Return whether a node may reset a reader: ``done``, which the reader has
         received, lacks a write from before the node last lost graves.
         """
         earlier = islice(self._oracle.writes.values(), self._writes_before.get(name, 0))
-        return not all(covered(write, done) for write in earlier)
+        return not all(covered(write, received) for write in earlier)

@@ -41,7 +41,7 @@ class VoteGaps:
         self._gaps: dict[Cause, _Gap] = {}
         self._orders: dict[Name, tuple[Name, ...]] = {}
         """Each node's view, also while it is down; empty if it is no member of it."""
-        self._changing: set[tuple[Name, ...]] = set()
+        self._recent: set[tuple[Name, ...]] = set()
         """The views since the last change was complete."""
         self._differed_at = -math.inf
 
@@ -62,13 +62,13 @@ class VoteGaps:
         for name, node in self._cluster.nodes.items():
             self._orders[name] = () if node.members.removed else node.members.view.order
         orders = set(filter(None, self._orders.values()))
-        if len(orders) > 1 or (self._changing and not orders <= self._changing):
+        if len(orders) > 1 or (self._recent and not orders <= self._recent):
             self._differed_at = now
         is_complete = now > self._differed_at + RECORDED_S
-        self._changing = orders if is_complete else self._changing | orders
+        self._recent = orders if is_complete else self._recent | orders
         if is_complete or not find([Cause.VIEW_CHANGE], since=0.0):
             return
-        if len(self._changing) > 2 or find(APART, since=now - SETTLED_S):
+        if len(self._recent) > 2 or find(APART, since=now - SETTLED_S):
             self._gaps[Cause.VIEW_CHANGE] = _Gap(now)
 
     def between(self, earlier: float, later: float) -> Cause | None:

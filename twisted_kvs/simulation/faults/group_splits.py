@@ -69,7 +69,7 @@ class GroupSplits:
     ) -> None:
         self._testbed, self._clients, self._injector = testbed, clients, injector
         self._cluster = testbed.cluster
-        self._wanted = 1
+        self._target = 1
         """The number of groups that all machines have after the last split."""
         self._queue: list[_Split] = []
         self._state_splits: list[tuple[str, int, int]] = []
@@ -80,7 +80,7 @@ class GroupSplits:
     def split_one(self, node: int, groups: int) -> None:
         """Split one machine; if it is down, at its next start."""
         cluster, name = self._cluster, self._testbed.at(node)
-        self._wanted = max(self._wanted, groups)
+        self._target = max(self._target, groups)
         if cluster.groups.get(name, 1) >= groups:
             return
         cluster.groups[name] = groups
@@ -95,7 +95,7 @@ class GroupSplits:
     @operation
     def split_all(self, node: int, groups: int, gap_ms: int) -> None:
         """Split all machines, ``gap_ms`` apart, while other operations go on."""
-        self._wanted, now = max(self._wanted, groups), self._cluster.clock.seconds()
+        self._target, now = max(self._target, groups), self._cluster.clock.seconds()
         for offset in range(len(self._testbed.names)):
             at = now + offset * gap_ms / 1000
             self._queue.append(_Split(at, self._testbed.at(node + offset), groups))
@@ -108,7 +108,7 @@ class GroupSplits:
         Split all machines as soon as one is in a state of ``MOMENTS``; begin with that
         machine.
         """
-        self._wanted = max(self._wanted, groups)
+        self._target = max(self._target, groups)
         self._state_splits.append((moment, groups, gap_ms))
 
     def on_time_step(self) -> None:
@@ -140,7 +140,7 @@ class GroupSplits:
     def finish(self) -> None:
         """Split the remaining machines."""
         self._queue, self._state_splits = [], []
-        self._split_up_to(self._wanted)
+        self._split_up_to(self._target)
 
     def _split_up_to(self, groups: int) -> None:
         for node in range(len(self._testbed.names)):

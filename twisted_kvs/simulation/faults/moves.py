@@ -29,7 +29,7 @@ class Moves:
     ) -> None:
         self._testbed, self._clients, self._injector = testbed, clients, injector
         self._cluster = testbed.cluster
-        self._unanswered = 0
+        self._open_moves = 0
         """The number of unanswered moves."""
 
     @operation
@@ -43,14 +43,14 @@ class Moves:
             return
 
         def answered(result: object) -> None:
-            self._unanswered -= 1
+            self._open_moves -= 1
             if not isinstance(result, Failure):
                 events["moved"] += node.members.view != view
             elif not result.check(NotServing):
                 self._injector.refused(result)
             self._injector.check_answer_time(node, asked_at)
 
-        self._unanswered += 1
+        self._open_moves += 1
         events["move asked"] += 1
         member = view.order[place % len(view.order)]
         moving = self._testbed.timeline.change_view(node, "last", member)
@@ -108,4 +108,4 @@ class Moves:
                 assert not entry.present, f"a move has undone the removal of {name}"
 
     def _finish(self) -> None:
-        self._cluster.advance(ANSWER_S, until=lambda: not self._unanswered)
+        self._cluster.advance(ANSWER_S, until=lambda: not self._open_moves)

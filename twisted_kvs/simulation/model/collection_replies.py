@@ -18,7 +18,7 @@ READS = frozenset(
 )
 
 
-def listed(name: str, reply: object) -> list[tuple[str, int]]:
+def items_in(name: str, reply: object) -> list[tuple[str, int]]:
     """Return the items in the reply to a command that lists or scans them."""
     if name in _SCANS:
         assert isinstance(reply, list), f"{name}: {reply!r}"
@@ -33,21 +33,21 @@ def listed(name: str, reply: object) -> list[tuple[str, int]]:
     return [(item.decode(), int(number)) for item, number in pairs]
 
 
-def demand_replies(before: Numbers, answered: Iterable[tuple[Words, object]]) -> None:
+def demand_replies(before: Numbers, replies: Iterable[tuple[Words, object]]) -> None:
     """
     Check the replies to commands that have run in order on one value.
 
     :raises AssertionError: if Redis would have given another reply.
     """
     numbers = dict(before)
-    for words, reply in answered:
+    for words, reply in replies:
         found: object
         if words[0] == "SRANDMEMBER":
             members: list[object] = [name.encode() for name in numbers]
             assert reply in (members or [None]), f"{words} got {reply!r} of {members}"
             continue
         if words[0] in _LISTINGS:
-            items = listed(words[0], reply)
+            items = items_in(words[0], reply)
             found = items if words[0] in _RANGES else _ranked(items)
         else:
             found = int(reply) if isinstance(reply, bytes | float) else reply

@@ -32,9 +32,11 @@ INCREMENTS_MAX = 40
 WRITTEN = 2**INCREMENTS_MAX
 TIE_US = 1000
 """Of two concurrent writes that are at most this far apart, either may win."""
+STRING = ""
+"""The name of a string's only item."""
 _REPLACES = frozenset({"SET", "DEL"})
 """The commands that replace a whole value."""
-_COUNTS = frozenset({"INCRBY", "HINCRBY", "ZINCRBY"})
+_INCREMENTS = frozenset({"INCRBY", "HINCRBY", "ZINCRBY"})
 _REMOVES = frozenset({"HDEL", "SREM", "ZREM", "DEL"})
 
 Numbers: TypeAlias = Mapping[str, int]
@@ -48,7 +50,7 @@ class Effect:
 
     item: str
     number: int
-    counts: bool
+    is_incr: bool
     """Whether it is an increment."""
     origin: Write
     latest_us: int
@@ -77,7 +79,7 @@ class ModelVersion:
     write: Write
     latest_us: int = 0
     """The latest timestamp that its effects may have."""
-    passed_us: int = 0
+    cluster_us: int = 0
     """The latest time that any node's wall clock had shown when it was written."""
     is_behind: bool = True
     """Whether the wall clock of its node may have been behind ``passed_us``."""
@@ -97,7 +99,7 @@ class ModelVersion:
     """The evicted versions that the next SET or DEL removes, too (R45)."""
     left_out: set[ModelVersion] = field(default_factory=set, repr=False)
     """The versions that it has replaced, but not joined: an eviction had won."""
-    has_strict_ttl: bool = False
+    is_crdt_string: bool = False
     """Whether it is a CRDT string."""
     missed: set[ModelVersion] = field(default_factory=set)
     """The versions that became stable at a node that lacked this one.  That node may
@@ -136,11 +138,11 @@ class ModelVersion:
             return
         if name in _REPLACES:
             self.include_evicted()
-        if name not in _COUNTS:
+        if name not in _INCREMENTS:
             self.remove(None if name in _REPLACES else item)
         if name not in _REMOVES:
-            number, counts = number_in(words), name in _COUNTS
-            self.added.add(Effect(item, number, counts, self.write, self.latest_us))
+            number, is_incr = number_in(words), name in _INCREMENTS
+            self.added.add(Effect(item, number, is_incr, self.write, self.latest_us))
 
 
 def not_evicted(
@@ -196,9 +198,9 @@ class Bounds(NamedTuple):
     must: set[Effect]
     may: set[Effect]
 
-    def may_win(self, item: str) -> list[Effect]:
+    def winners(self, item: str) -> list[Effect]:
         """Return the writes of an item that no later one is certain to beat."""
-        must, may = ([e for e in s if e.item == item and not e.counts] for s in self)
+        must, may = ([e for e in s if e.item == item and not e.is_incr] for s in self)
         since = max([e.origin.ts for e in must], default=0)
         return [e for e in may if e.latest_us >= since - TIE_US]
 
@@ -214,10 +216,10 @@ class Bounds(NamedTuple):
                 assert not must, f"{item!r} is missing: {_format(must)}"
                 continue
             assert may, f"{item!r} shows {shown[item]}, and was removed"
-            written = [e for e in must if not e.counts]
-            bases = [e.number for e in self.may_win(item)]
-            left = shown[item] - sum(e.number for e in must if e.counts)
-            spare = [e.number for e in may if e.counts and e not in must]
+            written = [e for e in must if not e.is_incr]
+            bases = [e.number for e in self.winners(item)]
+            left = shown[item] - sum(e.number for e in must if e.is_incr)
+            spare = [e.number for e in may if e.is_incr and e not in must]
             assert any(
                 _is_sum(left - base, spare) for base in bases + [0] * (not written)
             ), (
@@ -256,7 +258,7 @@ def number_in(words: Words) -> int:
 
 def replaced_items(commands: Iterable[Words]) -> set[str]:
     """Return the items that commands set or remove."""
-    return {item_of(words) for words in commands if words[0] not in _COUNTS}
+    return {item_of(words) for words in commands if words[0] not in _INCREMENTS}
 
 
 def only_removes(words: Words) -> bool:
@@ -264,7 +266,7 @@ def only_removes(words: Words) -> bool:
     return words[0] in _REMOVES
 
 
-def ends_whole(commands: Sequence[Words]) -> bool:
+def replaces_whole_value(commands: Sequence[Words]) -> bool:
     """Return whether commands replace the whole value, with no effect after that."""
     idle = {"PEXPIRE", *_REMOVES} - _REPLACES
     names = [words[0] for words in commands if words[0] not in idle]

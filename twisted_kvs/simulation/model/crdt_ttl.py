@@ -20,6 +20,7 @@ from typing import NamedTuple
 
 from .crdt_spec import (
     NO_TTL,
+    STRING,
     Bounds,
     ModelVersion,
     Ttl,
@@ -52,7 +53,7 @@ def allowed_ttls(
     ignored: Collection[Write] = (),
     lingering: Collection[ModelVersion] = (),
     *,
-    may_fold: bool = False,
+    may_prune: bool = False,
 ) -> set[Ttl]:
     """
     Return the TTLs that a CRDT with these siblings may have; several only after a
@@ -66,57 +67,57 @@ def allowed_ttls(
     if len(joined) < 2:
         return set(joined[0].ttls) if joined else {NO_TTL}
     items = {effect.item for effect in bounds.may}
-    may_count = [one for one in joined if items & _items_of(one) or one in lingering]
-    if any(one.has_strict_ttl for one in joined):
-        counted = {effect for effect in bounds.may if effect.counts}
-        if may_fold and counted:
-            counted |= {e for one in joined for e in one.live if e.counts}
-        shown = counted.union(bounds.may_win(""))
-        may_count = [one for one in may_count if shown & (one.live | one.unsure)]
-    must_count = [one for one in may_count if _is_left(one, bounds)]
-    found = {
+    may_apply = [one for one in joined if items & _items_of(one) or one in lingering]
+    if any(one.is_crdt_string for one in joined):
+        increments = {effect for effect in bounds.may if effect.is_incr}
+        if may_prune and increments:
+            increments |= {e for one in joined for e in one.live if e.is_incr}
+        shown = increments.union(bounds.winners(STRING))
+        may_apply = [one for one in may_apply if shown & (one.live | one.unsure)]
+    must_apply = [one for one in may_apply if _certainly_survives(one, bounds)]
+    candidates = {
         ttl
-        for one in may_count
+        for one in may_apply
         for ttl in one.ttls - {NO_TTL}
-        if not any(_has_changed(other, ttl, one) for other in must_count)
+        if not any(_has_changed(other, ttl, one) for other in must_apply)
     }
     minimums = [
-        min(map(_length, one.ttls))
-        for one in must_count
+        min(map(_expiry, one.ttls))
+        for one in must_apply
         if NO_TTL not in one.ttls
         and one.write not in ignored
         and not any(
             ttl.origin in ignored or _may_have_changed(other, ttl)
-            for other in may_count
+            for other in may_apply
             for ttl in one.ttls
             if other is not one
         )
     ]
     if not minimums:
-        return found | {NO_TTL}
-    return {ttl for ttl in found if _length(ttl) >= max(minimums)}
+        return candidates | {NO_TTL}
+    return {ttl for ttl in candidates if _expiry(ttl) >= max(minimums)}
 
 
 def _items_of(sibling: ModelVersion) -> set[str]:
     return {effect.item for effect in sibling.live | sibling.unsure}
 
 
-def _is_left(sibling: ModelVersion, bounds: Bounds) -> bool:
+def _certainly_survives(sibling: ModelVersion, bounds: Bounds) -> bool:
     """
     Return whether something of a sibling is certain to be left in the join; only then
     must its TTL count.
     """
     # Of concurrent writes of a string, only the later one is shown.
     return any(
-        effect.item or effect.counts or bounds.may_win("") == [effect]
+        effect.item or effect.is_incr or bounds.winners(STRING) == [effect]
         for effect in sibling.live & bounds.must
     )
 
 
-def _has_changed(other: ModelVersion, ttl: Ttl, holder: ModelVersion) -> bool:
+def _has_changed(other: ModelVersion, ttl: Ttl, owner: ModelVersion) -> bool:
     """Return whether ``other`` has certainly seen and changed its sibling's TTL."""
     # Joins may have led each of two siblings to drop the TTL of the other one.
-    is_mutual = any(_may_have_changed(holder, own) for own in other.ttls - {NO_TTL})
+    is_mutual = any(_may_have_changed(owner, own) for own in other.ttls - {NO_TTL})
     return _has_seen(other, ttl) and ttl not in other.ttls and not is_mutual
 
 
@@ -143,7 +144,7 @@ def _may_have_changed(other: ModelVersion, ttl: Ttl) -> bool:
     return is_after or _has_seen(other, ttl)
 
 
-def _length(ttl: Ttl) -> float:
+def _expiry(ttl: Ttl) -> float:
     return ttl.expires or math.inf
 
 

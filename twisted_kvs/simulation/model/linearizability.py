@@ -145,10 +145,10 @@ class _Keys:
             case "EVAL", _, *given:
                 return self._script(key, given)
             case "EXISTS" | "MSETNX" | "RENAME" | "RENAMENX" | "COPY", *_:
-                return self._across(words)
+                return self._run_on_several_keys(words)
             case _ if name.startswith("S"):
-                return self._sets(words)
-        return self._change(words, value, ttl)
+                return self._run_on_set(words)
+        return self._run_if_exists(words, value, ttl)
 
     def _script(self, name: str, arguments: Sequence[str]) -> object:
         """Imitate a script of ``LUA`` in Python."""
@@ -167,7 +167,7 @@ class _Keys:
         self._put(key, arguments[2].encode(), FOREVER)
         return old
 
-    def _across(self, words: Words) -> object:
+    def _run_on_several_keys(self, words: Words) -> object:
         """Run a command whose result depends on several keys."""
         name, *arguments = words
         if name == "EXISTS":
@@ -185,7 +185,7 @@ class _Keys:
             self.run(("DEL", source))
         return "OK" if name == "RENAME" else 1
 
-    def _sets(self, words: Words) -> object:
+    def _run_on_set(self, words: Words) -> object:
         """Run a set command; sets have no TTL in this model."""
         name, key, *arguments = words
         old = self._members(key)
@@ -215,7 +215,7 @@ class _Keys:
         assert not isinstance(members, bytes), f"{key} is no set"
         return members
 
-    def _change(self, words: Words, value: Value | None, ttl: int) -> object:
+    def _run_if_exists(self, words: Words, value: Value | None, ttl: int) -> object:
         """Run a command that does nothing to a missing key."""
         name, key, *_ = words
         assert name in {"GETDEL", "GETEX", "EXPIRE", "PERSIST"}, f"no model of {words}"
@@ -276,16 +276,16 @@ def _next_calls(
     """Return each client whose call may take effect next, with the state after it."""
     choices = []
     for client, call in calls.items():
-        later, reply = execute(state, client, call)
+        new_state, reply = execute(state, client, call)
         if may_abort and call.is_transaction and call.reply is None:
             aborted, nil = execute(_as_dirty(state, client), client, call)
             choices += [(client, aborted)] * (nil is None)
-        is_open = call.answered == math.inf
-        if is_open or reply == call.reply:
+        is_unanswered = call.answered == math.inf
+        if is_unanswered or reply == call.reply:
             if call.commands[0][0] in QUERIES and not call.is_transaction:
                 # A read changes nothing, so any order is as good with this call first.
                 return [(client, state)]
-            choices += [(client, later), *[(client, state)] * is_open]
+            choices += [(client, new_state), *[(client, state)] * is_unanswered]
     return choices
 
 
@@ -326,8 +326,8 @@ def demand_order(
         ready = {
             client: call for client, call in pending.items() if call.sent <= deadline
         }
-        for client, later in _next_calls(state, ready, may_abort=may_abort):
-            visit = (*done[:client], done[client] + 1, *done[client + 1 :]), later
+        for client, new_state in _next_calls(state, ready, may_abort=may_abort):
+            visit = (*done[:client], done[client] + 1, *done[client + 1 :]), new_state
             if visit not in seen:
                 seen.add(visit)
                 stack.append(visit)
@@ -337,5 +337,5 @@ def demand_order(
         for client, calls in enumerate(clients)
         for at, call in enumerate(calls)
     ]
-    head = "no order explains these replies; the longest one ends before the marks"
-    raise AssertionError("\n".join([head, *lines]))
+    headline = "no order explains these replies; the longest one ends before the marks"
+    raise AssertionError("\n".join([headline, *lines]))

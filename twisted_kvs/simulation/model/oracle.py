@@ -51,7 +51,7 @@ class Write:
         return self.ts, address, self.actor, self.counter
 
 
-def reaped(write: Write, seals: Iterable[Write], floor: VersionVector) -> bool:
+def is_compacted(write: Write, seals: Iterable[Write], floor: VersionVector) -> bool:
     """
     Return whether a replica may lack a write because it is, or was replaced by, a seal
     that ``floor`` covers (R9).
@@ -145,7 +145,7 @@ class Oracle:
         self.unstored: set[Dot] = set()
         """The seals (tombstones of compaction) that are stored only as part of a bulk
         seal (R9)."""
-        self.merging: set[str] = set()
+        self.crdt_keys: set[str] = set()
         """The keys that hold CRDTs.  Their commands decide what they show, not last
         writer wins: see ``checks/crdts.py``."""
         self.latest_us: Callable[[], int] = lambda: 0
@@ -166,8 +166,8 @@ class Oracle:
                 if dot != write.dot:
                     self.unfinished[write.dot] = dot
                 else:
-                    first = (write.actor, write.counter - 1)
-                    assert first in self.unfinished, f"{write} comes after itself"
+                    previous = (write.actor, write.counter - 1)
+                    assert previous in self.unfinished, f"{write} comes after itself"
                 continue
             assert dot in self.writes, (
                 f"{write} comes after {dot}, which was never written"
@@ -175,7 +175,7 @@ class Oracle:
         self.demand_closed(write.past, foreign)
         self.writes[write.dot] = write
         if merges(write.value):
-            self.merging.add(write.key)
+            self.crdt_keys.add(write.key)
         self.by_key.setdefault(write.key, []).append(write)
 
     def demand_closed(
@@ -267,20 +267,20 @@ class Oracle:
         :raises AssertionError: if no node that covers ``knows`` may answer so.
         """
         writes = self.by_key.get(key, ())
-        must = [w for w in writes if covered(w, knows)]
-        hidden = [w for w in writes if self.may_hide(w)]
-        options = hidden if shown is None else [self.writes[shown]]
-        for write in must:
-            heirs = [write, *(w for w in writes if after(w, write))]
+        known_writes = [w for w in writes if covered(w, knows)]
+        valueless = [w for w in writes if self.may_hide(w)]
+        options = valueless if shown is None else [self.writes[shown]]
+        for write in known_writes:
+            successors = [write, *(w for w in writes if after(w, write))]
             assert any(
                 w is it or after(it, w) or (not after(w, it) and self.beats(it, w))
-                for w in heirs
+                for w in successors
                 for it in options
             ), f"{key}: {shown} shown to a client that knows {write}, which beats it"
         if shown is not None:
             (it,) = options
             assert it.key == key and it.value is not None, f"{key}: {it} shown"
-            for write in must:
+            for write in known_writes:
                 assert not after(write, it), (
                     f"{key}: {it} shown to a client that knows the later {write}"
                 )

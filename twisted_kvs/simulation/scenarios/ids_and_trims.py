@@ -127,13 +127,13 @@ class IdsAndTrims(ScriptedClients):
             yield rng.choice((*PAUSES_S, math.inf))
             if is_deleted:
                 yield (push := self.push(rng, key, 4, left=False, sizes=sizes))
-            yield self._placing(rng, b"LINSERT", key, b"AFTER", push.commands[0][2])
+            yield self._put_job(rng, b"LINSERT", key, b"AFTER", push.commands[0][2])
             if rng.random() < 0.5:
-                yield self._placing(rng, b"LSET", key, b"3")
+                yield self._put_job(rng, b"LSET", key, b"3")
             yield call_of(Act.CLEAR, key, f"LTRIM {key} 2 -1")
             yield Move(rng.randrange(len(self._testbed.names)))
 
-    def _placing(self, rng: Random, name: bytes, key: str, *where: bytes) -> QueueCall:
+    def _put_job(self, rng: Random, name: bytes, key: str, *where: bytes) -> QueueCall:
         """Return a call of LINSERT or LSET with a new job."""
         call = self.push(rng, key, 1, left=False)
         call.commands[0][:2] = name, key.encode(), *where
@@ -152,7 +152,7 @@ class IdsAndTrims(ScriptedClients):
                 if len(push.jobs) == 2 and rng.random() < 0.5:
                     # Avoid the consumer's end, where Redis would lose the job, too.
                     side, pivot = b"BEFORE" if left else b"AFTER", push.commands[0][2]
-                    yield self._placing(rng, b"LINSERT", key, side, pivot)
+                    yield self._put_job(rng, b"LINSERT", key, side, pivot)
                 yield wait_s
 
         for at in range(len(self._testbed.names)):

@@ -41,9 +41,9 @@ COMPACTED_S = 6.0
 """The wait for a tombstone to be compacted."""
 SNAPSHOT_CLOSINGS = 6
 """How often the snapshots are closed while a node copies all data from its peers."""
-WHOLE_READER = 2
+FAST_READER = 2
 """The reader of the feed that gets all keys in large batches."""
-PAGES = 3
+FEED_PAGES = 3
 """The number of feed pages that this reader gets to catch up."""
 
 
@@ -298,8 +298,8 @@ class Scenarios:
 
     def leave(self, at: int) -> None:
         """Let a reader of the feed receive what a node has, and then fall behind."""
-        for _ in range(PAGES):
-            self.clients.watch(WHOLE_READER, at, False)
+        for _ in range(FEED_PAGES):
+            self.clients.watch(FAST_READER, at, False)
             self.clients.readers.read()
 
     def compacting_replica(self, *, but: Name | None = None) -> int | None:

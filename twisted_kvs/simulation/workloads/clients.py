@@ -147,11 +147,11 @@ class Clients:
     def repeat(self, client: int, node: int) -> None:
         """A client sends an earlier write again with the same request id (R22)."""
         at = self._node_at(self.at(node))
-        idle = [s for s in self.sessions if s.repeatable and s.asking is None]
+        idle = [s for s in self.sessions if s.last_write and s.request is None]
         if idle and at is not None:
             session = idle[client % len(idle)]
-            assert session.repeatable is not None
-            self._send(session, at, *session.repeatable)
+            assert session.last_write is not None
+            self._send(session, at, *session.last_write)
 
     @operation
     def delete_and_compact(self, client: int, key: int) -> None:
@@ -287,7 +287,7 @@ class Clients:
 
     def until_answered(self, session: Session) -> None:
         for _ in range(POLLS_MAX):
-            if session.asking is None:
+            if session.request is None:
                 return
             self.cluster.advance(STEP_S)
 
@@ -302,7 +302,7 @@ class Clients:
     def forget(self, client: int) -> None:
         """A client begins a new session."""
         index = client % len(self.sessions)
-        if self.sessions[index].asking is None:
+        if self.sessions[index].request is None:
             self.sessions[index] = Session()
 
     @operation
@@ -326,12 +326,12 @@ class Clients:
         options: RequestOptions = NO_OPTIONS,
     ) -> None:
         node = self._node_at(at)
-        free = [s for s in self.sessions if s.asking is None]
+        free = [s for s in self.sessions if s.request is None]
         if free and (process := node and self.cluster.process(node)):
             # A client of a machine that has split leaves the other groups' keys out.
             writes = tuple(w for w in writes if w.key not in process.foreign) or writes
             session = self.sessions[client % len(self.sessions)]
-            if session.asking is not None:
+            if session.request is not None:
                 session = free[client % len(free)]
             # Every other client gives its writes an id, and keeps it when it retries.
             if not operation.reads and self.sessions.index(session) % 2:
@@ -369,14 +369,14 @@ class Clients:
             sent=self.cluster.clock.seconds(),
             since=self.cluster.clock.seconds(),
             given=session.payload,
-            token=session.token,
+            payload_text=session.payload_text,
             had=node.replica.durable.vv,
             may_be_stale=None,
             forwards=None,
         )
-        session.asking = request
+        session.request = request
         if options.id:
-            session.repeatable = operation, writes, options
+            session.last_write = operation, writes, options
         hidden = (options.hidden or {}).items()
         siblings = [Write(key, one.value) for key, some in hidden for one in some]
         self.monitor.idempotency.sent((*writes, *siblings), options.id)
@@ -397,7 +397,7 @@ class Clients:
         waiting.addBoth(self._on_answer, request).addErrback(self.testbed.failed)
 
     def _operate(self, request: OpenRequest) -> Deferred[Answer]:
-        node, payload = request.node, request.node.payloads.decode(request.token)
+        node, payload = request.node, request.node.payloads.decode(request.payload_text)
         operation, options = request.operation, request.options
         if not operation.reads:
             return Answers(node).change(operation, request.writes, payload, options)
@@ -410,9 +410,9 @@ class Clients:
 
     def _on_answer(self, result: Answer | Failure, request: OpenRequest) -> None:
         is_running = self.cluster.process(request.node) is not None
-        if request.session.asking is not request or not is_running:
+        if request.session.request is not request or not is_running:
             return  # Too late: the client has given up, or its node has died.
-        request.session.asking = None
+        request.session.request = None
         if self.observe is not None:
             self.observe(f"  {request.node.me} answers: {describe(result)}")
         error = None
@@ -435,7 +435,7 @@ class Clients:
 
     def try_again(self, request: OpenRequest) -> None:
         """Let a client that got no answer send its request again, to the next node."""
-        request.session.asking = None
+        request.session.request = None
         self.events["tried again"] += 1
         start = self.names.index(request.node.me) + 1
         for name in (*self.names[start:], *self.names[:start]):
@@ -453,9 +453,9 @@ class Clients:
     def on_process_end(self, process: Process) -> None:
         """Let the clients that wait for a dead process give up, or retry elsewhere."""
         for session in self.sessions:
-            request = session.asking
+            request = session.request
             if request is not None and request.node is process.node:
-                session.asking = None
+                session.request = None
                 self.events["request lost with its node"] += 1
                 # Every other client tries again.
                 if self.sessions.index(session) % 2:
@@ -463,14 +463,14 @@ class Clients:
 
     def is_asked(self, process: Process) -> bool:
         """Return whether a client waits for an answer of this process."""
-        asked = [s.asking for s in self.sessions if s.asking is not None]
-        return any(request.node is process.node for request in asked)
+        requests = [s.request for s in self.sessions if s.request is not None]
+        return any(request.node is process.node for request in requests)
 
     def resumed(self, process: Process, paused_s: float) -> None:
         """Extend the time limits of the requests that wait for a resumed process."""
         for session in self.sessions:
-            if session.asking is not None and session.asking.node is process.node:
-                session.asking.since += paused_s
+            if session.request is not None and session.request.node is process.node:
+                session.request.since += paused_s
 
 
 def _needs(request: OpenRequest) -> Requires:

@@ -156,7 +156,7 @@ class Readers:
         received = EMPTY if page.reset or since is None else since.seen
         for key, siblings in page.keys:
             version = visible(siblings)
-            if is_strict and key not in self._oracle.merging:
+            if is_strict and key not in self._oracle.crdt_keys:
                 shown_dot = None if version is None else version.dot
                 self._oracle.demand_shown(key, received, shown_dot)
             reader.copy.pop(key, None)

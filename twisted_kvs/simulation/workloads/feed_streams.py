@@ -44,18 +44,18 @@ class FeedStreams:
         clients.put(0, writer, key)
         clients.finish()
 
-        def have_it() -> bool:
+        def have_caught_up() -> bool:
             replicas = filter(testbed.has_all, cluster.nodes.values())
             shown = [visible(one.replica.antichains.durable(name)) for one in replicas]
             values = {one and one.value for one in shown}
             return all(copy.get(name) in values for copy in copies)
 
         excuse = partial(clients.may_be_stale, began, process, [testbed.at(writer)])
-        cluster.advance(0.3 if excuse() else DELIVERY_S, until=have_it)
+        cluster.advance(0.3 if excuse() else DELIVERY_S, until=have_caught_up)
         if testbed.monitor.is_strict and not excuse():
             testbed.verdicts.count("feed: streams")
             with checking("feed"):
-                assert have_it(), f"the readers at {process.name} have {copies}"
+                assert have_caught_up(), f"the readers at {process.name} have {copies}"
         for stream in streams:
             stream.addErrback(testbed.failed).cancel()
 

@@ -113,9 +113,9 @@ class Overload:
 
     def _script(self, key: str, ms: int, rounds: int) -> list[list[RaceCall]]:
         """Return one client's calls: slow increments, and then a try for a lock."""
-        adding = [("EVAL", "add", "1", key, str(ms))] * rounds
-        locking = ("SET", f"{key}.lock", f"holder {self._serial()}", "NX")
-        return [[RaceCall((words,))] for words in (*adding, locking)]
+        increments = [("EVAL", "add", "1", key, str(ms))] * rounds
+        lock = ("SET", f"{key}.lock", f"holder {self._serial()}", "NX")
+        return [[RaceCall((words,))] for words in (*increments, lock)]
 
     def _on_time_step(self) -> None:
         testbed, processes = self._testbed, self._testbed.cluster.processes

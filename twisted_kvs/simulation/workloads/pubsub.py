@@ -80,15 +80,15 @@ class PubSubClients:
         for process in awake:
             for words in SUBSCRIPTIONS[: rng.choice((1, 1, 2))]:
                 self._subscribe(process, words)
-            staying = [[RaceCall((("READONLY",),))]] * rng.choice((0, 1, 1))
-            self._readers[process] = crowd.add(process, staying)
-        earlier = len(self._messages)
+            readonly = [[RaceCall((("READONLY",),))]] * rng.choice((0, 1, 1))
+            self._readers[process] = crowd.add(process, readonly)
+        old_count = len(self._messages)
         for process in rng.choices(awake, k=PUBLISHERS):
             client, forms = self._serial(), rng.choices(_FORMS, k=PIPELINES)
             crowd.add(process, [self._pipeline(f, process, client) for f in forms])
         # Publishers do not wait for other sites, whose subscribers read, too.
         crowd.run(self._listen, least_s=3 * self._testbed.cluster.network.round_trip_s)
-        self._check_round([*self._messages.values()][earlier:], began)
+        self._check_round([*self._messages.values()][old_count:], began)
         self._readers.clear()
         self._reads.clear()
         self.check()
@@ -164,7 +164,7 @@ class PubSubClients:
             healthy = self._healthy(NO_DELIVERY, since)
             return [
                 (listener.process.name, message.text)
-                for listener in self._listening()
+                for listener in self._open_subscriptions()
                 for message in sent
                 if {listener.process.boot_id, message.origin} <= healthy
                 and message.text not in listener.heard
@@ -204,7 +204,7 @@ class PubSubClients:
                         f"after {message.text!r}: {read}"
                     )
 
-    def _listening(self) -> list[_Subscription]:
+    def _open_subscriptions(self) -> list[_Subscription]:
         processes = self._testbed.cluster.processes
         return [
             listener
@@ -213,7 +213,7 @@ class PubSubClients:
         ]
 
     def _demand_counted(self, message: Message) -> None:
-        counted = listening = self._listening()
+        counted = listening = self._open_subscriptions()
         if message.call.commands[0][0] == "EVAL":
             return  # PUBLISH returns 0 in a script.
         cluster = self._testbed.cluster

@@ -132,11 +132,11 @@ class QueueDrain:
             yield call_of(Act.READ, QUEUE, "READONLY")
             for key in self._used_keys(_LISTS):
                 length = yield call_of(Act.READ, key, f"LLEN {key}")
-                listed = yield (call := call_of(Act.READ, key, f"LRANGE {key} 0 -1"))
+                items = yield (call := call_of(Act.READ, key, f"LRANGE {key} 0 -1"))
                 self.testbed.verdicts.count("queues: replicas")
                 with checking("queues"):
                     assert length == len(call.jobs), f"LLEN is {length}: {call}"
-                    assert shown.setdefault(key, listed) == listed, f"differs: {call}"
+                    assert shown.setdefault(key, items) == items, f"differs: {call}"
 
         for process in self._replicas():
             self.workers.connect(self.names.index(process.name), read())
@@ -155,5 +155,5 @@ class QueueDrain:
                 raise Violation("queues", f"an error in a healed cluster: {call}")
 
     def _used_keys(self, keys: Iterable[str]) -> list[str]:
-        named = {w for call in self.workers.calls for c in call.commands for w in c}
-        return [key for key in keys if key.encode() in named]
+        words = {w for call in self.workers.calls for c in call.commands for w in c}
+        return [key for key in keys if key.encode() in words]

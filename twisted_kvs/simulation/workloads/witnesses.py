@@ -42,8 +42,8 @@ class Witnesses(ScriptedClients):
     def _witness(
         self, rng: Random, process: Process, own: str, keys: list[str]
     ) -> Script:
-        writing = f"SET {own} {own}" + rng.choice(("", " NX"))
-        if (yield call_of(Act.PUSH, own, writing)) != "OK":
+        write = f"SET {own} {own}" + rng.choice(("", " NX"))
+        if (yield call_of(Act.PUSH, own, write)) != "OK":
             return
         early = set() if self._copies(own) else {own}
         if rng.random() < 0.15:
@@ -52,11 +52,11 @@ class Witnesses(ScriptedClients):
             yield pause_s
             if rng.random() < 0.05:
                 yield from self._wait(process, own)
-            asked = rng.choice((keys, [own], [rng.choice(keys)]))
-            reading = f"{'M' * (len(asked) > 1)}GET {' '.join(asked)}"
-            reply = yield call_of(Act.READ, own, reading)
+            read_keys = rng.choice((keys, [own], [rng.choice(keys)]))
+            read = f"{'M' * (len(read_keys) > 1)}GET {' '.join(read_keys)}"
+            reply = yield call_of(Act.READ, own, read)
             values = reply if isinstance(reply, list) else [reply]
-            for key, value in zip(asked, values, strict=False):
+            for key, value in zip(read_keys, values, strict=False):
                 if key in early and self._is_unsettled(process, key):
                     self._demand(value is not None, f"{process.name} forgets {key}")
                 if isinstance(value, bytes) and not self._copies(key):
