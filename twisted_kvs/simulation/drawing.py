@@ -3,9 +3,10 @@ Draws the plan of a large history from a seed; ``small_histories.py`` has small 
 
 A history has a random subset of the modes and of the faults: if all were mixed evenly,
 the rare sequences that matter would become even rarer (Groce et al., "Swarm testing",
-2012).  Most histories are short, so that many can be run.  Those of plain values, alone
-or with CRDTs, are long, and each of their faults must happen.  In other histories,
-three replicas go through shifting partitions, and one key gets most commands.
+2012).  Most histories are short, so that many can be run.  Histories of plain values,
+alone or with CRDTs, are long, and each of their faults must happen.  In other
+histories, three replicas go through shifting partitions, and one key gets most
+commands.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from random import Random
 
 from .fault_kinds import FAULTS, NODE, Form, Op, form
 from .histories import SETTINGS, Plan
-from .knobs import LOOK_US, SHORT, draw_knobs
+from .knobs import LOOK, SHORT, draw_knobs
 from .modes import (
     EARLY,
     EVICTIONS,
@@ -73,7 +74,7 @@ def draw(
     others = [name for name in modes if name != EARLY.name]
     rng = Random(f"rare paths {seed}")
     plan = with_knobs(rng, draw_usual(seed, others, allowed))
-    # Sites have their own layouts, and groups need their splits.
+    # Do not shift with sites or groups: they need their own layouts and splits.
     may_shift = all(MODES[name].commands for name in others) and "partition" in allowed
     if may_shift and rng.random() < SHIFTING_SHARE:
         plan = _shifting(rng, plan, others, restarts="restart" in allowed)
@@ -88,7 +89,9 @@ def draw(
 
 
 def _with_mode(rng: Random, plan: Plan, mode: Mode, allowed: Collection[str]) -> Plan:
-    """Add a mode to any plan; its operations prefer to meet active Redis clients."""
+    """
+    Add a mode to any plan; its operations mostly go where Redis clients are active.
+    """
     history = [*[one.draw(rng) for one in mode.opening], *plan.history]
     count = rng.randint(0, max(mode.counts))
     for op in drawn(rng, _allowed(mode.workloads, allowed), count):
@@ -103,7 +106,7 @@ def with_knobs(rng: Random, plan: Plan) -> Plan:
     if plan.page_items and SHORT in dict(plan.knobs):
         # Lengthen the slices of long steps: each page would end a slice, and small
         # commands would queue for seconds.
-        plan = replace(plan, knobs=tuple((dict(plan.knobs) | {LOOK_US: 1500}).items()))
+        plan = replace(plan, knobs=tuple((dict(plan.knobs) | {LOOK: 1500}).items()))
     if plan.sites and plan.sites.round_trip_ms / 1000 > FAR_S:
         # Drop these knobs: with so little data per round trip, replication falls
         # behind.
@@ -162,7 +165,8 @@ def draw_usual(
         layout, trip_ms = rng.choice(_LAYOUTS), rng.choice(_ROUND_TRIPS_MS)
         nodes, sites = len(layout), Sites(layout, trip_ms, rng.random() < 0.85)
         if settings == "small limits" and trip_ms / 1000 > FAR_S:
-            # One version for each round trip is less than the clients write.
+            # Avoid the small limits: at one version per round trip, replication falls
+            # behind the clients.
             settings = "brisk"
     harmless = [name for name in allowed if not FAULTS[name].is_destructive]
     may_destroy = rng.random() < DESTRUCTIVE_SHARE or not harmless
@@ -195,7 +199,7 @@ def draw_usual(
 def _draw_faults(
     rng: Random, allowed: Sequence[str], short_modes: Iterable[Mode] | None
 ) -> list[str]:
-    """:param short: the modes of a short history; None for a long one."""
+    """:param short_modes: the modes of a short history; None for a long one."""
     if not allowed or rng.random() < 0.05:
         return []
     if short_modes is None:

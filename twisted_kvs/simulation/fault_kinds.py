@@ -24,7 +24,7 @@ NEW_NODES_MAX = 2
 """The most nodes that operators add to the initial ones."""
 YES_NO = (True, False)
 MESSAGES = (
-    # The delta of an Exchange relies on what the receiver said before.
+    # Draw Exchange often: its delta relies on what the receiver said before.
     *["Exchange"] * 5,
     "ExchangeAnswer",
     "HelloAnswer",

@@ -51,9 +51,9 @@ class Mode:
     """Drawn like scenarios, but a short history uses one of these to cause the
     fault."""
     aftermath: tuple[Form, ...] = ()
-    """What follows each other cause of a fault in a short history."""
+    """In a short history, these follow each fault that ``causes`` did not cause."""
     commands: tuple[Form, ...] = ()
-    """Cheap operations, of which a key gets many while partitions shift."""
+    """Cheap operations; while partitions shift, one key gets many of them."""
     kinds: Sequence[int] = (4,)
     """How many kinds of faults a short history has: the minimum over its modes."""
     own_faults: Callable[[Random, Forms], Iterable[Block]] = lambda rng, forms: ()
@@ -80,7 +80,7 @@ _BATCH = form("batch", CLIENT, NODE, KEY)
 _ONE_TURN = form("write_in_one_turn", CLIENT, NODE, DRAW)
 _PADDED = partial(form, "put_padded", NODE, KEY, (1, 1, 5, 3600), (400, 400, 10_000))
 QUIET_PERIOD = form("suspend_faults"), _RACE, _COMPARE_AND_SET
-"""Lets the excuses of a long history run out, and then races."""
+"""In a long history: wait until no fault excuses anything, then let clients race."""
 
 PLAIN = Mode(
     name="plain",

@@ -285,7 +285,8 @@ def init_worker() -> None:
 
 def _prepare_process() -> None:
     """Discard log events, and exempt the existing objects from garbage collection."""
-    # Until logging begins, Twisted keeps each event, and so its node and open files.
+    # Begin logging to nowhere: until then Twisted keeps each event, and with it the
+    # event's node and open files.
     globalLogBeginner.beginLoggingTo([], redirectStandardIO=False)
     gc.collect()
     gc.freeze()

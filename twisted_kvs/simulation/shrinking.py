@@ -68,7 +68,10 @@ def shrink(plan: Plan, checker: str) -> Plan:
 
 
 def shrink_comparison(plan: ComparisonPlan) -> ComparisonPlan:
-    """Return a plan with the commands that its wrong key needs, if it fails alone."""
+    """
+    Return a plan with only the commands that make its key fail.  If that key does not
+    fail alone, return the plan unchanged.
+    """
     key = _wrong_key(plan)
 
     def fails(commands: list[Command]) -> bool:

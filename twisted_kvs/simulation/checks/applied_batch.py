@@ -24,13 +24,13 @@ class AppliedBatch:
         replica = process.node.replica
         self._read = replica.antichains.applied
         self.vv: VersionVector = replica.applied.vv
-        """Covers the writes that the batch has seen, and its own."""
+        """Covers the writes that the batch has seen or made."""
         self.had_all = replica.has_all()
         self.wall_us = self.ts = process.node.runtime.wall_us()
-        """``wall_us`` is the time that the commands saw; ``ts`` dates their
-        versions."""
+        """``wall_us`` is the time that the commands saw; ``ts`` is the timestamp of
+        their versions."""
         self.long: dict[str, Version] = {}
-        """The versions of a long step."""
+        """If the batch is a long step: the version that it has written, by key."""
         if (long := batch.long_batch) is not None:
             actor, last = long.last
             for key in before:

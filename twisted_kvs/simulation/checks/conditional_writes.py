@@ -34,7 +34,10 @@ class ConditionalWriteChecks:
         """The successful conditional writes of each key, each with its time."""
 
     def on_version(self, node: Node, version: Version) -> None:
-        """Check that a node which grants a write has all writes granted before."""
+        """
+        Check that a node accepts a conditional write only if it has the key's earlier
+        ones.
+        """
         now, find = self._cluster.clock.seconds(), self._timeline.find
         excuse = find(TWO_WINNERS, since=now - SETTLED_S, clients=[node.me])
         self._verdicts.judges(_PART, excuse)
@@ -56,8 +59,8 @@ def etags_of(live: Sequence[Write], wall_us: int) -> tuple[str, ...]:
         return ()
     live = [w for w in live if w.ts >= 0]
     dots = {w.dot for w in live if not (w.value and w.evicted)}
-    # Count a freed value as its original, unless a sibling has replaced the original
-    # (R46).
+    # A freed value is an expired one without its bytes.  Use the dot of its original,
+    # unless a sibling has replaced the original (R46).
     for entry in [one for w in live if w.value for one in w.evicted]:
         actor, counter, _ = entry
         if all(w.past.get(actor, 0) < counter for w in live if entry not in w.evicted):

@@ -19,7 +19,7 @@ from .queues import QueueChecks
 
 
 class ConsumerGroupChecks(QueueChecks):
-    """Judges the calls of one stream; a delivery has the excuses of a pop."""
+    """Judges the calls of one stream; the same faults excuse deliveries and pops."""
 
     def check(self) -> None:
         *_, pending, listing, removal = self._calls

@@ -6,8 +6,9 @@ node's version vector covers, and have the TTL that ``model/crdt_ttl.py`` allows
 ``CrdtChecks.bounds`` has the exceptions, which apply to single effects;
 ``docs/guide/guarantees.md`` names each of them.
 
-A value in pages (R47) has the same model.  Where it may differ from a value without
-pages, the docstring of the excuse says "in pages".
+A large collection has its items in pages, and a head under its key (R47).  The same
+model applies.  Each method that allows such a collection a further deviation mentions
+pages in its docstring.
 
 Each stored version has a ``ModelVersion``, with each ``Effect`` that it has seen.
 
@@ -77,13 +78,13 @@ from .facts import Facts
 from .pages import PageChecks, is_in_pages, paging_of, trees_in, versions_of
 
 KEYS = COUNTER, HASH, SET, ZSET = "m.counter", "m.hash", "m.set", "m.zset"
-"""One key of each type, which is compared with the model."""
+"""The keys that are compared with the model, one for each type of CRDT."""
 RACED_KEYS = "m.r0", "m.r1"
-"""The counters of races, whose replies ``model/linearizability.py`` checks."""
+"""The counters that clients change concurrently, to test linearizability."""
 RACED_SETS = "m.s0", "m.s1"
-"""The sets of races."""
+"""The sets that clients change concurrently, to test linearizability."""
 HLL = "m.distinct"
-"""A HyperLogLog, which its clients check."""
+"""The key of a HyperLogLog; ``workloads/crdt_clients.py`` checks its count."""
 
 
 class CrdtChecks:
@@ -98,11 +99,12 @@ class CrdtChecks:
         self._models: dict[Dot, ModelVersion] = {}
         self._stable: dict[Process, VersionVector] = {}
         self._ever_stable: set[ModelVersion] = set()
-        """The versions that were ever stable at a node.  Their causal history may be
-        dropped, so a later write of a node that lacks them may not join exactly."""
+        """The versions that were ever stable at a node: all members had reported them.
+        Their causal history may be dropped.  If a node that lacks them writes later,
+        the join may then be inexact."""
         self._raised_actors: set[Actor] = set()
-        """The actors that have written to a CRDT with many writers, which may have
-        raised their timestamps to another node's clock (R34)."""
+        """The actors whose timestamps may have been raised to another node's clock,
+        because they wrote to a CRDT with many writers (R34)."""
         self._judged_states: set[tuple[object, ...]] = set()
         self.executions: dict[Words, list[tuple[Process, Write]]] = {}
         """The versions that each command has made, to check that an increment counted
@@ -120,7 +122,7 @@ class CrdtChecks:
         write = self._oracle.writes[dot]
         process, siblings, ts = applied.process, applied.before[write.key], applied.ts
         now, old_ts = applied.wall_us, [old.ts for old in siblings]
-        # The renewal of a key that is read changes nothing, not even the TTL (R45).
+        # Ignore KVS.KEEP: it only protects a recently read key from eviction (R45).
         sent, commands = commands, [c for c in commands if c[0] != "KVS.KEEP"]
         is_old = (sent != commands or any(map(renews, commands))) and write.ts in old_ts
         is_old = is_old or dot in self._oracle.evictions
@@ -235,7 +237,7 @@ class CrdtChecks:
     def _check_ttl(
         self, siblings: Antichain, known: Sequence[ModelVersion], bounds: Bounds
     ) -> set[Ttl]:
-        """Check the TTL that a node shows; return the changes that explain it."""
+        """Check the TTL that a node shows; return the allowed TTLs that match it."""
         shown, allowed = visible(siblings), self._allowed_ttls(siblings, known, bounds)
         if shown is None:
             return {NO_TTL}
@@ -301,7 +303,8 @@ class CrdtChecks:
                 writers.update(["plain", write.expires])
             elif write.ts >= 0:
                 writers.add(both_actors(write.actor))
-                # A process that may lack pages has a second writer (R47).
+                # Count a process twice if it may lack pages: it then writes under a
+                # second id (R47).
                 if (paging := paging_of(write)) and paging.is_partial:
                     writers.add((both_actors(write.actor), "second"))
         return len(writers) > self._cluster.settings.writers_kept
@@ -327,7 +330,10 @@ class CrdtChecks:
         return self._models[dot]
 
     def _expired_under(self, seal: Write) -> set[Effect]:
-        """Return the effects that had expired when a seal was written."""
+        """
+        Return the effects that had expired when compaction wrote ``seal``, the
+        tombstone that replaces their versions.
+        """
         now_us = self._oracle.latest_us()
         known = self._known(seal.key, earlier_than(seal))
         live = self._oracle.live(seal.key, earlier_than(seal))
@@ -351,7 +357,7 @@ class CrdtChecks:
         self, known: Sequence[ModelVersion], siblings: Sequence[Version | Write]
     ) -> Bounds:
         """
-        Return the effects that a node must show, and those that faults leave open.
+        Return the effects that a node must show, and those that it may show.
 
         :param known: the versions of the key that the node's version vector covers.
         """
@@ -389,9 +395,9 @@ class CrdtChecks:
         self, known: Sequence[ModelVersion], live: set[Effect]
     ) -> set[Effect]:
         """
-        Return the increments in pages that may count again: their removal has kept no
-        totals, and their process has incremented the item again, unaware of the
-        removal.
+        Return the removed increments in pages that may reappear.  That needs two
+        things: the removal did not record their sum, and their process incremented the
+        item again before it saw the removal.
         """
         gone = {e for model in known for e in model.uncounted if e.is_incr} - live
         back, to_visit = set[Effect](), [e for e in live if e.is_incr]
@@ -408,9 +414,9 @@ class CrdtChecks:
         self, known: Sequence[ModelVersion], siblings: Sequence[Version | Write]
     ) -> tuple[set[Effect], set[Effect]]:
         """
-        Return the effects that evicted versions have removed, and those that they have
-        added, in pages that a concurrent write has brought back.  An eviction replaces
-        only the head.
+        An eviction replaces only a collection's head, so a concurrent write can bring
+        its pages back.  Return what the evicted writers of such pages did, as (removed
+        effects, added effects).
         """
         gone, added = set[Effect](), set[Effect]()
         evictions = [old for old in known if old.is_eviction]
@@ -427,7 +433,8 @@ class CrdtChecks:
     ) -> set[Effect]:
         """
         Return the effects of the items in pages that a node lacks, although it has a
-        later head.  Until the pages arrive, each of the effects may count or not.
+        later head.  Until the pages arrive, the node may show or omit each of these
+        effects.
         """
         heads = [self._model_of(one.dot) for one in siblings if is_paged(one.value)]
         missing = {source for one in heads for source in one.sources}.difference(known)
@@ -467,8 +474,9 @@ class CrdtChecks:
         self, known: Sequence[ModelVersion]
     ) -> tuple[set[Effect], set[Effect]]:
         """
-        Return the plain values that timestamps may hide, and the replaced values that
-        timestamps may show again (R5).
+        Return (lost, back): the plain values that may lose to a write with a higher
+        timestamp, and the overwritten values that may win again by their timestamp
+        (R5).
         """
         lost, back = set[Effect](), set[Effect]()
         seen = {old for model in known for old in (model, *model.sources)}
@@ -491,10 +499,11 @@ class CrdtChecks:
         self, known: Sequence[ModelVersion], heard: Sequence[ModelVersion]
     ) -> tuple[set[Effect], set[Effect]]:
         """
-        Return the effects that a merge may ignore, and those whose removal it may
-        ignore, because a clock has dated a write before the history that is kept (R34).
+        Return the effects that a merge may ignore, and the effects whose removal it may
+        ignore.  Both need a clock that was set back, and so gave a write a timestamp
+        older than the CRDT's remaining history (R34).
 
-        :param named: the versions in ``known``, and those in their pasts.
+        :param heard: the versions in ``known``, and those in their pasts.
         """
         lost, back = set[Effect](), set[Effect]()
         for model in known:
@@ -554,7 +563,7 @@ class CrdtChecks:
         bounds = Bounds(bounds.must - lacked, bounds.may | lacked)
         self._events["head without its pages"] += bool(lacked)
         # Count the case, but check it even if it is excused: the bounds hold also if
-        # they leave some effects open.
+        # some effects are optional.
         self._verdicts.judges("merging", self._excuse_of(bounds))
         try:
             bounds.demand(numbers := numbers_of(self._pages.whole(shown, read)))

@@ -2,7 +2,7 @@
 Checks the delivery of pub/sub messages against ``docs/reference/pubsub.md`` (R36).
 
 Every message has a unique text.  No event excuses a message that comes twice, out of
-the order of its node, or although its command has failed.
+the order in which its node published it, or although its command has failed.
 
 Rule: R36, pub/sub and keyspace notifications.
 """

@@ -3,8 +3,8 @@ Checks that groups stay separate during and after a split (G5, G8).
 
 * A store that was split has no version of another group's key, nor a grave (the record
   of a compacted delete).
-* A store that is still to be split names no write that was made after a split.  The
-  other groups that will be split from it would wait for that write.
+* A store that is still to be split names no write that was made after a split.
+  Otherwise the groups that will be split from this store would wait for that write.
 
 Rules: G5, payloads with parts; G8, split.
 """
@@ -28,7 +28,8 @@ class GroupChecks:
         state, groups = process.node.replica.applied, process.slot_range.groups
         with checking("groups"):
             for actor in (*state.vv, *state.clock):
-                # An actor is first seen at its own process, which gives its groups.
+                # An actor is first seen at its own process; remember that process's
+                # number of groups.
                 is_split = self._groups.setdefault(actor, groups) > groups
                 assert not is_split, f"{process.name} has not split, and names {actor}"
             if groups > 1:

@@ -1,5 +1,5 @@
 """
-Checks the hidden versions, the losing siblings, that a bulk load restores (R21).
+Checks the losing siblings that a bulk load restores (R21).
 
 * Each is concurrent with its winner, and they rank in the order of the backup.
 * Each has a later dot of the winner's actor, so no vector covers it without the winner.
@@ -21,8 +21,8 @@ from .sessions import OpenRequest
 
 def is_restored_loser(oracle: Oracle, version: Version) -> bool:
     """
-    Return whether a version was restored as a losing sibling.  The sign is a timestamp
-    1 µs below that of a concurrent write of the same actor.
+    Return whether a version was restored as a losing sibling.  Such a version is dated
+    1 µs before a concurrent write of the same actor.
     """
     return any(
         (write.actor, write.ts - 1) == (version.actor, version.ts)
@@ -34,7 +34,7 @@ def is_restored_loser(oracle: Oracle, version: Version) -> bool:
 def check_restored_losers(
     oracle: Oracle, load: OpenRequest, winners: Sequence[Dot]
 ) -> list[Dot]:
-    """Check the hidden versions of a bulk load, and return their dots."""
+    """Check the losing siblings of a bulk load, and return their dots."""
     loser_dots: list[Dot] = []
     for winner in map(oracle.writes.__getitem__, winners):
         siblings = [winner]

@@ -1,8 +1,8 @@
 """
 Checks idempotency: no node executes a request that it knows was executed (R22).
 
-A node knows that if it has the request's versions, and got them before any node started
-with them on its disk: the ids of executed requests are not stored.
+The ids of executed requests are kept only in memory.  So a node must know an execution
+only if it got the request's versions before any node restarted with them on its disk.
 
 All values that clients send are unique, so a value that was written twice belongs to a
 repeated request.
@@ -29,7 +29,7 @@ from twisted_kvs.simulation.world.cluster import Process
 from .facts import Facts
 
 FORGET_SLACK_S = 1.0
-"""How much too early a node may forget a request's id: two rounds of gossip."""
+"""A node may forget a request's id this much too early: two rounds of gossip."""
 
 
 class _Execution(NamedTuple):
@@ -152,8 +152,8 @@ class IdempotencyChecks:
             if not covers(vv, first.dot):
                 break
             got_at = at
-        # Excuse it if it may have got the write from a process that started with the
-        # write on disk, and so lacks the id.
+        # Excuse the process if it may have got the write from a process that started
+        # with the write on disk, and so lacks the id.
         starts = (vv_history[0] for vv_history in self._vv_history.values())
         is_from_disk = any(at <= got_at and covers(vv, first.dot) for at, vv in starts)
         return got_at < math.inf and not is_from_disk

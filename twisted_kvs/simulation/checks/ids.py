@@ -1,7 +1,7 @@
 """
 Checks that no increment of a key in ``KVS_ID_KEYS`` returns a number twice (R48).
 
-No fault of a strict history is an excuse.
+Only a fault that may destroy data excuses a repeated number.
 
 Rule: R48, ordered keys and ids.
 """

@@ -8,7 +8,7 @@ that wins against no concurrent value.
 
 * Closed: a vector that covers a write covers its past.
 * Closure: a write that VV covers is live here, or dominated by a live version, or
-  above a cut.  Or compaction has ended its key with a seal below the floor.
+  above a cut.  Or compaction has removed its key, with a seal below the floor.
 * A version below the floor is gone as soon as VV covers a bulk seal that replaces it.
 * Nothing early: VV covers every live version.
 * Antichain: the live versions of a key are pairwise concurrent.
@@ -117,9 +117,12 @@ class Invariants:
         return True
 
     def check_rows(self, rows: Iterable[Version]) -> None:
-        """Check that a store keeps pasts and evictions; a cache may hide a loss."""
+        """
+        Check the pasts and evictions in a store's rows; a cache could hide their loss.
+        """
         for row in rows:
-            # The stage of a long step has versions that are no writes yet (R52).
+            # Allow unknown dots: a long step stores its versions invisibly before they
+            # count as writes (R52).
             write = self.oracle.writes.get(row.dot)
             assert row.evicted == (write.evicted if write else ()), f"stored: {row}"
             if write and row.past:

@@ -19,7 +19,8 @@ def check_key_counts(node: Node) -> None:
     storage = node.storage
     assert not storage.count_fault, f"{node.me} cannot count: {storage.count_fault}"
     _, (wall_us, dot), counts = storage.readable
-    # Skip a count that has stopped between equal expiry times: nodes do not use it.
+    # Skip a count that is incomplete, as between two keys with the same expiry: nodes
+    # do not use it.
     if storage.result.unfolded or dot != END:
         return
     listed = Counter[tuple[int, str]]()

@@ -29,7 +29,7 @@ PREFIX, CHECKER = "major.", "majority"
 
 
 class MajoritySides:
-    """Follows the sides, and sees each write of a majority key."""
+    """Tracks the sides of partitions, and checks each write of a majority key."""
 
     def __init__(self, facts: Facts) -> None:
         self._cluster, self._oracle = facts.cluster, facts.oracle
@@ -82,7 +82,7 @@ class MajoritySides:
             return
         name, now = actor_name(write.actor), self._timeline.now
         minority_s = now - self._minority_since.get(name, now)
-        # Excuse a pause: a frozen clock prolongs the votes.
+        # Excuse a pause: with a frozen clock, a node uses its votes for too long.
         excuse = self._timeline.find([Cause.PAUSE], since=now - SETTLED_S, node=name)
         is_judged = self._verdicts.judges(f"{CHECKER}: one side", excuse)
         if is_judged and minority_s > SETTLED_S:

@@ -1,6 +1,9 @@
 """
 Checks the structure of collections in pages (R47); ``crdts.py`` judges their items.
 
+A large collection has a head under its key, and its items in a tree of pages.  Its
+summary is its size and order, derived in memory.
+
 * A lookup of a name finds what a walk through all pages finds, also through the cache
   of decoded values (``OpenValues``).
 * A summary has the size and the order of its pages, in the applied and durable state.
@@ -51,7 +54,7 @@ def versions_of(writes: Iterable[Write]) -> Antichain:
 
 
 def paging_of(version: Version | Write | None) -> Paging | None:
-    """Return what a head knows of its pages; None for any other version."""
+    """Return what a head records about its pages; None for any other version."""
     if version is None or not is_paged(version.value):
         return None
     return State.of(version.value).history.paging
@@ -108,7 +111,9 @@ class PageChecks:
         ]
 
     def at(self, vector: VersionVector) -> ReadKey:
-        """Return a reader of the siblings that exactly the writes of a vector leave."""
+        """
+        Return a function that reads a key as a node with exactly ``vector`` would.
+        """
         return lambda key: versions_of(self._oracle.live(key, vector))
 
     def _tree(self, head: Version, read: ReadKey) -> PageTree:
@@ -116,7 +121,9 @@ class PageChecks:
         return PageTree(head.key, State.of(head.value), read, rows)
 
     def whole(self, shown: Version | None, read: ReadKey) -> bytes | None:
-        """Return a value with its items in place of a head; None if it has none."""
+        """
+        Return a whole value, with the items from its pages; None if it has no items.
+        """
         if shown is None or not is_paged(shown.value):
             return None if shown is None else shown.value
         pages = self._tree(shown, read)
@@ -198,7 +205,7 @@ class PageChecks:
         pages = self._tree(shown, read) if shown and is_paged(shown.value) else None
         if pages and not _items(pages):
             return "a head without items"
-        # A losing sibling keeps its pages, since it may count again.
+        # A losing sibling keeps its pages, since it may be shown again.
         trees = trees_in(read(key)) if visible(read(key)) else set()
         for row, (tree, path) in self.rows[key].items():
             if not any(one.value for one in read(row)):

@@ -206,13 +206,14 @@ class QueueChecks:
 
         :param sent: when the pop was sent; it may have run long before its reply.
         :param nodes: the client's node, and all that have popped or put back the job.
-        :param later: the nodes that did so after the first pop. If one of them was
-            absent, it gets the writes when it returns, so a fault counts then, too.
+        :param later: the nodes that popped or put back the job after the first pop.  An
+            absent node gets the writes when it returns, so a fault at that time counts,
+            too.
         """
         faults, until = self._faults, self._stored_by(at, nodes)
         names = list(filter(None, nodes))
         yield faults.find_for(names, TWO_WINNERS, at - SETTLED_S, until)
-        # The pop was answered early, and then its commit failed.
+        # The pop may have been answered early, and then its commit may have failed.
         yield from (faults.find([Cause.FULL_PENDING], sent, until, n) for n in names)
         for node in later:
             since, until = at, self._stored_by(at, nodes)
@@ -260,7 +261,9 @@ class QueueChecks:
         return list(groups.values())
 
     def _check_listed_order(self) -> None:
-        """Check that each reply lists the elements of one producer in its order."""
+        """
+        Check that each reply lists a producer's elements in the order of their pushes.
+        """
         for call in self._of(Act.READ, Act.POP, Act.TAKE):
             in_reply = call.jobs if call.left else call.jobs[::-1]
             for jobs in self._by_producer(in_reply if call.key != MOVED else ()):
@@ -281,7 +284,7 @@ class QueueChecks:
         return self._why_repeated(push) if has_skew or ran_again else None
 
     def _check_popped_order(self) -> None:
-        """Check that no element is popped before its producer's previous one."""
+        """Check that a producer's elements are popped in the order of their pushes."""
         for jobs in self._by_producer(sorted(self._pops)):
             for job, other in pairwise(jobs):
                 first, last = self._pushes[job], self._pushes[other]
@@ -342,7 +345,10 @@ class QueueChecks:
             self._demand("waiting", holds, excuse, "the timeout came late", call)
 
     def _check_no_error(self, call: QueueCall) -> None:
-        """Check that a call got no error; a stop or removal excuses only its node."""
+        """
+        Check that a call got no error; a stop or removal excuses only errors of the
+        affected node.
+        """
         find, end = self._faults.find, call.ended
         excuse = find(_REFUSES, call.sent - SILENT_S, end)
         excuse = excuse or find((*_OUTSIDE, Cause.STOP), call.sent, end, call.node)

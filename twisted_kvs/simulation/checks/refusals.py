@@ -1,8 +1,8 @@
 """
 Checks that a node refuses a request only for a reason that the guarantees name.
 
-Each kind of error is excused by its own faults.  Most of these must have affected the
-node that refuses.
+Each kind of error is excused by its own faults.  Most of these faults must have
+affected the node that refuses.
 
 Rules: R15, roles; R55, early answers.
 """
@@ -135,7 +135,8 @@ class RefusalChecks:
         if Requires.MORE_GROUPS in needs:
             retry = Cause.SPLIT
         if Requires.DISK in needs:
-            # A process that was suspended learns late that there is room again.
+            # Look further back after a pause: a suspended process learns late that
+            # there is room again.
             since = self._timeline.awake_since(node, sent - DISK_RETRY_S)
             slow = find((Cause.SLOW_DISK,), since=sent - DISK_RETRY_S, node=node)
             # A slow disk delays the commit that fails, and the one that finds room.

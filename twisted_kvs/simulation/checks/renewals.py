@@ -4,9 +4,10 @@ overwrites nothing, and brings no old value back.
 
 A renewal (R31) has the value and the timestamp of what its node showed, and the node
 then shows the new TTL.  All values and all TTLs that clients send are different, so a
-renewal with another timestamp is noticed, too.  Only a write that cannot replace a
-version may rank just after it instead.  The only excuse is that a CRDT with its new TTL
-has already expired by the clock that dated one of its siblings.
+renewal with another timestamp is noticed, too.  There is one exception: a write that
+cannot replace a version may be dated just after that version.  The new TTL need not
+show only if the key is a CRDT, and the new expiry is not later than the timestamp of
+one of its siblings.
 
 Rule: R31, renewals.
 """
@@ -161,7 +162,7 @@ class RenewalChecks:
         """
         Check that no replica shows a renewal instead of a later write or delete.
 
-        :param judges: returns whether a key is to be checked.
+        :param must_check: returns whether a key is to be checked.
         """
         oracle = self._oracle
         keys = sorted({oracle.writes[dot].key for dot in oracle.renewals})

@@ -70,14 +70,14 @@ class OpenRequest:
     options: RequestOptions
     sent: float
     since: float
-    """When its time limit began: ``sent``, plus its node's pauses since."""
+    """When its time limit began: ``sent``, plus the later pauses of its node."""
     given: Payload
     payload_text: str
     """``given``, encoded."""
     had: VersionVector
     """The writes that the asked node had on disk when the request arrived."""
     may_be_stale: Cause | None
-    """The excuse for a stale mark, if any."""
+    """The fault, if any, that allows the answer to have ``KVS-Stale``."""
     forwards: int | None
     """The node's count of forwarded requests when this read arrived; it stays the same
     if the node answers by itself.  None if the node is expected to forward, or
@@ -106,8 +106,8 @@ class ReadChecks:
         self.values: dict[bytes, list[Dot]] = {}
         """The writes of each value; several after a retry or a renewal."""
         self.payloads: dict[Dot, Payload] = {}
-        """The payload of each acknowledged write and its past.  A read that shows
-        the write must not have an earlier payload."""
+        """For each acknowledged write: a payload of just its dot and its past.  A read
+        that shows the write must not have an earlier payload."""
         self.acknowledged: dict[Dot, float] = {}
         """When each write was acknowledged, to check how stale later reads are."""
 
@@ -174,7 +174,8 @@ class ReadChecks:
         """Check that the payload of a delete's 404 leaves the key no value (R9)."""
         oracle = self._oracle
         left = oracle.winner(request.key, request.session.payload.vector)
-        # Payloads name no seal of a bulk seal, which may replace an expired value, too.
+        # Allow an expired value that a bulk seal (one tombstone of compaction for many
+        # keys) has replaced: payloads do not name such seals.
         seals = [
             w for w in oracle.by_key.get(request.key, ()) if w.dot in oracle.unstored
         ]
@@ -202,7 +203,7 @@ class ReadChecks:
         """
         Check that an answer is not more stale than its ``KVS-Staleness`` says (R25).
 
-        Only writes of members count, unless the disk of their node was lost since.
+        A write is required only if its node is still a member, and still has its disk.
         """
         self._events["read with a limit"] += 1
         until = self._earliest(request, self._cluster.clock.seconds() - late_s)
@@ -256,7 +257,7 @@ class ReadChecks:
         Return the seconds of a virtual machine's pause that neither the monotonic clock
         nor the wall clock of its process shows (R25).
 
-        A wall clock that was set back hides as much of a pause of its machine.
+        A wall clock that was set back by n seconds hides n seconds of a pause.
         """
         frozen_s = process.clock.frozen_s(since)
         steps = self._cluster.set_back.get(process.name, ())

@@ -9,7 +9,8 @@ Checks that compaction and catching up are safe (R9, R12, R15).
 * A seal, the tombstone that compaction writes, comes after the writes that its node has
   and no others, and hides no value.
 * A node that begins to serve has the writes that all replicas had when it was promoted.
-  A replica that restarts and reaches no other still has its own part of those writes.
+  To serve is to answer as a replica that has caught up.  If a replica restarts and
+  reaches no peer, it need have only those of the writes that it had before.
 
 Compaction need not wait for a write that a wrong clock has dated before an earlier
 delete of its key.
@@ -74,7 +75,7 @@ class StabilityChecks:
         self._at_all_replicas: VersionVector = {}
         """What all serving replicas have had at the same moment."""
         self._owed: dict[int, VersionVector] = {}
-        """By boot id: what a new replica must get before it serves."""
+        """By boot id: the writes that a new replica must get before it serves."""
         self._first_owed: dict[Name, tuple[int, VersionVector]] = {}
         """The boot id of each node's first process as a new replica, and the writes
         that it had to get.  These still count if the node restarts."""
@@ -136,7 +137,9 @@ class StabilityChecks:
                 )
 
     def demand_not_reported(self, applied: AppliedBatch) -> None:
-        """Check that a long step's node has reported no write that it has missed."""
+        """
+        Check that a long step's node has reported no write that the step did not see.
+        """
         writer = applied.process
         had = writer.node.replica.applied.vv
         reports = [writer.node.compactor.stable] + [
@@ -198,7 +201,7 @@ class StabilityChecks:
         """
         common: VersionVector | None = None
         by_view, now = self._owed_after_view_change(), self._cluster.clock.seconds()
-        # Until it is added, a node is a cluster of its own.
+        # Leave out the nodes that are not added yet: each is a cluster of its own.
         alone = self._timeline.affected_nodes(Cause.NOT_ADDED, since=now)
         for process in self._cluster.processes:
             node = process.node
@@ -242,7 +245,7 @@ class StabilityChecks:
         return (
             process.disk in self._served_vv
             and process.boot_id not in self._promoted_at
-            # Its role follows in the next round of gossip.
+            # Accept a new replica, too: its role changes only in the next gossip round.
             and (
                 members.is_replica or members.liveness.presumes_any(members.replicas())
             )
@@ -257,7 +260,7 @@ class StabilityChecks:
             return
         required, excuse = owed, self._excuse_for_missing(process, owed)
         if excuse and (own := self._served_vv.get(process.disk)):
-            # A replica that has only restarted is itself one of "all replicas".
+            # Still demand what a restarted replica had: it was one of "all replicas".
             required, excuse = meet(owed, own), None
         if required and self._verdicts.judges("stability: catching up", excuse):
             assert leq(required, vv), (
@@ -287,7 +290,8 @@ class StabilityChecks:
             # The disk of the last serving replica may have been lost long ago.
             excuse = excuse or find([Cause.LOST_DISK], since=self._last_served_at)
         if unreached:
-            # It goes on with its own disk, and cannot tell that this is an old copy.
+            # Excuse an old disk: without peers, a node cannot tell that its disk is
+            # old.
             excuse = excuse or find([Cause.OLD_DISK], since=since, node=process.name)
         boot_id, first_owed = self._first_owed.get(
             process.name, (process.boot_id, owed)

@@ -27,8 +27,9 @@ class UnseenChecks:
         self._oracle = oracle
         self._events = events
         self._replaceable: dict[Dot, VersionVector] = {}
-        """What each write may replace: its node's version vector in that time step.
-        For the node's second actor, also that actor's previous write and its past."""
+        """What each write may replace: its node's version vector in that time step.  A
+        write of the node's second actor may also replace that actor's previous write
+        and its past."""
 
     def on_version(self, node: Node, version: Version) -> None:
         """Record what a node has when it makes a write."""

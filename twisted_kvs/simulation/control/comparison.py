@@ -43,7 +43,8 @@ from .plans import (
 )
 
 CAP_BYTES = 4 * MIB
-"""Far above the data: only the plan evicts, and the filter has no false positives."""
+"""Far above the size of the data, so that only the plan causes evictions, and the
+filter has no false positives."""
 COMMIT_MS = 20
 """``KVS_REDIS_COMMIT_MS`` of every third tested cluster; well within ``PROMPT_S``."""
 _BUDGET = "replication.compaction.absence.EVICTIONS_SHARE"
@@ -197,11 +198,12 @@ class Comparison:
 
     def _evict(self, command: Command) -> None:
         at, _, key, _ = command
-        # No node chooses an expired value, which does not count for the cap.
+        # Skip an expired value: it does not count for the cap, so no node evicts it.
         if not self.control.value(at, key):
             return
         self._forgotten.evicted(self._plan.site(at), key)
-        # The control never learns that a value with two trees is stable, and keeps it.
+        # Evict in the control first.  It never learns that a value with two trees of
+        # pages is stable, and so refuses to evict it.
         if (
             self.control.evict(at, key)
             and not self.tested.evict(at, key)

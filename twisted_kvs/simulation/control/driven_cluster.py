@@ -54,7 +54,7 @@ class DrivenCluster:
         self.written: dict[str, bool] = {}
         """For each key that the last commands have written: whether it is a CRDT."""
         cluster.committing = self._on_commit
-        # At its own site, a replica runs commands without waiting for a failover.
+        # Give each replica its own site, so that it runs commands without a failover.
         for at, name in self._names.items():
             cluster.locate({name: f"site{plan.site(at)}"}, round_trip_s=0)
             cluster.set_skew(name, round(plan.skews_s[plan.site(at)] * 1e6))
@@ -121,7 +121,7 @@ class DrivenCluster:
         return bool(evictions)
 
     def ask(self, commands: Sequence[Command]) -> dict[Command, object]:
-        """Run distinct commands.  One transaction at each node costs the least."""
+        """Run distinct commands.  Each node gets one transaction, which is cheapest."""
         self.written.clear()
         sent = {at: [c for c in commands if c.at == at] for at in self.running}
         begin, end = encode_command("MULTI"), encode_command("EXEC")

@@ -171,7 +171,7 @@ failover that ends at another time in each cluster."""
 _PAIRS = ((0, 1), (2,)), ((0,), (1, 2)), ((0, 2), (1,))
 _APART = (0,), (1,), (2,)
 _SIDES = (*_PAIRS * 2, *[_APART] * 7, (REPLICAS,))
-"""Only replicas that are all apart make three concurrent versions."""
+"""Mostly ``_APART``: three concurrent versions need three separate sides."""
 
 
 def reads_of(at: int, key: str) -> list[Command]:
@@ -200,7 +200,7 @@ def draw_comparison(seed: int, faults: Collection[str]) -> ComparisonPlan:
     profile = list(Profile)[seed % len(Profile)]
     proxy_site = rng.choice(REPLICAS) if rng.random() < 0.2 else None
     is_skewed = rng.random() < 0.25 and "skew" in faults and profile is Profile.EXPIRY
-    # The fractions keep the timestamps of different rounds apart.
+    # Add fractions of a second, to keep the timestamps of different rounds apart.
     skews_s = [rng.choice((-3, 0, 5)) + at * 0.04 for at in REPLICAS]
     numbers = range(2 * KEYS if profile is Profile.FORGETTING else KEYS)
     keys = [_draw_key(rng, profile, number) for number in numbers]

@@ -39,14 +39,15 @@ class Destruction:
     def __attrs_post_init__(self) -> None:
         self._removed_at: dict[Name, float] = {}
         self._may_be_given_up = False
-        """Whether a removed node has had an only copy until it could be given up."""
+        """Whether a removed node has had the only copy of a write for so long that the
+        cluster may declare the write lost."""
         self._missed_vv: dict[Name, VersionVector] = {}
         """For a node that was removed: what may have been compacted without it."""
 
     def has_only_copy(self, name: Name) -> bool:
         """Return whether a node's disk has a write that no other member's disk has."""
         cluster = self._cluster
-        # A node that is just dropping its data finishes that, so its disk is no copy.
+        # Leave out the nodes that are dropping their data: their copies will be gone.
         dropping = [
             process.name
             for process in cluster.processes
@@ -70,8 +71,8 @@ class Destruction:
         """
         cluster, timeline, now = self._cluster, self._timeline, self._timeline.now
         if self._removed_at:
-            # Within a time step, the timeline has not recorded yet that the removals
-            # last.
+            # Update the timeline first: in the middle of a time step it has not
+            # recorded yet that the removals still hold.
             timeline.record_active_faults()
         removed = timeline.affected_nodes(Cause.REMOVED, since=now)
         self._removed_at = {name: self._removed_at.get(name, now) for name in removed}

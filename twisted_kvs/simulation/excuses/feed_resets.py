@@ -1,8 +1,9 @@
 """
 Excuses for a reset of the change feed: deletes of which a node has no record (R26).
 
-A node remembers compacted deletes as graves.  It loses graves in a full join, when it
-deletes all its data as a proxy, and when there are more than its limit.
+A node remembers compacted deletes as graves.  It loses graves in a full join (a
+catch-up that compares all versions), when it deletes all its data as a proxy, and when
+there are more than its limit.
 
 Rule: R26, feed.
 """
@@ -38,8 +39,8 @@ class LostGraves:
 
     def excuse_reset(self, name: Name, received: VersionVector) -> bool:
         """
-        Return whether a node may reset a reader: ``done``, which the reader has
-        received, lacks a write from before the node last lost graves.
+        Return whether a node may reset a reader: the reader's vector ``received`` lacks
+        a write that was made before the node last lost graves.
         """
         earlier = islice(self._oracle.writes.values(), self._writes_before.get(name, 0))
         return not all(covered(write, received) for write in earlier)

@@ -12,13 +12,12 @@ from __future__ import annotations
 from .events import Cause
 
 SETTLED_S = 5.0
-"""Seconds after a fault in which there may be two primaries, or none: until dead
-members are noticed, and those that return are known."""
+"""Seconds after a fault in which there may be two primaries, or none: the nodes need
+this long to notice dead and returning members."""
 CONVERGE_S = 10.0
 """Seconds after a fault in which an answer may still be marked as stale."""
 SILENT_S = 3.0
-"""Seconds after a replica has fallen silent in which nodes still send requests to
-it."""
+"""For this long, nodes still send requests to a replica that has fallen silent."""
 WAITS_S = 7.0
 """Seconds after which a Redis write that finds no replica with all data may fail with
 ``UNKNOWN`` (it may have run) instead of ``TRYAGAIN`` (it has not): by then, one of the
@@ -110,8 +109,8 @@ copy."""
 APART = tuple(
     c for c in STALE if c not in (Cause.VIEW_CHANGE, Cause.REMOVED, Cause.NOT_ADDED)
 )
-"""The faults after which the members may not all reach each other in time, which
-majority keys need during a view change (R53)."""
+"""The faults after which the members may not all reach each other in time.  During a
+view change, majority keys need them to (R53)."""
 
 NO_VOTE = (*(c for c in STALE if c is not Cause.BLOCKED), Cause.NEW_BLOCK, Cause.BUSY)
 """The faults within a side that has the majority, after which it may refuse majority

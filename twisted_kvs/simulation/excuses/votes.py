@@ -42,7 +42,7 @@ class VoteGaps:
         self._orders: dict[Name, tuple[Name, ...]] = {}
         """Each node's view, also while it is down; empty if it is no member of it."""
         self._recent: set[tuple[Name, ...]] = set()
-        """The views since the last change was complete."""
+        """The orders of members that nodes have had since the last complete change."""
         self._differed_at = -math.inf
 
     def on_time_step(self) -> None:

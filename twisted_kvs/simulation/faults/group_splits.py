@@ -2,8 +2,8 @@
 Splits as a fault: machines are restarted with more groups (G8).
 
 A machine that has split signs its messages with other signing keys, so it reaches only
-machines with as many groups. Most splits run alongside the other operations, and hit
-the machines in the middle of scenarios.
+machines with the same number of groups. Most splits run alongside the other operations,
+and hit the machines in the middle of scenarios.
 
 Rule: G8, split.
 """
@@ -51,8 +51,8 @@ UNDISTURBED = frozenset(
 )
 """The operations whose clients do not expect a restart; splits wait for their end."""
 UNDIVIDED = frozenset({"rejoin_with_empty_disk", "remove_all_replicas"})
-"""The scenarios that check the state after a healed partition.  All machines must have
-as many groups for them, or they cannot reach each other."""
+"""The scenarios that check the state after a healed partition.  For these, all machines
+must have the same number of groups, or they cannot reach each other."""
 
 
 class _Split(NamedTuple):

@@ -75,7 +75,7 @@ class Joins:
         name = injector.at(node)
         if name in self.testbed.new_nodes:
             return
-        # Fix the node's index now: numbers wrap around, and a new name changes where.
+        # Fix the node's index now: indexes are modulo the number of nodes, which grows.
         node, side = self.names.index(name), [name]
         seeds = [one for one in self.names if not self._is_standalone(one)]
         if new := injector.new_name():

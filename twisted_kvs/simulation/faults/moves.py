@@ -1,8 +1,8 @@
 """
 Members are moved to the end of the view, so that roles change (R16).
 
-Such a move removes no member.  So it excuses nothing while another replica keeps its
-role.
+Such a move removes no member.  So it excuses no wrong answer while another replica
+keeps its role.
 
 Rule: R16, view.
 """
@@ -93,8 +93,9 @@ class Moves:
 
     def _move_twice(self, at: int, theirs: View) -> None:
         """
-        The node ``at`` moves the first member and then itself, so that its entry
-        outranks a single change.  Joined with ``theirs``, it must stay removed.
+        The node ``at`` moves the first member and then itself, so that its entry in the
+        view is newer than a single change.  If ``theirs`` has removed the node, the
+        join of both views must still lack it.
         """
         name, nodes = self._testbed.at(at), self._cluster.nodes
         for last in (False, True):

@@ -36,7 +36,10 @@ class QueueFaults:
 
     @operation
     def restart_at_work(self, after_primary: int, draw: int, drains: bool) -> None:
-        """Restart the node ``after_primary`` places after the primary, in order."""
+        """
+        Stop and start the node whose index is ``after_primary`` above the primary's
+        index.
+        """
         node = self._testbed.primary() + after_primary
         self._clients.work_queue(draw)
         self._injector.stop_during(
@@ -47,7 +50,9 @@ class QueueFaults:
 
     @operation
     def remove_at_work(self, after_primary: int, at: int, draw: int) -> None:
-        """Remove the node ``after_primary`` places after the primary."""
+        """
+        Remove the node whose index is ``after_primary`` above the primary's index.
+        """
         node = self._testbed.primary() + after_primary
         self._clients.work_queue(draw)
         self._injector.view(at, node)

@@ -1,14 +1,14 @@
 """
 The specification of CRDTs: what a value must show, given the commands that ran (R32).
 
-An ``Effect`` is an addition or increment. It counts unless a removal has seen it
-(observed-remove). A command has seen the commands that made the versions of its key at
-its node, and all that these had seen. Nothing here knows how CRDTs are stored, and no
-code is shared with ``core/crdt``.
+An ``Effect`` is an addition or increment.  It is *live*, and so shown, unless a removal
+has seen it (observed-remove). A command has seen the commands that made the versions of
+its key at its node, and all that these had seen. Nothing here knows how CRDTs are
+stored, and no code is shared with ``core/crdt``.
 
 An effect changes one item: a field of a hash, a member of a set or sorted set, or a
 whole string. Each increment of an item is another power of two, and each written number
-a multiple of ``WRITTEN``. So a number says which commands are in it.
+a multiple of ``WRITTEN``.  So an item's number shows which commands have added to it.
 
 Rules: R5, winner; R32, join; R45, eviction; R47, pages.
 """
@@ -54,7 +54,7 @@ class Effect:
     """Whether it is an increment."""
     origin: Write
     latest_us: int
-    """The latest timestamp that it may have; the earliest is that of its write."""
+    """The latest timestamp that it may have; the earliest is ``origin.ts``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,30 +82,31 @@ class ModelVersion:
     cluster_us: int = 0
     """The latest time that any node's wall clock had shown when it was written."""
     is_behind: bool = True
-    """Whether the wall clock of its node may have been behind ``passed_us``."""
+    """Whether the wall clock of its node may have been behind ``cluster_us``."""
     added: set[Effect] = field(default_factory=set)
     removed: set[Effect] = field(default_factory=set)
     unsure: set[Effect] = field(default_factory=set)
-    """The effects that may be missing without a removal, by a fault or an expiry."""
+    """The effects that a fault or an expiry may have dropped, without a removal."""
     undone: set[Effect] = field(default_factory=set)
     """Removed effects that may come back: a SET or DEL replaced the versions that
     removed them, at a node that had not received these versions."""
     uncounted: set[Effect] = field(default_factory=set)
-    """The increments that were removed from pages without their totals (R47)."""
+    """The increments in pages whose removal did not record their sum (R47)."""
     sources: set[ModelVersion] = field(default_factory=set, repr=False)
     """The versions that it was made from, directly or not."""
     is_eviction: bool = False
     evicted: set[ModelVersion] = field(default_factory=set, repr=False)
     """The evicted versions that the next SET or DEL removes, too (R45)."""
     left_out: set[ModelVersion] = field(default_factory=set, repr=False)
-    """The versions that it has replaced, but not joined: an eviction had won."""
+    """The versions that it has replaced without joining them, because they had lost to
+    an eviction."""
     is_crdt_string: bool = False
-    """Whether it is a CRDT string."""
+    """Whether it is a counter, or another string that is stored as a CRDT."""
     missed: set[ModelVersion] = field(default_factory=set)
     """The versions that became stable at a node that lacked this one.  That node may
     have dropped the history that is needed to join them with it."""
     ttls: set[Ttl] = field(default_factory=lambda: {NO_TTL})
-    """The real version must have one of these."""
+    """The real version must have one of these TTLs."""
     ttls_seen: set[Ttl] = field(default_factory=set)
 
     @property
@@ -129,7 +130,7 @@ class ModelVersion:
         self.evicted = set()
 
     def remove(self, item: str | None = None) -> None:
-        """Remove the certainly seen effects of one item; with None, of all."""
+        """Remove the certainly seen effects of one item; None means all items."""
         self.removed |= {e for e in self.added - self.unsure if item in (None, e.item)}
 
     def run(self, words: Words) -> None:
@@ -151,8 +152,8 @@ def not_evicted(
     """
     Return the versions that no eviction has replaced (R45).
 
-    A version counts with all that it has seen, so a concurrent one keeps the whole
-    value, and no value is ever torn.
+    A version includes all effects that it has seen.  So a version that is concurrent
+    with an eviction keeps the whole value, never only a part.
     """
     return [v for v in versions if not any(after(e.write, v.write) for e in evictions)]
 
@@ -161,14 +162,14 @@ def demand_left_out(
     siblings: Sequence[ModelVersion], lost: Sequence[ModelVersion]
 ) -> None:
     """
-    Check which siblings a join leaves out (R45): a sibling may be left out only if it
-    adds nothing to an evicted value whose side has written later.  A lone renewal of
-    that value must be left out.
+    Check which siblings a join leaves out (R45): it may leave out a sibling only if
+    that sibling adds nothing to an evicted value, and the evicting side has written
+    later.  It must leave out a sibling that only renews the evicted value.
     """
     for model in siblings:
         later = [v for v in siblings if v.evicted and v.write.ts > model.write.ts]
         if model in lost:
-            # Whatever the clocks say, a side that has added something has written.
+            # Count a side that has added something as later, whatever the clocks say.
             later += [
                 v for v in siblings if any(e.added - model.added for e in v.evicted)
             ]
@@ -199,7 +200,7 @@ class Bounds(NamedTuple):
     may: set[Effect]
 
     def winners(self, item: str) -> list[Effect]:
-        """Return the writes of an item that no later one is certain to beat."""
+        """Return the writes of an item that may win: no later write must beat them."""
         must, may = ([e for e in s if e.item == item and not e.is_incr] for s in self)
         since = max([e.origin.ts for e in must], default=0)
         return [e for e in may if e.latest_us >= since - TIE_US]

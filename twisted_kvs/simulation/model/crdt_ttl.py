@@ -1,10 +1,11 @@
 """
 The specification of a CRDT's TTL, in terms of the commands that made the value (R32).
 
-A version has the TTL that its commands have set, else that of the versions before it.
-Of siblings, the longest TTL wins that no other sibling has seen and changed.  A sibling
-does not count if nothing of it is left, or if it never got a TTL.  Nothing is left of
-a string that has lost against a later one.
+A version has the TTL that its commands have set, or else inherits its TTL.  Among
+siblings, discard each TTL that another sibling has seen and changed.  The longest
+remaining TTL wins.  A sibling contributes no TTL if it never got one, or if none of its
+content survives the join.  A string that has lost to a later concurrent write does not
+survive.
 
 As in ``crdt_spec.py``, no code is shared with ``core/crdt``.
 
@@ -33,12 +34,18 @@ from .oracle import Write, covered, shown_of
 
 
 def plain_ttl(write: Write) -> Ttl:
-    """Return a plain value's TTL; its renewals to one expiry compare equal (R31)."""
+    """
+    Return a plain value's TTL.  It is identified by timestamp and expiry, so renewals
+    that share both give equal ``Ttl`` objects (R31).
+    """
     return Ttl(write.expires, write.ts, write)
 
 
 def joined_siblings(siblings: Sequence[ModelVersion]) -> list[ModelVersion]:
-    """Return the siblings that are joined: all CRDT versions, and the plain winner."""
+    """
+    Return the siblings that are joined: all CRDT versions, and the winner among the
+    plain values.  Seals, which have a negative timestamp, are left out.
+    """
     winner = shown_of([model.write for model in siblings if is_plain(model.write)])
     return [
         model
@@ -60,8 +67,9 @@ def allowed_ttls(
     fault.
 
     :param ignored: writes that a merge may ignore as too old (R34).
-    :param lingering: siblings that may count without any item left (R47).
-    :param may_fold: whether the increments of old writers may be summed up (R34).
+    :param lingering: siblings whose TTL may apply although their items are gone (R47).
+    :param may_prune: whether the increments of old writers may be summed into one
+        (R34).
     """
     joined = joined_siblings(siblings)
     if len(joined) < 2:
@@ -104,8 +112,8 @@ def _items_of(sibling: ModelVersion) -> set[str]:
 
 def _certainly_survives(sibling: ModelVersion, bounds: Bounds) -> bool:
     """
-    Return whether something of a sibling is certain to be left in the join; only then
-    must its TTL count.
+    Return whether some content of a sibling certainly survives the join.  Only then
+    must its TTL apply.
     """
     # Of concurrent writes of a string, only the later one is shown.
     return any(
@@ -123,7 +131,8 @@ def _has_changed(other: ModelVersion, ttl: Ttl, owner: ModelVersion) -> bool:
 
 def _has_seen(other: ModelVersion, ttl: Ttl) -> bool:
     """Return whether ``other`` has seen ``ttl``, or a later renewal of its value."""
-    # A renewal is concurrent with its value if the value comes after a lost write.
+    # Also accept a later write of the same value.  A renewal cannot replace a value
+    # whose past has a write that the node lacks, so it is dated just after it.
     renewed = ttl.origin
     return ttl in other.ttls_seen or (
         renewed is not None
@@ -139,7 +148,8 @@ def _has_seen(other: ModelVersion, ttl: Ttl) -> bool:
 def _may_have_changed(other: ModelVersion, ttl: Ttl) -> bool:
     if other.ttls == {ttl} or is_plain(other.write):
         return False
-    # A write of the whole value also comes after what its node lacks (R33).
+    # Look at the past, too: the past of a SET or DEL can have writes that its client
+    # has seen, but that its node has not received (R33).
     is_after = ttl.origin is not None and covered(ttl.origin, other.write.past)
     return is_after or _has_seen(other, ttl)
 
@@ -159,7 +169,8 @@ class BeforeCommands(NamedTuple):
     ttls: set[Ttl]
     bounds: Bounds
     keeps_head: bool = False
-    """Whether the node may lack pages, and so keeps a head without items (R47)."""
+    """Whether the node may lack pages of the collection.  It then keeps the head, the
+    version under the key itself, even if it sees no items (R47)."""
 
 
 def ttls_after(

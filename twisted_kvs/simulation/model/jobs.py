@@ -77,7 +77,7 @@ class QueueCall:
     missed: bool = False
     """Whether its reply is 0, as when LREM has found nothing to remove."""
     jobs: list[int] = field(default_factory=list)
-    """The jobs in its arguments, as of a push, or else in its reply."""
+    """The jobs in its arguments; if these have none, the jobs in its reply."""
 
     def __str__(self) -> str:
         names = " ".join([words[0].decode() for words in self.commands])

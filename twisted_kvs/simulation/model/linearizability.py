@@ -24,8 +24,8 @@ STATES_MAX = 500_000
 NO_SUCH_KEY = "ERR no such key"
 """The only error reply that the model of Redis gives."""
 SUMS_FROM = 1_000_000
-"""Where the script ``add`` begins to count.  Values that scripts compute or copy may be
-written more than once, so they stay above the unique values of other writes."""
+"""The number from which the script ``add`` counts.  Values that scripts compute or copy
+may be written more than once, so they stay above the unique values of other writes."""
 LUA = {
     "release": (
         "if redis.call('GET', KEYS[1]) == ARGV[1] then "
@@ -71,7 +71,7 @@ class RaceCall:
         return f"{self.sent} to {self.answered}: {text} -> {self.reply!r}"
 
     def wire(self) -> tuple[Words, ...]:
-        """Return the commands to send; the reply to the last is that of the call."""
+        """Return the commands to send; the last one gets the call's reply."""
         return tuple(
             (name, LUA[args[0]], *args[1:]) if name == "EVAL" else (name, *args)
             for name, *args in self._with_multi()
@@ -283,7 +283,7 @@ def _next_calls(
         is_unanswered = call.answered == math.inf
         if is_unanswered or reply == call.reply:
             if call.commands[0][0] in QUERIES and not call.is_transaction:
-                # A read changes nothing, so any order is as good with this call first.
+                # Try only this read next: it changes nothing, so no order is lost.
                 return [(client, state)]
             choices += [(client, new_state), *[(client, state)] * is_unanswered]
     return choices

@@ -28,7 +28,8 @@ class Write:
     value: bytes | None
     """None for a tombstone."""
     ts: int
-    """In microseconds; below 0 for a seal, which never wins against a value."""
+    """In microseconds; below 0 for a seal: the tombstone that compaction writes, which
+    never wins against a concurrent value."""
     past: VersionVector = field(hash=False)
     expires: int = 0
     """In microseconds, by the wall clock of the node that is read; 0: never."""
@@ -126,7 +127,7 @@ def _not_replaced(writes: Sequence[Write]) -> list[Write]:
 
 def joined(*vectors: VersionVector) -> dict[Actor, int]:
     """Return the join of version vectors: their pointwise maximum."""
-    # Of the entries of one actor, the greatest comes last and stays.
+    # Sort, so that each actor's greatest counter comes last and stays in the dict.
     return dict(sorted([entry for vector in vectors for entry in vector.items()]))
 
 
@@ -137,7 +138,7 @@ class Oracle:
         self.writes: dict[Dot, Write] = {}
         self.by_key: dict[str, list[Write]] = {}
         self.unfinished: dict[Dot, Dot] = {}
-        """For each write of an atomic batch but the last, the dot of the last."""
+        """Maps each earlier write of an atomic batch to the batch's last write."""
         self.renewals: set[Dot] = set()
         """Writes that change only the expiry of a value, as a client asked (R31)."""
         self.evictions: set[Dot] = set()
@@ -146,8 +147,8 @@ class Oracle:
         """The seals (tombstones of compaction) that are stored only as part of a bulk
         seal (R9)."""
         self.crdt_keys: set[str] = set()
-        """The keys that hold CRDTs.  Their commands decide what they show, not last
-        writer wins: see ``checks/crdts.py``."""
+        """The keys that hold CRDTs.  Their values follow from their commands, not from
+        timestamps: see ``checks/crdts.py``."""
         self.latest_us: Callable[[], int] = lambda: 0
         """Returns the latest time that the wall clock of any node has ever shown."""
 
@@ -162,7 +163,7 @@ class Oracle:
         assert write.dot not in self.writes, f"{write.dot} was minted twice"
         for dot in write.past.items():
             if dot[0] == write.actor and dot[1] >= write.counter:
-                # The last write of its batch.
+                # This dot names the last write of the same batch.
                 if dot != write.dot:
                     self.unfinished[write.dot] = dot
                 else:
@@ -219,7 +220,7 @@ class Oracle:
     def winner(
         self, key: str, vector: VersionVector, *, seals: bool = True
     ) -> Write | None:
-        """Return what a read shows of ``live``; None if the key has no value."""
+        """Return the sibling that a read shows; None if the key has no value."""
         live = self.live(key, vector, seals=seals)
         # Let a freed value (an expired one, without its bytes) compete as the original
         # that it names (R46).
@@ -256,7 +257,7 @@ class Oracle:
 
     def demand_shown(self, key: str, knows: VersionVector, shown: Dot | None) -> None:
         """
-        Check the session guarantees of an answer without the stale mark.
+        Check the session guarantees of an answer without ``KVS-Stale``.
 
         These are read your writes, monotonic reads, and writes follow reads.  Every
         write that the client knows is still live, or was replaced by a later write.

@@ -57,7 +57,7 @@ class CrdtScenarios:
         ask(node, count, COUNTER)
         self._advance(REPLICATED_S)
         self._injector.cut_off(node)
-        # Mostly the earlier side has the longer TTL, which must go with its value.
+        # Mostly give the earlier write the longer TTL, which must lose with its value.
         sides = rng.sample((node, node + 1), 2)
         for side, ttl_ms in zip(sides, (10**7, 10**6), strict=True):
             forms = rng.choice([[write]] * 3 + [[count], ["DEL key", count], []])

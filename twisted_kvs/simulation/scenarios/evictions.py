@@ -22,7 +22,7 @@ _CACHED_BYTES = CAP_BYTES // 8
 
 
 class EvictionScenarios:
-    """Fills the cap, or makes any node evict any key, which stands for every policy."""
+    """Fills the cap, or makes any node evict any key, as some policy might."""
 
     def __init__(
         self, testbed: Testbed, clients: Clients, injector: FaultInjector
@@ -72,8 +72,8 @@ class EvictionScenarios:
     def evict_siblings(self, node: int, key: int) -> None:
         """
         Three sides of a partition write a key, one after the other.  The sides of the
-        first and the last write meet, and evict both; the second write must stay
-        hidden.
+        first and the last write meet, and evict both; the second write must not be
+        shown afterwards.
         """
         testbed, clients, injector = self._testbed, self._clients, self._injector
         sides = [1 << (node + offset) % len(testbed.names) for offset in range(3)]

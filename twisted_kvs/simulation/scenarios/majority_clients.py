@@ -216,8 +216,8 @@ class MajorityClients(ScriptedClients):
     def _check_leases(self) -> None:
         """Check that at most one process may begin a write."""
         find, now = self._timeline.find, self._timeline.now
-        # Skip these nodes: a frozen clock prolongs a lease, and a node that was alone
-        # had its own lease.
+        # Skip paused and new nodes: a frozen clock prolongs a lease, and a node that
+        # was alone had its own lease.
         causes = Cause.PAUSE, Cause.NOT_ADDED
         holders = [
             process.name

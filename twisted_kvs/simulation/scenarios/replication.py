@@ -42,7 +42,7 @@ COMPACTED_S = 6.0
 SNAPSHOT_CLOSINGS = 6
 """How often the snapshots are closed while a node copies all data from its peers."""
 FAST_READER = 2
-"""The reader of the feed that gets all keys in large batches."""
+"""The index of the feed's reader that gets all keys in large batches."""
 FEED_PAGES = 3
 """The number of feed pages that this reader gets to catch up."""
 
@@ -205,7 +205,7 @@ class Scenarios:
         self.cluster.advance(REPLICATED_S)
         nodes = self.cluster.nodes
         replicas = [n for n in self.names if n in nodes and nodes[n].standing.serves]
-        # Roles at the last gossip round: a cut-off node has served on its side.
+        # Use the roles of the last gossip round: a cut-off node has served on its side.
         promoted = [
             n for n in self.names if n in nodes and not nodes[n].standing.was_replica
         ]
@@ -303,7 +303,7 @@ class Scenarios:
             self.clients.readers.read()
 
     def compacting_replica(self, *, but: Name | None = None) -> int | None:
-        """Return the replica that compacts deletes, or would without ``but``."""
+        """Return the index of the replica that compacts deletes if ``but`` is gone."""
         nodes = self.cluster.nodes.values()
         replicas = [n.me for n in nodes if n.members.is_replica and n.me != but]
         if not replicas:

@@ -32,7 +32,7 @@ from twisted_kvs.simulation.world.redis_client import (
 from .clients import Clients
 
 INVALIDATION_S = 2 * CHECK_S + 1.0
-"""The promised bound, and a second for a feed page or reply that is on its way."""
+"""The promised time limit, plus a second for a message that is on its way."""
 STAY_S, READS = 3.0, 8
 """A client leaves after this time, once none of its values is obsolete.  It reads an
 invalidated key again at once, but at most ``READS`` times in all."""

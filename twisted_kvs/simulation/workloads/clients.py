@@ -67,8 +67,8 @@ class Clients:
         self, sent: float, at: Process, writers: Iterable[Name]
     ) -> Cause | None:
         """
-        Return the excuse, if any, for a stale answer.  Any fault may make a proxy stand
-        in as a replica, and so catch up.
+        Return the excuse, if any, for a stale answer.  At a proxy, any fault is an
+        excuse: the proxy may have become a replica that still catches up.
 
         :param writers: the nodes whose writes the answer needs.
         """
@@ -174,7 +174,9 @@ class Clients:
         self._ask(client, self.at(node), Operation.BATCH, *writes)
 
     def fill_and_flush(self, client: int, node: int) -> None:
-        """A client writes and deletes enough keys for a bulk seal."""
+        """
+        A client writes and deletes so many keys that compaction seals them in bulk.
+        """
         extra = range(len(self.keys), BULK_KEYS_MIN)
         names = [*self.keys, *[f"flushed{number}" for number in extra]]
         self.serial += len(names)
@@ -187,7 +189,7 @@ class Clients:
 
     @operation
     def import_siblings(self, client: int, node: int, key: int) -> None:
-        """A client imports all keys in one batch, one with hidden siblings (R21)."""
+        """A client imports all keys in one batch, one with losing siblings (R21)."""
         name, writes = self.key(key), []
         for one in self.keys:
             self.serial += 1
@@ -328,7 +330,7 @@ class Clients:
         node = self._node_at(at)
         free = [s for s in self.sessions if s.request is None]
         if free and (process := node and self.cluster.process(node)):
-            # A client of a machine that has split leaves the other groups' keys out.
+            # After a split, leave out the keys of other groups.
             writes = tuple(w for w in writes if w.key not in process.foreign) or writes
             session = self.sessions[client % len(self.sessions)]
             if session.request is not None:

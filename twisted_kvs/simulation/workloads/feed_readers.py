@@ -1,8 +1,9 @@
 """
 Readers of the change feed: they follow a node, leave, and resume at another (R26).
 
-Each keeps a copy of the keys and its last checkpoint, and receives a page after every
-operation of a history.  It is away while its node is dead, suspended or not serving.
+Each keeps a copy of the keys and its last checkpoint, and receives a page (a batch of
+changes) after every operation of a history.  It is away while its node is dead,
+suspended or not serving.
 
 Each time that a reader changes its node, a clone of it stays disconnected.  At the end
 of a history, all of them continue at every replica.
@@ -12,7 +13,7 @@ records of compacted deletes.
 
 What is checked:
 
-* At every live checkpoint the copy is what the node shows.
+* Whenever a page says that the reader has caught up, the copy is what the node shows.
 * No key returns to an earlier state, except after a reset.
 * A reader must begin anew only if its node lacks a write that it may have received, or
   a deletion that left no grave.
@@ -57,7 +58,8 @@ class Reader:
     """The node whose feed the reader follows; None while it is disconnected."""
     feed: Feed = field(default_factory=lambda: Feed(""))
     waits: bool = True
-    """Whether it gets no page until its node has all that it may have received."""
+    """Whether it gets no page until its node has every write that the reader may have
+    received."""
 
 
 class Readers:

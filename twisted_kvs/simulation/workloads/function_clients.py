@@ -2,8 +2,8 @@
 Redis clients that load, delete and call libraries of functions (R61).
 
 Each load has new code, whose function returns the number of that load.  A call must
-show a change that may have run, and no acknowledged change of the library may have
-begun after the shown change had ended.  So a partition loses no library, and revives
+show a change that may have run.  That change must be the latest: no acknowledged change
+of the library began after it had ended.  So a partition loses no library, and revives
 none.
 
 Rule: R61, functions.
@@ -29,7 +29,7 @@ _MISSING = "ERR Function not found", "ERR Library not found"
 
 
 class FunctionClients(ScriptedClients):
-    """The key of a call is its library, and the job of a load its number."""
+    """In a call, ``key`` names the library, and ``jobs`` has the number of a load."""
 
     @operation
     def use_functions(self, node: int, draw: int) -> None:

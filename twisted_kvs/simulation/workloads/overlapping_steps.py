@@ -2,8 +2,8 @@
 Redis clients whose long steps overlap with each other, and with short ones (R52).
 
 A long step is a transaction that uses a key, computes, and uses more keys.  Some also
-lock a key that an HTTP client writes meanwhile, so that their snapshots stay
-behind.  The replies must be those of some serial order.
+lock a key that an HTTP client writes meanwhile, so that their snapshots become
+outdated.  The replies must be those of some serial order.
 
 Beside them, a client writes a key of its own whenever the primary begins a commit.
 
@@ -45,13 +45,13 @@ _HTTP_KEY, _COMMIT_KEY = "bait", "beside"
 _WRITES = 5
 """The writes beside a race: one to cause a commit, and then one in each commit."""
 _LARGE_KEYS, _LARGE_BYTES = 5, 6000
-"""The number and size of a large step's extra values: enough to be stored as a stage,
-if a knob lowers that limit."""
+"""The number and size of a large step's extra values: with a lowered limit, enough to
+need several commits (a stage)."""
 _BYTES_PER_S = 2000
 """With this bandwidth, each value of a large step takes over half a second."""
 _READS = "GET key", "MGET keys"
 _SWAP = "SET key value GET"
-"""Its reply names the write before it, so each lost update shows."""
+"""Its reply is the previous value, so each lost update is noticed."""
 _COMMANDS = (*[_SWAP] * 5, *_READS, "SET key value", "SET key value NX", "GETDEL key")
 _PATIENCE_S, _EXCUSED_S = 30.0, 2.0
 """How long the clients wait for their replies, without a fault and with one."""
@@ -137,7 +137,8 @@ class OverlappingSteps(ScriptedClients):
 
     def _check_snapshot(self, snapshot: StepSnapshot) -> None:
         """Check that a step would see no later write, whichever key it read next."""
-        # A snapshot that moves on is up to date only during a slice.
+        # Skip a snapshot that follows the node's writes: it is up to date only while
+        # its step runs.
         if not snapshot.is_void and (snapshot.is_behind or not snapshot.locks):
             for key in *self._keys, _COMMIT_KEY:
                 for seen in snapshot.siblings(key):

@@ -82,7 +82,9 @@ class Overload:
         self._check([races[key] for key in keys], since)
 
     def _with_primary_of(self, home: Process, nodes: list[Process]) -> list[Process]:
-        """Return those of ``nodes`` whose scripts have one order with ``home``'s."""
+        """
+        Return the ``nodes`` whose scripts are ordered with the scripts at ``home``.
+        """
         cluster, sites = self._testbed.cluster, self._testbed.monitor.sites
         if cluster.settings.redis_local or not cluster.sites:
             return nodes

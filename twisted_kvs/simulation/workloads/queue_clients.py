@@ -49,8 +49,8 @@ Script: TypeAlias = Generator[QueueCall | Move | float, object, None]
 """A client: it yields a call and is sent the reply, or yields the seconds of a
 pause."""
 SIZES = (0, 0, 200, 200, 900, 900, 2100)
-"""The bytes of elements, from each size class of lists.  The largest does not fit into
-a list's head, and so always goes to a row (R42)."""
+"""The bytes of elements, from each size class of lists.  The largest size does not fit
+under the list's own key, and so is always stored in a row, an internal key (R42)."""
 PAUSES_S = (0, 0, 0.002, 0.02, 0.15, 0.6)
 TIMEOUTS_S = (0, 0, 0.01, 0.2, 1.5)
 BURST = 12
@@ -122,7 +122,7 @@ class ScriptedClients:
         return False
 
     def hold(self) -> None:
-        """Let the clients stay in their next pause until ``hurry`` is called."""
+        """Keep the clients in their next pause until ``hurry`` is called."""
         self._is_held = True
 
     def hurry(self) -> None:

@@ -1,5 +1,5 @@
 """
-Ends the job queues of a healed cluster: pops what is left, and has it judged.
+Ends the job queues of a healed cluster: pops what is left, and runs the checkers.
 
 Rules: R42, sequences and rows; R44, blocked clients; R50, consumer groups.
 """
@@ -52,7 +52,7 @@ class QueueDrain:
         self.workers.finish()
         self.streams.finish()
         if self.cluster.settings.push_queue_versions_max < PUSH_QUEUE_MIN:
-            # Such small buffers drop most pushes, so writes travel by gossip.
+            # Allow for a round of gossip: such small buffers drop most pushes.
             trip_s += self.cluster.settings.gossip_interval_s
         records = [(QueueChecks, self.workers.calls)]
         for key in self.streams.deletes:
@@ -107,7 +107,7 @@ class QueueDrain:
         none.
 
         :param kinds: the first characters of the keys: ``ROWS``, ``RECEIPTS`` or both.
-        :param seals: whether the seal of such a key counts, too.
+        :param seals: whether to report a key that has only its seal (tombstone) left.
         """
         for process in self._replicas():
             for row in process.disk.rows():

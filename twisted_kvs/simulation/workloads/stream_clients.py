@@ -20,7 +20,7 @@ from .queue_clients import SIZES, Script, ScriptedClients, call_of
 
 PAUSES_S = (0, 0, 0.02, 0.15, 0.6, 1.5)
 NODES_MAX = 3
-"""So many nodes have clients of one stream; more would make histories too slow."""
+"""The most nodes with clients of one stream; more would make histories too slow."""
 
 
 def _create(key: str) -> QueueCall:
@@ -42,7 +42,8 @@ class StreamClients(ScriptedClients):
     def __init__(self, testbed: Testbed, clients: Clients) -> None:
         super().__init__(testbed, clients)
         self.deletes: dict[str, bool] = {}
-        """Whether each stream is deleted in the end; otherwise only its group is."""
+        """Whether each stream is deleted in the end; otherwise only its consumer group
+        is."""
 
     @operation
     def work_stream(self, node: int, draw: int) -> None:
@@ -67,7 +68,7 @@ class StreamClients(ScriptedClients):
             self.connect(at, self._consume(Random(rng.random()), key, f"c{at}"))
 
     def produce(self, rng: Random, key: str, *, creates: bool = False) -> Script:
-        """Add two entries; with ``creates``, create the group first."""
+        """Add two entries; with ``creates``, create the consumer group first."""
         if creates:
             yield _create(key)
         sizes = rng.choice(((0,), (0,), SIZES))
