@@ -64,7 +64,7 @@ MUTATIONS = (
     Mutation(
         "R9",
         "a bulk seal leaves no graves",
-        "self._graveyard.bury_bulk(lone)",
+        "self._graveyard.bury_bulk(only)",
         "pass",
         "tests.protocol.test_seals.BulkSealTests.test_only_graves_are_left",
     ),

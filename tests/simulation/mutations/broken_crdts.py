@@ -41,15 +41,15 @@ MUTATIONS = (
     Mutation(
         "R32",
         "the join drops times to live",
-        "    _join_lifetimes(joined, kept, states)\n",
+        "    _join_lifetimes(joined, surviving_items, states)\n",
         "",
         "tests.resp.test_crdts.ConflictTests.test_each_row",
     ),
     Mutation(
         "R32",
         "the join keeps a time to live that a sibling has changed",
-        "if not any(_supersedes(other, s) for other in alive)]",
-        "if alive]",
+        "if not any(_supersedes(one, s) for one in sources)]",
+        "if sources]",
         "tests.resp.test_renewals.RenewalTests.test_a_shortened_counter",
     ),
     Mutation(

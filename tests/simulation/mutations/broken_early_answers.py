@@ -22,7 +22,7 @@ MUTATIONS = (
     Mutation(
         "R55",
         "the journal lacks pushed writes",
-        "self._commits.pushed(version)",
+        "self._commits.add_pushed_write(version)",
         "self._commits.count_expired(0)",
         "tests.resp.test_early_answers.FaultTests.test_kill_after_a_push",
     ),

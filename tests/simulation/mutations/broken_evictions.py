@@ -99,7 +99,7 @@ MUTATIONS = (
     Mutation(
         "R46",
         "an expired value is freed by a seal",
-        "(freed, won.ts, _evicted_versions(siblings))",
+        "(write, won.ts, _evicted_versions(siblings))",
         "((won.key, None, 0), SEAL_TS, ())",
         "tests.protocol.test_absences.AbsenceTests."
         "test_expired_values_free_their_space",
@@ -220,7 +220,7 @@ MUTATIONS = (
     Mutation(
         "R45",
         "an eviction is dated after all writes",
-        "(key, None, 0), below, _evicted_versions(siblings)",
+        "(key, None, 0), ts_below, _evicted_versions(siblings)",
         "(key, None, 0), 2**62, ()",
         "tests.eviction.test_replicas.SlowClockTests.test_past_is_gone_at_one_replica",
     ),
@@ -353,7 +353,7 @@ MUTATIONS = (
     Mutation(
         "R45",
         "the tombstones of a cache wait for absent members",
-        "if seals and is_over_budget:",
+        "if is_sealer and is_over_budget:",
         "if False:",
         "tests.eviction.test_replicas.PartitionTests.test_space_is_bounded",
     ),
@@ -367,7 +367,7 @@ MUTATIONS = (
     Mutation(
         "R45",
         "only the replica that seals remembers the evicted keys",
-        "self._were_sealed |= bool(evictions)",
+        "self._peer_sealed |= bool(evictions)",
         "pass",
         "tests.eviction.test_replicas.PartitionTests."
         "test_no_older_value_from_the_other_replica",

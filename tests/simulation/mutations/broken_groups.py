@@ -16,7 +16,7 @@ MUTATIONS = (
     Mutation(
         "G2",
         "all groups have the same keys for messages",
-        '_derive(secret, b"peer") for secret in known',
+        '_derive(secret, b"peer") for secret in roots',
         '_derive(secret, b"peer") for secret in self._secrets',
         "tests.groups.test_layout.LayoutTests.test_stores",
     ),

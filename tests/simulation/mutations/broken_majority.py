@@ -78,14 +78,14 @@ MUTATIONS = (
     Mutation(
         "R53",
         "a vote omits the majority keys of a stage",
-        "chain(changes.inserted, self._minted, staged)",
-        "chain(changes.inserted, self._minted)",
+        "chain(changes.inserted, self._own_writes, staged)",
+        "chain(changes.inserted, self._own_writes)",
         "tests.resp.test_majority_keys.OtherKeysTests.test_with_a_majority_key",
     ),
     Mutation(
         "R53",
         "a vote omits a write that its own commit has replaced",
-        "chain(changes.inserted, self._minted, staged)",
+        "chain(changes.inserted, self._own_writes, staged)",
         "chain(changes.inserted, staged)",
         "tests.resp.test_majority_keys.OtherKeysTests.test_replaced_in_its_commit",
     ),

@@ -116,14 +116,14 @@ MUTATIONS = (
     Mutation(
         "R47",
         "the sweeper seals the pages of an evicted value at once",
-        "elif not is_named and any(",
-        "elif not (is_named or numbers) or not is_named and any(",
+        "elif not is_referenced and any(",
+        "elif not (is_referenced or numbers) or not is_referenced and any(",
         "tests.protocol.test_pages.EndedTreeTests.test_after_an_eviction",
     ),
     Mutation(
         "R47",
         "the sweeper overlooks pages that arrive after the end of their tree",
-        "not (is_page and self._is_named(row.key)):",
+        "not (is_page and self._is_in_known_tree(row.key)):",
         "not is_page:",
         "tests.protocol.test_pages.SweepTests.test_pages_arrive_without_their_head",
     ),

@@ -50,8 +50,8 @@ MUTATIONS = (
     Mutation(
         "R42",
         "the sweeper seals rows that are in use",
-        "is_named = overlaps(runs, numbers)",
-        "is_named = overlaps([], numbers)",
+        "is_referenced = overlaps(runs, numbers)",
+        "is_referenced = overlaps([], numbers)",
         "tests.resp.test_lists.MergeTests.test_a_delete_spares_new_elements",
     ),
     Mutation(
@@ -135,7 +135,7 @@ MUTATIONS = (
     Mutation(
         "R43",
         "a node stops without confirming its last pops",
-        "while self._answered and self._runtime.now() < until:",
+        "while self._to_remove and self._runtime.now() < until:",
         "while False:",
         "tests.resp.test_queues.ReceiptTests.test_a_stop_behind_a_slow_confirmation",
     ),

@@ -57,7 +57,7 @@ MUTATIONS = (
     Mutation(
         "R25",
         "the VV of a peer counts before this node covers it",
-        "in self._ahead if leq(had, own_vv)]:",
+        "in self._ahead if leq(peer_vv, own_vv)]:",
         "in self._ahead]:",
         History(
             "cut one=n0 other=n1 both=True; put node=n0; "
@@ -233,8 +233,8 @@ MUTATIONS = (
     Mutation(
         "R26",
         "a feed is live although changes came during its round",
-        "live = since.after is None and leq(vv, since.done)",
-        "live = since.after is None and self._scan_end is None",
+        "is_caught_up = since.after is None and leq(vv, since.done)",
+        "is_caught_up = since.after is None and self._scan_end is None",
         "tests.core.queries.test_feed.TrapTests."
         "test_deletion_leaves_a_grave_beside_a_concurrent_write",
     ),
@@ -310,7 +310,7 @@ MUTATIONS = (
     Mutation(
         "R28",
         "of several lost writes only one is given up (H24)",
-        "self._set_vv_and_floor(join(self._vv, named), EMPTY)",
+        "self._set_vv_and_floor(join(self._vv, heard_of), EMPTY)",
         "self._set_vv_and_floor(including(self._vv, min(lost.items())), EMPTY)",
         "tests.protocol.test_lost_writes.GivenUpTests."
         "test_h24_writes_are_given_up_with_their_past",

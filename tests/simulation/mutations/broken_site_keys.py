@@ -143,8 +143,8 @@ MUTATIONS = (
     Mutation(
         "R49",
         "the read of another client replaces the record",
-        "carrying(record, united(late))",
-        "carrying(record, {})",
+        "with_late(record, union_of(late))",
+        "with_late(record, {})",
         "tests.resp.test_late_elements.TrimTests.test_another_reader",
     ),
     Mutation(

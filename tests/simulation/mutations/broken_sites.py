@@ -194,8 +194,8 @@ MUTATIONS = (
     Mutation(
         "R23",
         "a primary that another cannot dial keeps its role",
-        "(is_due or order.undiallable_by())",
-        "is_due",
+        "(is_failback or order.undiallable_by())",
+        "is_failback",
         "tests.protocol.test_undiallable.UndiallableTests.test_the_primary_gives_way",
     ),
     Mutation(
@@ -258,7 +258,7 @@ MUTATIONS = (
     Mutation(
         "R39",
         "the primary does not return to the first site",
-        "(is_due or order.undiallable_by())",
+        "(is_failback or order.undiallable_by())",
         "order.undiallable_by()",
         "tests.protocol.test_first_site.FirstSiteTests.test_the_return_is_in_order",
     ),

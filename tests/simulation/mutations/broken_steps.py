@@ -113,14 +113,14 @@ MUTATIONS = (
     Mutation(
         "R31",
         "a renewal has no effect",
-        "renewed = KeyValue(held.value, expires)",
-        "renewed = held",
+        "renewed = KeyValue(stored.value, expires)",
+        "renewed = stored",
         "tests.resp.test_renewals.RenewalTests.test_the_longest_renewal_wins",
     ),
     Mutation(
         "R31",
         "a renewal has no effect on a version that it cannot replace",
-        "version := shown_among(version, staying)",
+        "version := shown_among(version, concurrent)",
         "version",
         "tests.resp.test_renewals.RenewalTests.test_a_session_from_the_other_side",
     ),
