@@ -49,6 +49,8 @@ RUN useradd --system --user-group --no-create-home --uid 10001 kvs \
         /usr/lib/python3*/ensurepip /usr/local/lib/python3*/ensurepip \
         /usr/local/lib/python3*/site-packages/pip* /usr/local/bin/pip*
 COPY --from=build /opt/kvs /opt/kvs
+# With KVS_LISTEN=container, a node without IPPORT listens on all addresses; only
+# "docker run -p" opens the port to others. A fixed tcp:8080 would ignore IPPORT's port.
 ENV PATH=/opt/kvs/bin:$PATH \
     PIP_CERT= \
     PYTHONUNBUFFERED=1 \
@@ -61,7 +63,8 @@ WORKDIR /data
 VOLUME /data
 # With KVS_GROUPS, other nodes also use one port above it for each group.
 EXPOSE 8080
-# Whether all processes answer at all; who may be asked: GET /health/ready.
+# Whether all processes answer at all. Not readiness: an engine that kills unhealthy
+# containers would kill a node because its peers are away.
 HEALTHCHECK --interval=10s --timeout=3s --start-period=30s --retries=3 \
     CMD ["python3", "-m", "twisted_kvs.service.healthcheck"]
 STOPSIGNAL SIGTERM

@@ -8,6 +8,9 @@ A node starts without authentication only if two conditions hold.  First, it has
 without authentication before, or another member does so now.  Second, no member that
 answers asks for a token.  So an empty data directory alone never turns authentication
 off.
+
+Limit: a node can open by mistake if it was down, or ran an earlier release, for as long
+as the cluster had the file, and if it reaches no member that still has it.
 """
 
 from __future__ import annotations

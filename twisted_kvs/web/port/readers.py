@@ -5,6 +5,9 @@ Turn the bytes of a connection into events: a request, and pieces of its body.
 any request, but takes ten times as long; ``WebReader`` uses it for all other requests.
 A test sends the same requests through both.
 
+Why two: httptools was slower than ``SimpleReader``, and a complete parser of our own
+would have bugs in the rare forms of HTTP, which twisted.web has had years to find.
+
 Readers know no route, and answer nothing.
 """
 

@@ -3,7 +3,8 @@ Convert versions to rows of the database and back.
 
 Invariant: the primary key of a row is its dot, ``number of the actor << 43 | counter``.
 So the versions of an actor are stored next to each other, in the order of their
-counters: deltas are read sequentially, and appending does not split pages.
+counters: deltas are read sequentially, and appending does not split pages.  That
+allows a million actors, and three months of a million writes a second in one process.
 
 A store numbers actors from 1 in the order in which it first sees them.  A number is
 never reused, not even after the last version of its actor is gone.
