@@ -29,7 +29,7 @@ from twisted_kvs.groups.processes.splitting import directory_of, prepare
 from twisted_kvs.service.configuration.options import directory_name
 from twisted_kvs.service.open_cluster import OPEN_FILE
 from twisted_kvs.slots import SlotRange
-from twisted_kvs.storage.journal import JOURNAL_FILE, JournalRecord
+from twisted_kvs.storage.log_records import LOG_FILE, EarlyRecord
 from twisted_kvs.storage.sqlite import split_copy
 from twisted_kvs.storage.sqlite.tables.schema import FORMAT_RELEASED
 
@@ -96,16 +96,17 @@ class SplitTests(SplitCase):
         """The writes that a killed node has answered early are split, too (R55)."""
         early = [version(B, number, f"early {number}") for number in range(1, 9)]
         with self.machine.opened() as store:
-            store._journal.append(JournalRecord(1, early))
+            assert store.log is not None
+            store.log.append_early(EarlyRecord(1, early))
         self.machine.prepare(2)
         [state] = self.machine.held(2).states
         self.assertEqual(state and state.vv.get(B), len(early))
         self.assert_holds(self.machine, 2, Held([state], self.whole.versions + early))
 
     def test_old_journal(self) -> None:
-        """A journal that a power cut brings back after the split is removed."""
+        """A log that a power cut brings back after the split is removed."""
         self.machine.prepare(2)
-        (self.root / JOURNAL_FILE).touch()
+        (self.root / LOG_FILE).touch()
         self.machine.prepare(2)
         self.assert_holds(self.machine, 2, self.whole)
 

@@ -1,11 +1,11 @@
-"""kill -9 with writes in the journal, before a split and before a failover (R55)."""
+"""kill -9 with writes in the log, before a split and before a failover (R55)."""
 
 from __future__ import annotations
 
 import os
 import signal
 
-from twisted_kvs.storage.journal import JOURNAL_FILE
+from twisted_kvs.storage.log_records import LOG_FILE
 
 from .asking import early_count, status
 from .harness import free_names, start_all, wait_until
@@ -18,7 +18,7 @@ class EarlyAnswerTests(RealMachinesCase):
     """A commit can come before the kill, so each test tries until none has."""
 
     def test_split(self) -> None:
-        """A machine that starts with more groups has the writes of its journals."""
+        """A machine that starts with more groups has the writes of its logs."""
         [machine] = self.machines(1, 2, 1, KVS_REDIS_COMMIT_MS="500")
         first, last = Ledger(machine.name, "b"), Ledger(machine.name, "a", group=1)
 
@@ -31,12 +31,12 @@ class EarlyAnswerTests(RealMachinesCase):
             first.write_early()
             self.assertTrue(last.write())
             signal_all(signal.SIGSTOP)
-            journals = machine.data.rglob(JOURNAL_FILE)
-            return sum(any(one.read_bytes()[:4]) for one in journals) == 2
+            logs = machine.data.rglob(LOG_FILE)
+            return sum(any(one.read_bytes()[:4]) for one in logs) == 2
 
         try:
             with first.connected(), last.connected():
-                wait_until("both journals have records", freeze_with_records)
+                wait_until("both logs have records", freeze_with_records)
         finally:
             signal_all(signal.SIGKILL)
         machine.ended()

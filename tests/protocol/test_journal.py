@@ -32,17 +32,20 @@ class FullDiskTests(EarlyCase):
 
 
 class PowerCutTests(EarlyCase):
-    """The journal is damaged."""
+    """The log is damaged."""
 
     def test_wrong_length(self) -> None:
-        """The journal ends before a record that claims more bytes than the file has."""
+        """The log ends before a record that claims more bytes than the file has."""
         self.begin(1)
         self.write_early(0, "SET k kept")
-        size = self.disk.journal.size
+        size = self.disk.log.size
         self.write_early(0)
         self.injector.kill(0)
-        self.disk.damage_journal(size + 3, tears=True)
+        with self.disk.log.path.open("r+b") as file:
+            file.seek(size + 28)  # The highest byte of the record's length.
+            file.write(b"\xff")
+        self.disk.log._progress.logged_early(0)  # The machine has restarted.
         self.simulation.monitor.journal.lose(self.names[0], size)
         self.injector.start(0)
-        self.assertEqual(self.disk.journal.size, size)
+        self.assertEqual(self.disk.log.size, size)
         self.assert_everywhere(b"kept")

@@ -58,13 +58,13 @@ class JournalTests(EarlyCase):
     """A write is answered before its commit (R55)."""
 
     def test_kill(self) -> None:
-        """The journal has a marker, and the next process the whole past."""
+        """The log has a marker, and the next process the whole past."""
         self.begin(2)
         retired = retire_one(self)
         self.write_early(0)
         self.injector.kill(0)
         self.injector.start(0)
-        left = self.disk.journal.left.versions
+        left = self.disk.log.recovered.early.versions
         self.assertEqual([has_marker(one.past) for one in left], [True])
         replayed = self.node(0).replica.antichains.applied("k")[-1]
         self.assertTrue(leq(retired, replayed.past))

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from tests.protocol.speculation_case import SpeculationCase
+from tests.resp.early_case import EarlyCase
 from tests.selection import slow
+from twisted_kvs.core.messages.peer import Refused, SpeculativePush
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.simulation.world import disk
 from twisted_kvs.web.answers import Answers
 
 
@@ -191,3 +194,42 @@ class FullDiskTests(SpeculationCase):
         self.assertEqual(line.ask("LRANGE", "q", 0, 1), [b"a", b"b"])
         self.assert_refused(line.ask("LTRIM", "q", 2, -1, limit_s=3), "UNKNOWN")
         self.assertEqual(line.ask("LRANGE", "q", 0, 1, limit_s=9), [b"c", b"d"])
+
+
+class EarlyAnswerTests(EarlyCase):
+    """HTTP writes in a cluster that answers Redis clients early (R55)."""
+
+    def setUp(self) -> None:
+        self.patch(disk, "EARLY_EVERY", 2**30)  # Each commit is written at its end.
+        self.begin(3)
+        self.client().put(self.names[1], "other", "0")
+        self.cluster.advance(0.2)
+        for process in self.cluster.processes:
+            process.disk.delay_s = 0.04, 0.04
+
+    def test_two_disks_at_once(self) -> None:
+        """The client waits for one commit, not for two in a row."""
+        began = self.cluster.clock.seconds()
+        self.client().put(self.names[1], "other", "1")
+        self.assertLess(self.cluster.clock.seconds() - began, 0.06)
+
+    def test_receiver_is_full(self) -> None:
+        """A primary whose early answer keeps a pushed write does not deny it."""
+        answers: list[object] = []
+        sends = self.cluster.network.sends
+
+        def note(boot_id: int, message: object, request: object) -> None:
+            sends(boot_id, message, request)
+            if boot_id == self.node(0).runtime.boot_id and isinstance(
+                request, SpeculativePush
+            ):
+                answers.append(message)
+
+        self.patch(self.cluster.network, "sends", note)
+        self.injector.full(0, True)
+        self.node(1).pushes._fastest = self.names[0]
+        self.cluster.clock.callLater(0.015, self.lines[0].send, "SET", "k", "new")
+        self.client().put(self.names[1], "other", "1")
+        self.cluster.advance(0.1)
+        self.assertEqual(self.lines[0].received(), ["OK"])
+        self.assertEqual([type(answer) for answer in answers], [Refused])

@@ -176,7 +176,7 @@ class NoLossTests(TogetherCase):
         self.count_during(lambda: self.injector.stop(2), 3)
 
     def test_restart(self) -> None:
-        """A primary that returns at once has the write in its journal."""
+        """A primary that returns at once has the write in its log."""
         self.begin()
         self.write_early(3)
         self.injector.restart(0)
@@ -285,7 +285,7 @@ class DiskTests(TogetherCase):
         self.assertEqual([one for one in replies if one in ([b"k"], [b"old"])], [])
 
     def test_start(self) -> None:
-        """A lone node that starts with a journal pauses between failed commits."""
+        """A lone node that starts with a log pauses between failed commits."""
         self.begin(1)
         self.write_early(0)
         self.fill()
@@ -319,7 +319,7 @@ class DiskTests(TogetherCase):
         self.assertEqual(self.connect(1).ask("LRANGE", "q", 0, -1), [b"a"])
 
     def test_renewal(self) -> None:
-        """The others do not compact a value that was renewed in the journal."""
+        """The others do not compact a value that was renewed in the log."""
         self.begin(3)
         self.reply(0, "SET k new EX 3")
         self.reply(0, "WAIT 2 0")
@@ -330,7 +330,7 @@ class DiskTests(TogetherCase):
         self.assert_everywhere(b"new")
 
     def test_later_delete(self) -> None:
-        """Nor a delete that wins against a write in the journal."""
+        """Nor a delete that wins against a write in the log."""
         self.begin(3)
         self.write_early(0)
         self.injector.kill(0)

@@ -39,7 +39,7 @@ class ConfirmationTests(EarlyCase):
         self.assertIsNone(self.connect(1).ask("BLPOP", "jobs", 15, limit_s=20))
 
     def test_primary_is_killed(self) -> None:
-        """The next one hands the job out again, but the returning journal does not."""
+        """The next one hands the job out again, but the returning log does not."""
         for at in 1, 3:
             self.pop(at)
             self.injector.kill(0)

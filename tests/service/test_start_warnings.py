@@ -39,7 +39,7 @@ class GuaranteeTests(SynchronousTestCase):
         for settings, words in (
             (MEMORY | MAJORITY, "forgets its votes"),
             (MEMORY | IDS, "an id again"),
-            (MEMORY | EARLY, "no journal"),
+            (MEMORY | EARLY, "for good"),
             (ALLKEYS | IDS, "ids again"),
             ({"KVS_REDIS_LOCAL": "1"}, "no single order"),
             ({"KVS_DEAD_AFTER_S": "1"}, "granted twice"),

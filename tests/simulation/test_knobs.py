@@ -9,7 +9,7 @@ from twisted_kvs.replication.compaction import row_sweeper
 from twisted_kvs.simulation.drawing import draw
 from twisted_kvs.simulation.knobs import KNOBS, turned
 from twisted_kvs.storage.sqlite import writing
-from twisted_kvs.storage.sqlite.tables import write_buffer
+from twisted_kvs.storage.sqlite.tables import memtable
 
 
 class KnobTests(SynchronousTestCase):
@@ -38,14 +38,12 @@ class KnobTests(SynchronousTestCase):
     def test_for_one_history(self) -> None:
         """A constant also changes where it is imported, until the history fails."""
         usual, knobs = (
-            write_buffer.SMALL_ROWS,
-            (("storage.sqlite.tables.write_buffer.SMALL_ROWS", 2),),
+            memtable.SMALL_ROWS,
+            (("storage.sqlite.tables.memtable.SMALL_ROWS", 2),),
         )
         with contextlib.suppress(KeyError), turned(knobs, Settings()):
             self.assertEqual(
-                [vars(m)["SMALL_ROWS"] for m in (write_buffer, writing)], [2, 2]
+                [vars(m)["SMALL_ROWS"] for m in (memtable, writing)], [2, 2]
             )
             raise KeyError
-        self.assertEqual(
-            {vars(m)["SMALL_ROWS"] for m in (write_buffer, writing)}, {usual}
-        )
+        self.assertEqual({vars(m)["SMALL_ROWS"] for m in (memtable, writing)}, {usual})

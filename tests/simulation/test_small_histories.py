@@ -124,7 +124,7 @@ class StrikeTests(SynchronousTestCase):
 
     def test_it_happens(self) -> None:
         """The counter of its kind shows an effect, and the history ends well."""
-        events = {"deaf": "lost", "mute": "lost", "power-cut": "journal damaged"}
+        events = {"deaf": "lost", "mute": "lost", "power-cut": "power cut"}
         for how, kind in STRIKES.items():
             history = ("ambush", "commit", 1, how, 1100, 0), *parse("witness draw=1")
             plan = Plan(

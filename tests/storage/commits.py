@@ -25,6 +25,13 @@ from twisted_kvs.storage.sqlite.store import SqliteStorage
 
 NAME = Name("10.0.0.1:8080")
 A, B, C = (make_actor(Name(f"10.0.0.{n}:8080"), n) for n in (1, 2, 3))
+MEMBERSHIP = ViewRecord(
+    entries={NAME: Member(1, True, (1, 0))},
+    replica_count=ReplicaCount(1, 3),
+    started_with_k=3,
+    protocol=PROTOCOL_VERSION,
+)
+"""One object, as in a replica: a commit with another one bypasses the log."""
 
 
 def state(vv: VersionVector, *, lamport: int = 0) -> ReplicaState:
@@ -34,12 +41,7 @@ def state(vv: VersionVector, *, lamport: int = 0) -> ReplicaState:
         clock=dict(vv),
         lamport=lamport,
         holds_all=True,
-        membership=ViewRecord(
-            entries={NAME: Member(1, True, (1, 0))},
-            replica_count=ReplicaCount(1, 3),
-            started_with_k=3,
-            protocol=PROTOCOL_VERSION,
-        ),
+        membership=MEMBERSHIP,
     )
 
 

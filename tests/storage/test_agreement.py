@@ -12,7 +12,8 @@ from hypothesis import given, settings
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
-from twisted_kvs.storage.sqlite.tables import schema, write_buffer
+from twisted_kvs.storage.sqlite import writing
+from twisted_kvs.storage.sqlite.tables import schema
 
 from .modelled_store import (
     REINDEXING,
@@ -40,9 +41,8 @@ class AgreementTests(SynchronousTestCase):
     def test_store_agrees_on_small_commits(
         self, steps: list[tuple[str, str, int, bool]]
     ) -> None:
-        """It does not matter when rows of small commits are moved."""
-        self.patch(write_buffer, "FRESH_MAX", 4)
-        self.patch(write_buffer, "BACKLOG_MAX", 2)
+        """It does not matter when the database gets the commits of the log."""
+        self.patch(writing, "ROWS_MAX", 4)
         self.agree(steps)
 
     def agree(self, steps: list[tuple[str, str, int, bool]]) -> None:

@@ -257,7 +257,7 @@ class OwnStanding:
             replica = self._replica
             applied, durable = replica.membership.record, replica.membership.durable
             # Remember the commit only if the view is not durable yet: a rollback can
-            # undo a view change, but not the writes of the journal (R55).
+            # undo a view change, but not the writes of the log (R55).
             is_stored = applied.entries == durable.entries
             self._alone_commit = 0 if is_stored else replica.last_commit
             self._serve("it is the only member")

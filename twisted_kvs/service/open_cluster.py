@@ -24,7 +24,7 @@ from pathlib import Path
 
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.names import split_name
-from twisted_kvs.storage.sqlite.directory import sync_directory
+from twisted_kvs.storage.faults import sync_directory
 
 from .configuration.options import Configuration
 

@@ -66,8 +66,8 @@ def start_warnings(
         ),
         (
             in_memory and settings.redis_commit_ms,
-            "KVS_REDIS_COMMIT_MS without a data directory: there is no journal, so a "
-            "crash loses acknowledged writes for good; set KVS_DATA_DIR",
+            "KVS_REDIS_COMMIT_MS without a data directory: a crash "
+            "loses acknowledged writes for good; set KVS_DATA_DIR",
         ),
         (
             evicts_all and settings.id_keys,

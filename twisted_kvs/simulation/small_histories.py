@@ -179,7 +179,7 @@ def _draw_strikes(
     rng: Random, allowed: Collection[str], *, is_early: bool
 ) -> list[str]:
     """Return two kinds of faults: one often hits the recovery from the other."""
-    at_node = (*_AT_NODE, *["power-cut"] * 4 * is_early)
+    at_node = (*_AT_NODE, *["power-cut"] * (2 + 2 * is_early))
     is_mild = rng.random() < _MILD_SHARE
     strikes: list[str] = []
     for hows in (_MILD, _MILD) if is_mild else (at_node, (*at_node, *_AT_NETWORK)):

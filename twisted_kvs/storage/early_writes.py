@@ -1,11 +1,11 @@
 """
 The writes that Redis clients may see before their commit (R55).
 
-Before an early answer, ``promise`` appends all uncommitted versions to the journal.  It
+Before an early answer, ``promise`` appends all uncommitted versions to the log.  It
 also schedules their commit within ``KVS_REDIS_COMMIT_MS``.
 
-Invariants: the journaled writes that are not durable were all journaled within one such
-interval.  No commit succeeds without the writes that were journaled before it began,
+Invariants: the logged writes that are not durable were all logged within one such
+interval.  No commit succeeds without the writes that were logged before it began,
 also after a rollback or ``kill -9``.  So these writes are in time for compaction (R12).
 
 Rules: R12, stable; R55, early answers.
@@ -35,11 +35,11 @@ from twisted_kvs.core.settings import LARGE_BYTES, MIB, Settings
 from twisted_kvs.core.versions import Version
 from twisted_kvs.metrics import Fallback
 
-from .journal import JournalRecord
+from .log_records import EarlyRecord
 from .sqlite.store import SqliteStorage
 
 VERSIONS_MAX = 2000
-"""Limit for the journaled versions of one commit; the queue of pushes holds twice as
+"""Limit for the logged versions of one commit; the queue of pushes holds twice as
 many."""
 FREE_BYTES_MIN = 64 * MIB
 """With less free disk space no write is answered early: its commit might fail."""
@@ -56,7 +56,7 @@ class _Uncommitted:
 
 @define(eq=False, repr=False, slots=False)
 class EarlyWrites:
-    """Journals the writes that are answered early, and starts their commit in time."""
+    """Logs the writes that are answered early, and starts their commit in time."""
 
     _log = Logger()
 
@@ -68,70 +68,76 @@ class EarlyWrites:
     """Starts a commit as soon as possible."""
 
     def __attrs_post_init__(self) -> None:
-        """Apply the journal of the last process, also if early answers are off."""
-        self._journal = self._storage.journal
+        """
+        Apply the early answers of the last process, also if early answers are off.
+        """
+        self._store_log = self._storage.log
         self.window_s = self._window_ms / 1000
         self._delay_s = self.window_s / 2
         self._has_room, self._has_failed = True, False
         self.timer: IDelayedCall | None = None
-        """Starts the commit of the writes that were journaled last."""
+        """Starts the commit of the writes that were logged last."""
         self.pending: deque[_Uncommitted] = deque()
         """The commits that early answers depend on; empty if all are durable."""
         self.logged_vv: WireVector = {}
         """The applied VV at the last successful call of ``promise``."""
-        self._unjournaled = self._replica.log_versions() if self._window_ms else []
-        if self._journal is not None:
-            self._replica.hear_lamport(self._journal.left.lamport)
-            self._replay(_with_full_pasts(self._journal.left, self._replica))
+        self._unlogged = self._replica.log_versions() if self._window_ms else []
+        if self._store_log is not None:
+            self._replica.hear_lamport(self._store_log.recovered.early.lamport)
+            self._replay(
+                _with_full_pasts(self._store_log.recovered.early, self._replica)
+            )
         self.check_room()
 
     def promise(self) -> Fallback | None:
         """Let clients see the applied state now, or return why they must wait."""
-        replica, owed, versions = self._replica, self.pending, self._unjournaled
+        replica, pending, versions = self._replica, self.pending, self._unlogged
         if not (self.window_s and replica.is_replayable):
             return Fallback.REPLICATION
         if versions:
             commit, now = replica.last_commit, self._clock.seconds()
-            if fallback := self._fallback_reason(now) or self._append_to_journal():
+            if fallback := self._fallback_reason(now) or self._append_to_log():
                 return fallback
-            if not owed or owed[-1].commit < commit:
-                owed.append(_Uncommitted(commit, now, []))
+            if not pending or pending[-1].commit < commit:
+                pending.append(_Uncommitted(commit, now, []))
                 if self.timer is None:
                     self.timer = self._clock.callLater(self._delay_s, self._commit_now)
-            owed[-1].versions += versions
+            pending[-1].versions += versions
             versions.clear()
         self.logged_vv = replica.applied_vv
         return None
 
     def _fallback_reason(self, now: float) -> Fallback | None:
-        owed, count, size = self.pending, len(self._unjournaled), 0
+        pending, count, size = self.pending, len(self._unlogged), 0
         if not self._has_room:
             return Fallback.DISK_SPACE
-        if owed:
-            if now - owed[0].since > self.window_s:
+        if pending:
+            if now - pending[0].since > self.window_s:
                 return Fallback.SLOW_COMMIT
-            count += len(owed[-1].versions)
-        for version in self._unjournaled:
+            count += len(pending[-1].versions)
+        for version in self._unlogged:
             size += len(version.value or b"")
         return Fallback.SIZE if count > VERSIONS_MAX or size > LARGE_BYTES else None
 
-    def _append_to_journal(self) -> Fallback | None:
-        if (journal := self._journal) is None:
+    def _append_to_log(self) -> Fallback | None:
+        if (log := self._store_log) is None:
             return None
-        if journal.is_full:
+        if not log.is_enabled:
+            return Fallback.REPLICATION  # The last release would ignore the log.
+        if log.is_full:
             return Fallback.SIZE
-        replica, versions = self._replica, self._unjournaled
+        replica, versions = self._replica, self._unlogged
         retired = replica.durable.retired
         if retired.head:
             versions = convert_pasts(versions, retired.shortest)
         try:
-            journal.append(JournalRecord(replica.lamport, versions))
+            log.append_early(EarlyRecord(replica.lamport, versions))
         except OSError as error:
             if not self._has_failed:
                 self._log.warn(
                     "{path} cannot be written ({error}): Redis writes wait for their "
                     "commit until it can; check the disk",
-                    path=journal.path,
+                    path=log.path,
                     error=error.strerror,
                 )
             self._has_failed = True
@@ -162,12 +168,12 @@ class EarlyWrites:
         self._delay_s = self.window_s - margin_s
         if not self.pending:
             self._cancel_timer()
-            if self._journal is not None:
-                self._journal.clear()
+            if self._store_log is not None:
+                self._store_log.release_early()
         return True
 
     def rolled_back(self) -> None:
-        """Apply the journaled writes again, after a failed commit."""
+        """Apply the logged writes again, after a failed commit."""
         self._cancel_timer()
         self._replay([version for one in self.pending for version in one.versions])
 
@@ -178,8 +184,8 @@ class EarlyWrites:
                 _Uncommitted(self._replica.last_commit, -math.inf, versions)
             )
             self.logged_vv = self._replica.applied_vv
-        elif self._journal is not None:
-            self._journal.clear()
+        elif self._store_log is not None:
+            self._store_log.release_early()
 
     def _cancel_timer(self) -> None:
         if self.timer is not None:
@@ -188,13 +194,14 @@ class EarlyWrites:
 
     def stop(self) -> None:
         """Allow no more early answers; the store is about to be closed."""
-        self.window_s, self._journal = 0, None
+        self.window_s, self._store_log = 0, None
         self._cancel_timer()
 
 
-def _with_full_pasts(record: JournalRecord, replica: Replica) -> list[Version]:
+def _with_full_pasts(record: EarlyRecord, replica: Replica) -> list[Version]:
     """
-    Return the versions of a journal, with the retired actors of each past spelled out.
+    Return the versions of early answers, with the retired actors of each past spelled
+    out.
 
     Stop at the first version that names an unknown generation of retired actors: the
     database has lost an earlier commit.
@@ -203,16 +210,16 @@ def _with_full_pasts(record: JournalRecord, replica: Replica) -> list[Version]:
     return list(takewhile(lambda version: not has_marker(version.past), versions))
 
 
-def commit_journal(storage: SqliteStorage, name: Name) -> None:
+def flush_log(storage: SqliteStorage, name: Name) -> None:
     """
-    Commit what the last process has left in the journal, without a node.
+    Put all that the last process has left in the log into the database, without a node.
 
     :param storage: a closed store, which writes on the caller's thread.
     :raises KVSError: if it cannot be opened, or the disk is full.
     """
     with closing(storage):
-        stored, journal = storage.open(), storage.journal
-        if stored is None or journal is None:
+        stored, log = storage.open(), storage.log
+        if stored is None or log is None:
             return
         replica = Replica(
             name=name,
@@ -221,11 +228,13 @@ def commit_journal(storage: SqliteStorage, name: Name) -> None:
             rng=random.Random(0),  # It mints nothing.
             graves_min=Settings().graves_min,
         )
-        replica.hear_lamport(journal.left.lamport)
-        replica.replay(_with_full_pasts(journal.left, replica))
+        replica.hear_lamport(log.recovered.early.lamport)
+        replica.replay(_with_full_pasts(log.recovered.early, replica))
         failures: list[Failure] = []
-        if commit := replica.take_commit():
-            storage.commit(commit).addErrback(failures.append)
+        # The first commit of a process goes to the database, and takes the log along.
+        commit = replica.take_commit()
+        stored_all = storage.commit(commit) if commit else storage.flush_memtable()
+        stored_all.addErrback(failures.append)
         for failure in failures:
             failure.raiseException()
-        journal.clear()
+        log.release_early()

@@ -106,6 +106,15 @@ def copies_on_write(path: Path) -> bool:
     return not os.statvfs(path).f_files
 
 
+def sync_directory(path: Path) -> None:
+    """Fsync a directory, so that a power cut cannot undo a creation or renaming."""
+    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
 def database_files(path: Path) -> list[Path]:
     """
     Return the existing files of a database: the main file, log, index and journal.

@@ -1,16 +1,17 @@
 """
 The file that lets a start notice lost writes: it says how far the last process got.
 
-SQLite takes damage in its write-ahead log for the end of that log, and so does the
-reader of the journal.  Both files then show an older state, as after a torn last write.
+SQLite takes damage in its write-ahead log for the end of that log, and at its very end
+so does the reader of ``kvs.log``.  Both files then show an older state, as after a torn
+last write.
 
 The file is never synced.  It is exact after ``kill -9``.  After a power cut it is as
 old as the kernel's last write-back, usually up to half a minute.  It is not mapped into
 memory: on a full copy-on-write file system, a write to the mapping would kill the
 process.
 
-Invariant: the file never names a commit that is not synced.  The journal is never
-synced, so its size counts only while the machine has not restarted.
+Invariant: the file never names a commit that is not synced.  Early answers are not
+synced, so their size counts only while the machine has not restarted.
 """
 
 from __future__ import annotations
@@ -23,10 +24,6 @@ from pathlib import Path
 from typing import NamedTuple
 from zlib import crc32
 
-from twisted_kvs.core.errors import StoreRefused
-
-from .journal import Journal
-
 PROGRESS_FILE = "kvs.progress"
 _FIELD = struct.Struct("<QQ")
 """A number, and its XOR with a seed.  A field that is damaged, half written or has
@@ -36,9 +33,12 @@ another seed reads as 0."""
 class Written(NamedTuple):
     """What the last process has written at least; 0 if that is not known."""
 
-    serial: int
-    """The number of commits since the store was new."""
-    journal_bytes: int
+    stored_serial: int
+    """The number of commits in the database."""
+    early_bytes: int
+    """Where the last early answer ends in the log."""
+    logged_serial: int
+    """The number of commits, as of the last one that went into the log."""
 
 
 class Progress:
@@ -46,54 +46,30 @@ class Progress:
 
     def __init__(self, directory: Path, store_id: str) -> None:
         """Read the file; nothing is written before ``open``."""
-        self._path, self._store_id = directory / PROGRESS_FILE, store_id
+        self._path = directory / PROGRESS_FILE
         self._seed = 1 + crc32(store_id.encode())
         self._boot_seed = self._seed | crc32(_boot_id()) << 32
         self._descriptor: int | None = None
-        data = bytearray(2 * _FIELD.size)
+        data = bytearray(3 * _FIELD.size)
         with suppress(OSError), self._path.open("rb") as file:
             file.readinto(data)
-        fields = zip(
-            _FIELD.iter_unpack(data), (self._seed, self._boot_seed), strict=True
-        )
+        seeds = self._seed, self._boot_seed, self._seed
+        fields = zip(_FIELD.iter_unpack(data), seeds, strict=True)
         self.left = Written(*[n if n ^ seed == xor else 0 for (n, xor), seed in fields])
 
-    def check(self, log: Path, serial: int) -> None:
-        """
-        :param serial: the number of commits that SQLite has found.
-        :raises StoreRefused: if commits are missing.
-        """
-        if serial < self.left.serial:
-            raise StoreRefused(
-                f"{log}: {'damaged' if log.exists() else 'missing'}: the database "
-                f"lacks its last {self.left.serial - serial} commits, which may have "
-                "been acknowledged; replace this node's data from the other replicas "
-                f"or a backup, or remove {PROGRESS_FILE} to start without them"
-            )
-
-    def open(self, serial: int) -> Journal:
-        """
-        Begin to write, and return the journal, whose damage is logged.
-
-        :param serial: the number of commits in the database.
-        :raises StoreRefused: if the journal cannot be read, or kept.
-        """
-        journal = Journal(self._path.parent, self._store_id, on_size=self.journaled)
-        # If the disk has no room for the file, the node goes on without it.
+    def open(self) -> None:
+        """Begin to write.  If the disk has no room for the file, go on without it."""
         with suppress(OSError):
             self._descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600)
-        # Further commits mean that an older release has run and used the journal, so
-        # the recorded size no longer holds.
-        journal.expect(self.left.journal_bytes if serial <= self.left.serial + 1 else 0)
-        return journal
 
-    def committed(self, serial: int) -> None:
-        """Record a commit that is synced."""
+    def stored(self, serial: int) -> None:
         self._write(0, serial, self._seed)
 
-    def journaled(self, size: int) -> None:
-        """Record how many bytes of the journal are in use."""
+    def logged_early(self, size: int) -> None:
         self._write(_FIELD.size, size, self._boot_seed)
+
+    def logged(self, serial: int) -> None:
+        self._write(2 * _FIELD.size, serial, self._seed)
 
     def _write(self, at: int, number: int, seed: int) -> None:
         if self._descriptor is not None:

@@ -16,7 +16,7 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.values import from_stored
 from twisted_kvs.core.versions import winner
 from twisted_kvs.service.configuration.options import directory_name
-from twisted_kvs.storage.early_writes import commit_journal
+from twisted_kvs.storage.early_writes import flush_log
 from twisted_kvs.storage.sqlite.directory import check_directory
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.storage.sqlite.thread import CallersThread
@@ -84,8 +84,8 @@ def read_large(path: Path, name: str) -> dict[str, bytes]:
 
 
 def read_keys(path: Path, name: str) -> set[str]:
-    """Return the keys of a store and its journal."""
-    commit_journal(_store(path, name), Name(name))
+    """Return the keys of a store and its log."""
+    flush_log(_store(path, name), Name(name))
     check_whole(path / "kvs.sqlite")
     with closing(_store(path, name)) as store:
         store.open()

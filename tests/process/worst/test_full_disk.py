@@ -166,7 +166,7 @@ class FullDiskTests(SmallDiskCase):
 
 
 class EarlyFullDiskTests(SmallDiskCase):
-    """A node that answers a Redis client from its journal (R55)."""
+    """A node that answers a Redis client from its log (R55)."""
 
     def setUp(self) -> None:
         """Start it on a disk with enough room for early answers."""

@@ -28,7 +28,7 @@ from tests.process.harness import (
 from tests.process.ledger import Ledger, early_settings
 from tests.process.surviving import Said, check_store, last_said
 from tests.process.timing import PATIENCE_S
-from twisted_kvs.storage.journal import JOURNAL_FILE
+from twisted_kvs.storage.log_records import LOG_FILE
 
 from .case import WorstCase, end, number_wanted
 from .recorder import Kill, recorder_variables
@@ -166,7 +166,7 @@ class NodeKillTests(WorstCase):
 
 
 class EarlyKillTests(WorstCase):
-    """A node that answers a Redis client from its journal (R55)."""
+    """A node that answers a Redis client from its log (R55)."""
 
     def test_kills_lose_nothing(self) -> None:
         """It is killed after a reply, within a record, and within a commit."""
@@ -179,14 +179,14 @@ class EarlyKillTests(WorstCase):
                 ledger.check()
                 ledger.write_early(chance.randint(1, 30))
                 node.kill()
-            file = "kvs.sqlite-wal" if turn % 2 else JOURNAL_FILE
+            file = "kvs.sqlite-wal" if turn % 2 else LOG_FILE
             kill = Kill(chance.randint(1, CHANGES), self.directory / str(turn), file)
             node.settings = plain | recorder_variables(library, node.data, kill=kill)
             node.start()
             wait_until("it dies", partial(write_until, kill, ledger), PATIENCE_S)
             node.ended()
             node.settings = plain
-        # The journal counts also without the setting.
+        # The log counts also without the setting.
         del node.settings["KVS_REDIS_COMMIT_MS"]
         start_all([node])
         with ledger.connected():

@@ -234,7 +234,7 @@ class NodePowerCutTests(WorstCase):
 
 
 class EarlyPowerCutTests(WorstCase):
-    """Cuts the power of a node that answers a Redis client from its journal (R55)."""
+    """Cuts the power of a node that answers a Redis client from its log (R55)."""
 
     def setUp(self) -> None:
         """Watch transactions, with a WAITAOF or an HTTP write after some windows."""

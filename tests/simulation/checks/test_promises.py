@@ -11,7 +11,7 @@ from twisted_kvs.simulation.violation import Violation
 
 
 class PromiseTests(SynchronousTestCase):
-    """The primary has answered a write that is only in its journal."""
+    """The primary has answered a write that is only in its log."""
 
     def setUp(self) -> None:
         simulation = Simulation(Settings(redis_commit_ms=500), nodes=2, k=2)
@@ -19,7 +19,7 @@ class PromiseTests(SynchronousTestCase):
         self.cluster.advance(2)
         self.primary = self.cluster.processes[simulation.testbed.primary()]
         simulation.testbed.connect(self.primary).ask("SET", "key", "value")
-        self.written = dict(self.primary.disk.journaled())
+        self.written = dict(self.primary.disk.early_dots())
         self.assertEqual(len(self.written), 1)
 
     def assert_broken(self, part: str) -> None:
@@ -28,11 +28,11 @@ class PromiseTests(SynchronousTestCase):
 
     def test_journal(self) -> None:
         """The file counts, not what the node remembers of it."""
-        self.primary.disk.journal.path.write_bytes(b"")
+        self.primary.disk.log.path.write_bytes(b"")
         self.assert_broken("early answers")
 
     def test_acknowledgement(self) -> None:
-        """A journal is not enough for a peer: it is not synced."""
+        """A log is not enough for a peer: it is not synced."""
         self.cluster.network.sends(self.primary.boot_id, PushAnswer(self.written), None)
         self.assert_broken("messages")
 

@@ -36,7 +36,7 @@ MUTATIONS = (
     Mutation(
         "R55",
         "early answers go on behind a slow disk",
-        "now - owed[0].since > self.window_s",
+        "now - pending[0].since > self.window_s",
         "False",
         "tests.resp.test_early_answers.FallbackTests.test_slow_disk",
     ),

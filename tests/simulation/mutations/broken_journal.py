@@ -8,8 +8,8 @@ MUTATIONS = (
     Mutation(
         "R55",
         "a start ignores the journal",
-        "self._replay(_with_full_pasts(self._journal.left, self._replica))",
-        "pass",
+        "_with_full_pasts(self._store_log.recovered.early, self._replica)",
+        "[]",
         History(
             "advance milliseconds=2000; "
             "ambush event='journal' nth=1 how='crash' milliseconds=0 offset=0; "
@@ -79,9 +79,9 @@ MUTATIONS = (
     ),
     Mutation(
         "R55",
-        "the last record of a journal may have any length",
-        "0 < length == len(body)",
-        "length",
+        "the last record of a log may have any length",
+        "if crc32(data[header:end]) == checksum:",
+        "if crc32(data[header:end]) == checksum or end > len(data):",
         "tests.protocol.test_journal.PowerCutTests.test_wrong_length",
     ),
 )

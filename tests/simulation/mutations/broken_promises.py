@@ -8,10 +8,12 @@ MUTATIONS = (
     Mutation(
         "R55",
         "a commit clears the journal although later promises are owed",
-        "            if self._journal is not None:\n"
-        "                self._journal.clear()\n        return True",
-        "        if self._journal is not None:\n"
-        "            self._journal.clear()\n        return True",
+        "            if self._store_log is not None:\n"
+        "                self._store_log.release_early()\n"
+        "        return True",
+        "        if self._store_log is not None:\n"
+        "            self._store_log.release_early()\n"
+        "        return True",
         History(
             "advance milliseconds=2000; race apart=False; "
             "slow node=n0 delay_ms=50; race draw=1 apart=False",

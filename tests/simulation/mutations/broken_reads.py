@@ -115,13 +115,6 @@ MUTATIONS = (
         "test_seals_are_dropped_without_reading_their_keys",
     ),
     Mutation(
-        "R9",
-        "a range leaves its seals in the write buffer",
-        'for table in _INDEXED, "fresh":',
-        "for table in [_INDEXED]:",
-        "tests.storage.sqlite.test_store.SqliteTests.test_seals_of_unusual_keys",
-    ),
-    Mutation(
         "R26",
         "a dropped seal leaves no grave",
         "for seal in seals if not is_internal(seal[1])",

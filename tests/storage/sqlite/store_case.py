@@ -18,7 +18,8 @@ from tests.storage.commits import (
     A,
     version,
 )
-from twisted_kvs.storage.journal import JournalRecord
+from twisted_kvs.storage.log import Log
+from twisted_kvs.storage.log_records import EarlyRecord
 from twisted_kvs.storage.sqlite.file_space import WAL_BYTES_MAX
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.storage.sqlite.thread import CallersThread, CallRunner
@@ -77,7 +78,7 @@ class SqliteCase(contract.StorageCase):
                 globalLogPublisher(event)
 
 
-LOG, SECRET = "kvs.sqlite-wal", b"card-number-"
+WAL, SECRET = "kvs.sqlite-wal", b"card-number-"
 
 
 class FilesCase(SqliteCase):
@@ -107,11 +108,14 @@ class FilesCase(SqliteCase):
         one = version(A, self.written, key=f"k{self.written}", value=value)
         self.successResultOf(self.storage.commit(self.commits.of(insert=[one], **more)))
 
-    def journal_some(self) -> None:
+    @property
+    def log(self) -> Log:
+        assert self.storage.log is not None
+        return self.storage.log
+
+    def answer_early(self) -> None:
         for n in range(1, 11):
-            self.storage._journal.append(
-                JournalRecord(n, [version(A, n, value=SECRET)])
-            )
+            self.log.append_early(EarlyRecord(n, [version(A, n, value=SECRET)]))
 
     def logged_at_start(self) -> str:
         with capturedLogs() as events:

@@ -5,26 +5,29 @@ from __future__ import annotations
 import os
 import shutil
 from contextlib import closing
+from itertools import product
 from pathlib import Path
 
 import apsw
 from twisted.logger import capturedLogs, formatEvent
 
-from tests.storage.commits import A
+from tests.storage.commits import A, version
 from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.storage import progress
-from twisted_kvs.storage.journal import JOURNAL_FILE
+from twisted_kvs.storage.log_records import LOG_FILE
 from twisted_kvs.storage.progress import PROGRESS_FILE
 from twisted_kvs.storage.sqlite.cleanup_timer import ERASE_S, READER_WARNING_S
 from twisted_kvs.storage.sqlite.reserve import BALLAST_FILE
+from twisted_kvs.storage.sqlite.tables.memtable import SMALL_BYTES
 
-from .store_case import LOG, SECRET, FilesCase
+from .store_case import SECRET, WAL, FilesCase
 
 
 def flip(path: Path, share: float) -> None:
-    """Change one byte of a file."""
+    """Change one byte of a file; the zeros at the end of the log do not count."""
     content = bytearray(path.read_bytes())
-    content[int(share * len(content))] ^= 0xFF
+    used = content.rstrip(b"\0") if path.name == LOG_FILE else content
+    content[int(share * len(used))] ^= 0xFF
     path.write_bytes(content)
 
 
@@ -36,28 +39,56 @@ class DamageTests(FilesCase):
         for _ in range(20):
             self.write()
 
-    def test_damaged_log(self) -> None:
-        """The node does not start, and changes nothing, until the operator says so."""
-        for share in 0, 0.3, 0.9999:
-            with self.subTest(share=share):
-                self.write()
-                self.kill()
-                flip(self.path / LOG, share)
-                before = (self.path / LOG).read_bytes()
-                error = self.assertRaises(StoreRefused, self.storage.open)
-                self.assertIn(f"{LOG}: damaged", str(error))
-                self.assertEqual((self.path / LOG).read_bytes(), before)
-                (self.path / PROGRESS_FILE).unlink()
-                self.storage.open()
-                self.storage.clean_up_idle()  # Else the log keeps its unused end.
-
-    def test_missing_log(self) -> None:
-        """Nor does it start without its log."""
-        self.kill()
-        for name in LOG, "kvs.sqlite-shm":
-            (self.path / name).unlink(missing_ok=True)
+    def assert_refused(self, name: str, how: str = "damaged") -> None:
+        """Assert that the store does not start until the operator says so."""
+        before = {file: file.read_bytes() for file in self.path.glob("kvs.*[lg]")}
         error = self.assertRaises(StoreRefused, self.storage.open)
-        self.assertIn(f"{LOG}: missing", str(error))
+        self.assertIn(f"{name}: {how}", str(error))
+        self.assertEqual(before, {file: file.read_bytes() for file in before})
+        for other in PROGRESS_FILE, LOG_FILE:
+            (self.path / other).unlink(missing_ok=True)
+        self.storage.open()
+        self.storage.clean_up_idle()  # Else the WAL keeps its unused end.
+
+    def write_to_both(self) -> None:
+        """Let the WAL end with a commit, and the log have three after it."""
+        self.write(b"1" * 2 * SMALL_BYTES)
+        for _ in range(3):
+            self.write()
+
+    def test_damaged_file(self) -> None:
+        """The node names it and changes nothing, wherever the damage is."""
+        for name, share in product((WAL, LOG_FILE), (0, 0.3, 0.9999)):
+            with self.subTest(name=name, share=share):
+                self.write_to_both()
+                self.kill()
+                flip(self.path / name, share)
+                self.assert_refused(name)
+
+    def test_damage_after_a_power_cut(self) -> None:
+        """Later records of the log prove it, although the progress file is old."""
+        for name in WAL, LOG_FILE:
+            self.write_to_both()
+            self.kill()
+            (self.path / PROGRESS_FILE).unlink()
+            flip(self.path / name, 0.9999 if name == WAL else 0.5)
+            self.assert_refused(name)
+
+    def test_missing_file(self) -> None:
+        """Nor does it start without the log, or without the WAL."""
+        for name in WAL, LOG_FILE:
+            self.write_to_both()
+            self.kill()
+            for gone in name, "kvs.sqlite-shm":
+                (self.path / gone).unlink(missing_ok=True)
+            self.assert_refused(name, "missing")
+
+    def test_removed_log(self) -> None:
+        """A running node does not acknowledge what only a removed file has."""
+        (self.path / LOG_FILE).unlink()
+        commit = self.commits.of(insert=[version(A, 99)])
+        failure = self.failureResultOf(self.storage.commit(commit), StoreRefused)
+        self.assertIn("kvs.log: was removed", str(failure.value))
 
     def test_torn_commit(self) -> None:
         """A commit that a crash has interrupted was not acknowledged."""
@@ -66,7 +97,7 @@ class DamageTests(FilesCase):
         self.write()
         self.kill()
         shutil.copy(earlier, self.path / PROGRESS_FILE)
-        flip(self.path / LOG, 0.9999)
+        flip(self.path / LOG_FILE, 0.9999)
         self.assertEqual(self.logged_at_start(), "")
         self.assertEqual(self.storage.count(), 20)
 
@@ -76,64 +107,29 @@ class DamageTests(FilesCase):
         flip(self.path / PROGRESS_FILE, 0.1)
         self.assertEqual(self.logged_at_start(), "")
 
-    def test_damaged_journal(self) -> None:
+    def test_damaged_early_answers(self) -> None:
         """The node says so once, keeps a copy, and uses the records that it can."""
-        self.journal_some()
+        self.storage.flush_memtable()
+        self.answer_early()
         self.kill()
-        flip(self.path / JOURNAL_FILE, 0.55)
-        damaged = (self.path / JOURNAL_FILE).read_bytes()
-        self.assertIn("kvs.journal is damaged", self.logged_at_start())
+        flip(self.path / LOG_FILE, 0.55)
+        damaged = (self.path / LOG_FILE).read_bytes()
+        self.assertIn("kvs.log is damaged", self.logged_at_start())
         [kept] = self.path.glob("*.damaged-*")
         self.assertEqual(kept.read_bytes(), damaged)
-        self.assertEqual(len(self.storage._journal.left.versions), 5)
+        self.assertEqual(len(self.log.recovered.early.versions), 5)
         self.kill()
         self.assertEqual(self.logged_at_start(), "")
 
-    def test_missing_journal(self) -> None:
+    def test_missing_early_answers(self) -> None:
         """The node says so, unless a power cut explains it."""
         for boot_id, says in (progress._boot_id(), True), (b"another", False):
-            self.journal_some()
+            self.storage.flush_memtable()
+            self.answer_early()
             self.kill()
-            (self.path / JOURNAL_FILE).unlink()
+            (self.path / LOG_FILE).unlink()
             self.patch(progress, "_boot_id", lambda found=boot_id: found)
             self.assertEqual("missing" in self.logged_at_start(), says)
-
-
-class PaddingTests(FilesCase):
-    """A log grows by zeros, which commits overwrite."""
-
-    def extending(self, *, is_near: bool = False) -> int:
-        """Return how many of 100 commits change the size of a log of 1 MiB."""
-        free = 2**29 if is_near else 2**40
-        self.patch(self.storage._reserve, "_disk", lambda: (free, 2**24))
-        self.storage._reserve.tend()
-        while self.storage.wal_bytes < 2**20:
-            self.write()
-        sizes = set()
-        for _ in range(100):
-            self.write()
-            sizes.add(self.storage.wal_bytes)
-        return len(sizes)
-
-    def test_kill(self) -> None:
-        """A start finds all commits, and an idle store returns the space."""
-        self.assertLess(self.extending(), 15)
-        self.kill()
-        self.assertEqual(self.logged_at_start(), "")
-        self.assertEqual(self.storage.count(), self.written)
-        self.storage.clean_up_idle()
-        self.assertEqual(self.storage.wal_bytes, 0)
-
-    def test_damage(self) -> None:
-        """A start notices it in the commits that have overwritten zeros."""
-        self.extending()
-        self.kill()
-        flip(log := self.path / LOG, 1.5 * 2**20 / log.stat().st_size)
-        self.assertRaises(StoreRefused, self.storage.open)
-
-    def test_nearly_full_disk(self) -> None:
-        """The log takes only what it needs."""
-        self.assertEqual(self.extending(is_near=True), 100)
 
 
 class ErasureTests(FilesCase):
@@ -149,10 +145,11 @@ class ErasureTests(FilesCase):
             self.write()
             self.clock.advance(1)
 
-    def test_journal(self) -> None:
+    def test_early_answers(self) -> None:
         """Committed records are overwritten."""
-        self.journal_some()
-        self.storage._journal.clear()
+        self.write()
+        self.answer_early()
+        self.log.release_early()
         self.assertEqual(self.holders(), [])
 
     def test_busy_store(self) -> None:

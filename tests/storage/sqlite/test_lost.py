@@ -16,6 +16,7 @@ from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.storage.api import START
 from twisted_kvs.storage.faults import is_damage
 from twisted_kvs.storage.sqlite.file_space import MaintenanceTask
+from twisted_kvs.storage.sqlite.tables.memtable import StoreConnection
 from twisted_kvs.storage.sqlite.tables.schema import PAGE_BYTES
 
 from .store_case import SqliteCase
@@ -34,7 +35,7 @@ class LostStoreTests(SqliteCase):
         self.put(version(A, 1))
         shutil.rmtree(self.path)
         failure = self.failureResultOf(self.storage.commit(self.commits.of()))
-        self.assertIn(f"{self.path}/kvs.sqlite: was removed", str(failure.value))
+        self.assertIn(f"{self.path}/kvs.log: was removed", str(failure.value))
 
     def test_so_does_one_to_files_that_were_removed(self) -> None:
         """Each of them; also where the rest is there, or is made anew."""
@@ -118,7 +119,7 @@ class LostStoreTests(SqliteCase):
         """They are the caller's; the store is used on."""
         self.put(version(A, 1))
         reader = self.storage._reader
-        self.storage._reader = apsw.Connection(":memory:")
+        self.storage._reader = StoreConnection(":memory:")
         self.assertRaises(apsw.Error, self.storage.versions, "k")
         self.storage._reader.close()
         self.storage._reader = reader

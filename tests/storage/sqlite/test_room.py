@@ -37,7 +37,7 @@ from twisted_kvs.storage.sqlite.cleanup_timer import IDLE_AFTER_S
 from twisted_kvs.storage.sqlite.heap import trim_heap
 from twisted_kvs.storage.sqlite.queries.lookups import EXPIRING
 from twisted_kvs.storage.sqlite.store import SqliteStorage
-from twisted_kvs.storage.sqlite.tables.schema import FORMAT_RELEASED
+from twisted_kvs.storage.sqlite.tables.schema import FORMAT_RELEASED, connect
 from twisted_kvs.storage.sqlite.thread import CallersThread
 
 from .store_case import SqliteCase
@@ -137,6 +137,8 @@ class GiveBackTests(_Room):
         self.fill(range(1, 20001))
         full = self.database_bytes()
         self.take_away(range(1, 18001))
+        assert self.storage._writer is not None
+        self.storage._writer.erase_soon()  # As each minute.
         for n in range(20001, 20801):
             self.fill([n])
         self.assertLess(self.database_bytes(), 0.8 * full)
@@ -173,7 +175,7 @@ class GiveBackTests(_Room):
 
     def test_values_that_expire_together(self) -> None:
         """Those that were read before are not passed over again."""
-        connection = apsw.Connection(str(self.path / "kvs.sqlite"))
+        connection = connect(self.path / "kvs.sqlite")
         plan = connection.execute(f"EXPLAIN QUERY PLAN {EXPIRING}", (1, 1, 1))
         steps = [detail for *_, detail in plan]
         connection.close()

@@ -38,7 +38,7 @@ from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.core.replica.state import Commit, CommitResult
 from twisted_kvs.storage.api import START, SnapshotLost
-from twisted_kvs.storage.sqlite import store
+from twisted_kvs.storage.sqlite import store, writing
 from twisted_kvs.storage.sqlite.queries.lookups import SMALL_VALUE_BYTES
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.storage.sqlite.tables import schema
@@ -282,6 +282,7 @@ class PublicationTests(SqliteCase):
 
     def test_changes_are_complete_while_a_commit_is_under_way(self) -> None:
         """The database already lacks what the commit replaces; the replica knows it."""
+        self.patch(writing, "SMALL_ROWS", 0)  # The log shows only published commits.
         old, new = version(A, 1), version(A, 2, past={A: 1})
         self.put(old, version(A, 3, "other"))
         antichains = PendingSiblings(self.storage)
@@ -330,6 +331,7 @@ class PublicationTests(SqliteCase):
 
     def test_snapshot_of_an_unpublished_commit_is_whole(self) -> None:
         """A snapshot shows one commit, be it durable and not yet published."""
+        self.patch(writing, "SMALL_ROWS", 0)  # The log shows only published commits.
         self.put(version(A, 1))
         commit = self.commits.of(insert=[version(A, 2, past={A: 1})], remove=[(A, 1)])
         done = self.storage.commit(commit)

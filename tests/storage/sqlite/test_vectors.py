@@ -53,9 +53,10 @@ class VectorTests(FilesCase):
         self.assertEqual(self.storage.versions("k2")[0].past, first.vv)
         with closing(self.storage.snapshot()) as snapshot:
             self.assertEqual(snapshot.state.vv, second.vv)
+        self.storage.flush_memtable()
         return self.execute(
             "SELECT value FROM meta WHERE name = 'record';"
-            "SELECT past FROM fresh WHERE key = 'k2'"
+            "SELECT past FROM version WHERE key = 'k2'"
         )
 
     def test_small_commit(self) -> None:

@@ -37,9 +37,9 @@ from twisted_kvs.core.settings import MIB
 from twisted_kvs.service.configuration.variables import GROUPS
 from twisted_kvs.service.open_cluster import FORMAT_WITHOUT_TOKENS, OPEN_FILE, remember
 from twisted_kvs.slots import COUNTS, WHOLE, SlotRange, slot_of_key
-from twisted_kvs.storage.early_writes import commit_journal
-from twisted_kvs.storage.faults import database_files
-from twisted_kvs.storage.journal import JOURNAL_FILE
+from twisted_kvs.storage.early_writes import flush_log
+from twisted_kvs.storage.faults import database_files, sync_directory
+from twisted_kvs.storage.log_records import JOURNAL_FILE, LOG_FILE
 from twisted_kvs.storage.progress import PROGRESS_FILE
 from twisted_kvs.storage.sqlite.directory import (
     DATABASE_FILE,
@@ -47,7 +47,6 @@ from twisted_kvs.storage.sqlite.directory import (
     LOCK_FILE,
     Identity,
     StoreDirectory,
-    sync_directory,
 )
 from twisted_kvs.storage.sqlite.heap import trim_heap
 from twisted_kvs.storage.sqlite.reserve import BALLAST_FILE
@@ -124,7 +123,7 @@ def _copies_path(root: Path, groups: int) -> Path:
 
 
 def _remove_data(directory: Path) -> None:
-    names = JOURNAL_FILE, OPEN_FILE, PROGRESS_FILE, BALLAST_FILE
+    names = LOG_FILE, JOURNAL_FILE, OPEN_FILE, PROGRESS_FILE, BALLAST_FILE
     others = [directory / name for name in names]
     for file in (*database_files(directory / DATABASE_FILE), *others):
         file.unlink(missing_ok=True)
@@ -200,7 +199,7 @@ class _MachineStores:
 
     def prepare(self, stack: ExitStack) -> None:
         """:param stack: gets the lock of the directory."""
-        self._commit_journals()
+        self._flush_logs()
         identity = self._directory.acquire()
         stack.callback(self._directory.release)
         self._check_group_count(identity)
@@ -213,14 +212,14 @@ class _MachineStores:
                 return
             self._split(identity, [_Original.checked(*store) for store in stores])
 
-    def _commit_journals(self) -> None:
-        """Commit the journals before a split, which copies only the databases (R55)."""
+    def _flush_logs(self) -> None:
+        """Flush the logs before a split, which copies only the databases (R62)."""
         identity = self._directory.inspect()
         if identity is None or identity.parts == self._groups:
             return
         for slot_range in SlotRange.all_of(identity.parts):
             path = directory_of(self._root, slot_range)
-            if (path / JOURNAL_FILE).exists():
+            if (path / DATABASE_FILE).exists():
                 store = SqliteStorage(
                     path,
                     name=self._name,
@@ -228,7 +227,7 @@ class _MachineStores:
                     thread=CallersThread(),
                     site=identity.site,
                 )
-                commit_journal(store, self._name)
+                flush_log(store, self._name)
 
     def _check_group_count(self, identity: Identity | None) -> None:
         stored = 1 if identity is None else identity.parts

@@ -272,7 +272,7 @@ LIMITS = (
     _limit("write_copies", "disks that the answer to a write waits for", 1, 2),
     _limit(
         "redis_commit_ms",
-        "if above 0, answer Redis writes from a journal, and commit them within so "
+        "if above 0, answer Redis writes before the sync, and commit them within so "
         "many milliseconds; the same on all nodes",
         0,
         500,

@@ -7,7 +7,7 @@ With an early answer, a primary lets Redis clients see writes before their commi
   rollback.
 * All uncommitted writes were answered within one ``KVS_REDIS_COMMIT_MS``, and a healthy
   node commits them in that time.
-* A power cut loses exactly the writes from the first damaged byte of the journal on.
+* A power cut loses exactly the writes from the first damaged byte of the log on.
 * No causal payload names a write before a disk has it.
 * Only after an unplanned failover does a node close its Redis connections.
 
@@ -45,7 +45,7 @@ class _EarlyAnswer(NamedTuple):
     at: float
     """By the clock of its process."""
     end: int
-    """The size of the journal after this answer."""
+    """The size of the log after this answer."""
 
 
 class JournalChecks:
@@ -115,7 +115,7 @@ class JournalChecks:
         name, vv = process.name, process.node.replica.applied.vv
         if self._cluster.disks.get(name) is process.disk and vv != self.promised(name):
             answers, now = self._uncommitted(name), process.clock.seconds()
-            answers.append(_EarlyAnswer(vv, now, process.disk.journal.size))
+            answers.append(_EarlyAnswer(vv, now, process.disk.log.size))
             what = f"{name} risks the writes of {now - answers[0].at:.3f} s"
             self._demand("window", now - answers[0].at <= self.window_s, what)
 

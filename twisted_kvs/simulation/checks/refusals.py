@@ -148,7 +148,7 @@ class RefusalChecks:
             )
             paused = find((Cause.PAUSE,), since=sent, node=node)
             retry = retry or find((Cause.STALL,), since=sent, node=node)
-            # A write that is in the journal outlasts its failed commit (R55).
+            # A write that is in the log outlasts its failed commit (R55).
             unknown = slow or paused or find((Cause.FULL_PENDING,), since=sent)
         if Requires.ANSWER in needs:
             unknown = unknown or find(NO_ANSWER, since=sent - SILENT_S)

@@ -45,7 +45,7 @@ class Ambushes:
         self._cluster, self._network = testbed.cluster, testbed.cluster.network
         self._waiting: list[_Ambush] = []
         self._commits: dict[Process, object] = {}
-        self._journals: dict[Process, int] = {}
+        self._journals: dict[Process, object] = {}
         self._messages = 0
         self._over_at = 0.0
 
@@ -101,7 +101,9 @@ class Ambushes:
         """Return the node of each event since the last call."""
         commits, journals = self._commits, self._journals
         self._commits = {one: one.disk.open_commit for one in self._cluster.processes}
-        self._journals = {one: one.disk.journal.size for one in self._commits}
+        self._journals = {
+            one: one.node.committer.early.logged_vv for one in self._commits
+        }
         sent = self._network.traffic.messages - self._messages
         self._messages += sent
         return {
@@ -112,8 +114,9 @@ class Ambushes:
             ],
             "journal": [
                 process.name
-                for process, size in self._journals.items()
-                if size > journals.get(process, size)
+                for process, vv in self._journals.items()
+                if vv != journals.get(process, vv)
+                and process.node.committer.early.pending
             ],
             "message": [self._network.last_sender] * sent,
         }
@@ -186,13 +189,14 @@ class Ambushes:
 
     @operation
     def cut_power(self, node: int, draw: int) -> None:
-        """A process is killed, and its journal is shortened or torn."""
+        """A process is killed, and its log loses some of what is not synced."""
         name, rng, monitor = self._testbed.at(node), Random(draw), self._testbed.monitor
         monitor.record_writes()
-        monitor.promises.on_time_step()  # Check before the journal is damaged.
+        monitor.promises.on_time_step()  # Check before the log is torn.
+        if (disk := self._cluster.disks.get(name)) is None:
+            return
+        if rng.random() < 0.5:
+            disk.interrupt_commit()
         self._injector.end(node)
-        if (disk := self._cluster.disks.get(name)) and disk.journal.size:
-            kept_bytes = rng.randrange(disk.journal.size)
-            disk.damage_journal(kept_bytes, tears=rng.random() < 0.5)
-            monitor.journal.lose(name, kept_bytes)
-            self._testbed.events["journal damaged"] += 1
+        self._testbed.events["power cut"] += 1
+        monitor.journal.lose(name, disk.cut_power(rng))

@@ -359,7 +359,7 @@ class SimulatedCluster:
         process.node.halt()
         if keep_disk:
             if self.rng.random() < 0.5:
-                process.disk.flush()
+                process.disk.finish_commit()
             process.disk.crash()
         # Let all timeouts of the dead process expire, so that its operations end.
         process.clock.run_out()

@@ -7,7 +7,6 @@ Invariant: the work is done in short slices, because commits wait for each.
 from __future__ import annotations
 
 import enum
-import os
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
@@ -25,11 +24,6 @@ CHECKPOINT_BYTES = 16_000_000
 """The write-ahead log is checkpointed at about this size, which takes 10 to 30 ms if
 the pages are scattered over a file of 40 MB.  Small commits change the same pages again
 and again, so most of them are copied only once."""
-PADDING_BYTES = 2**20
-"""A log of this size grows by as many zeros at once, for about 60 small commits.  Their
-syncs are faster, because the file system need not record a new size and new blocks."""
-PADDING_COMMITS = 4
-"""One in so many commits checks whether the zeros are used up."""
 PIECE_WEIGHT = 8
 """The pieces of large values count this many times towards a checkpoint: each of their
 pages must be copied, and 16 MB of them would take 50 ms."""
@@ -75,16 +69,16 @@ class MaintenanceTask(enum.IntEnum):
     TRUNCATE_LOG = 5
     """Copy the write-ahead log into the database file, and truncate the log."""
     IDLE_CLEANUP = 6
-    """The store is idle: flush the write buffer, and schedule ``INCREMENTAL_VACUUM``,
+    """The store is idle: flush the memtable, and schedule ``INCREMENTAL_VACUUM``,
     ``FULL_VACUUM`` and ``TRUNCATE_LOG`` as needed."""
-    FLUSH_BUFFER = 7
-    """Move the rows of small commits from the write buffer to the main table."""
+    FLUSH_MEMTABLE = 7
+    """Put the commits of the log into the database."""
     DELETE_PIECES = 8
     """Delete the pieces of large values that no row refers to."""
     REBUILD_FILTER = 9
     """Continue to rebuild the ``SiblingFilter``."""
     ERASE = 10
-    """Remove deleted values from the files of a busy store: flush the write buffer,
+    """Remove deleted values from the files of a busy store: flush the memtable,
     and schedule ``DELETE_PIECES`` and ``TRUNCATE_LOG``."""
 
 
@@ -147,10 +141,10 @@ class FileSpace:
         """
         Switch small transactions on or off; a nearly full disk needs them.
 
-        Commits then bypass the write buffer, whose flush might not fit.  SQLite does
-        not overwrite the pages that it frees, which would take as much space in the
-        log.  So deleted values stay in the file until an idle store has vacuumed these
-        pages.
+        Commits then bypass the log, because the flush of the memtable might not fit.
+        SQLite does not overwrite the pages that it frees, which would take as much
+        space in the log.  So deleted values stay in the file until an idle store has
+        vacuumed these pages.
         """
         if saves_space != self.saves_space:
             self.saves_space = saves_space
@@ -320,25 +314,6 @@ def checkpoint_concurrently(path: Path) -> None:
     # On a full disk the writing thread tries again, with the reserve.
     with closing(connection), suppress(DiskFull):
         checkpoint_log(connection)
-
-
-def pad_log(log: Path, padded: int) -> int:
-    """
-    Append zeros to a write-ahead log that commits have extended; return its size.
-
-    For SQLite the log ends at the zeros.  Reusing an old log instead would keep deleted
-    values.  It is safe to close this file, because SQLite holds no lock on it.
-
-    :param padded: the result of the last call.
-    """
-    # The next commit reports what is wrong.
-    with suppress(OSError):
-        size = file_bytes(log)
-        if size != padded and PADDING_BYTES <= size <= CHECKPOINT_BYTES - PADDING_BYTES:
-            with open(os.open(log, os.O_WRONLY | os.O_APPEND), "ab", 0) as file:
-                size += file.write(bytes(PADDING_BYTES))
-        padded = size
-    return padded
 
 
 def file_bytes(path: Path) -> int:

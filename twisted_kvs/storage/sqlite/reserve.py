@@ -43,7 +43,7 @@ from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.settings import MIB
 from twisted_kvs.storage.faults import copies_on_write
 
-from .file_space import PADDING_COMMITS, MaintenanceTask, file_bytes, pad_log
+from .file_space import MaintenanceTask, file_bytes
 from .writing import ROW_BYTES, CommitWriter
 
 T = TypeVar("T")
@@ -106,7 +106,6 @@ class Reserve:
         self._measure_at = 0
         """The value of ``FileSpace.written`` at which the space is measured again."""
         self._cleaned_at = -1
-        self._padded_size = 0
         self._is_cow = bool(groups) and copies_on_write(database)
         self._has_warned = False
         self._sync_btrfs()
@@ -143,14 +142,10 @@ class Reserve:
         """
         Run a transaction, with the help of the ballast if the disk is full.
 
-        On a disk with plenty of room, the log is padded for the next commits.
-
         :param commit: what it writes; None for maintenance.
         :raises DiskFull: if it does not fit, or would leave too little room.
         """
         if not self.has_ballast:
-            if commit and self._groups and commit.number % PADDING_COMMITS == 0:
-                self._padded_size = pad_log(self._log_path, self._padded_size)
             return write()
         size = 0 if commit is None else _commit_bytes(commit)
         if self._space.written + size >= self._measure_at:

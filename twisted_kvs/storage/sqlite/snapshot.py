@@ -36,9 +36,9 @@ from twisted_kvs.storage.tally import Tally
 from .damage import DatabaseReader, reads
 from .tables.columns import ActorNumbers
 from .tables.liveness import KEY_HASH
+from .tables.memtable import StoreConnection, select_stored
 from .tables.pieces import LENGTH
 from .tables.schema import Record
-from .tables.write_buffer import select_stored
 
 # A large value is read only when it is known to fit into the part.
 _SMALL = f"CASE WHEN {LENGTH} <= {LARGE_BYTES} THEN value END"
@@ -49,7 +49,7 @@ _VALUE = select_stored("value", "dot = ?1")
 class SnapshotOwner(DatabaseReader, Protocol):
     """The methods of a store that its snapshots use."""
 
-    def unregister(self, snapshot: SqliteSnapshot, connection: apsw.Connection) -> None:
+    def unregister(self, snapshot: SqliteSnapshot, connection: StoreConnection) -> None:
         """Unregister a closed snapshot and take back its connection."""
 
 
@@ -60,7 +60,7 @@ class SqliteSnapshot:
         self,
         storage: SnapshotOwner,
         actors: ActorNumbers,
-        connection: apsw.Connection,
+        connection: StoreConnection,
         *,
         record: Record,
         tally: Tally,
@@ -73,7 +73,7 @@ class SqliteSnapshot:
         """
         self._storage = storage
         self._actors = actors
-        self._connection: apsw.Connection | None = connection
+        self._connection: StoreConnection | None = connection
         self._record = record
         self._tally = tally
         stages = ", ".join(str(stage) for stage, _ in record.valid)
@@ -200,7 +200,7 @@ class SqliteSnapshot:
         return self._tally.excludes(self._actors.named(dot))
 
     @property
-    def _open_connection(self) -> apsw.Connection:
+    def _open_connection(self) -> StoreConnection:
         if self._connection is None:
             raise SnapshotLost("the snapshot was closed; pull again")
         return self._connection

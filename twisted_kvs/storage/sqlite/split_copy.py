@@ -36,6 +36,7 @@ from twisted_kvs.storage.tally import ActiveFence, Tally
 
 from .tables.columns import HASH_MASK
 from .tables.liveness import KEY_HASH
+from .tables.memtable import select_stored
 from .tables.pieces import copy_pieces
 from .tables.schema import (
     START_BUSY_MS,
@@ -47,7 +48,6 @@ from .tables.schema import (
     read_meta,
 )
 from .tables.vectors import encode
-from .tables.write_buffer import select_stored
 
 SLICE_ROWS = 2000
 """Rows copied per SQL statement when a store is split; progress is reported after
@@ -61,10 +61,7 @@ _STAGE = 3
 _SLICE = select_stored(_COLUMNS, "dot > ?1") + " ORDER BY dot LIMIT ?2"
 _VALUE = select_stored("value", "dot = ?1")
 _AMONG = "IN (SELECT value FROM json_each(?1))"
-_ROWS = " UNION ALL ".join(
-    f"SELECT * FROM whole.{table} WHERE dot {_AMONG}"  # noqa: S608  # constants
-    for table in ("version", "fresh")
-)
+_ROWS = f"SELECT * FROM whole.version WHERE dot {_AMONG}"  # noqa: S608  # constant
 _LISTS = f"SELECT * FROM whole.listed WHERE stage {_AMONG}"  # noqa: S608  # constant
 
 
@@ -113,8 +110,8 @@ def narrow_database(
     The copies are on disk when this returns.  After a failure or a crash they are
     useless, and nothing shows that: give them their final names afterwards.
 
-    :param whole: the source, which has passed ``check_database``.  It is upgraded as
-        when a store opens it.
+    :param whole: the source, which has passed ``flush_log`` and ``check_database``.  It
+        is upgraded as when a store opens it.
     :param copies: the empty targets, made by ``create_database``.
     :param place_of: returns the index of the copy that gets a stored key.
     :param on_progress: gets the number of versions copied since its last call.

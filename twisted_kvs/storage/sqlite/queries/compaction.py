@@ -21,11 +21,11 @@ from twisted_kvs.core.versions import SEAL_TS
 from twisted_kvs.storage.api import STORED_COUNTER_MAX, Cursor
 from twisted_kvs.storage.sqlite.tables.columns import ActorNumbers
 from twisted_kvs.storage.sqlite.tables.liveness import IS_DEAD
+from twisted_kvs.storage.sqlite.tables.memtable import insert_rows, select_stored
 from twisted_kvs.storage.sqlite.tables.pieces import IS_PLAIN_REFERENCE, LENGTH
 from twisted_kvs.storage.sqlite.tables.schema import IS_UNCOMPACTED
-from twisted_kvs.storage.sqlite.tables.write_buffer import select_stored
 
-from .lookups import BURY, insert_rows
+from .lookups import BURY
 
 _INDEXED = "version INDEXED BY version_unsettled"
 _IS_AFTER = f"stage = ?1 AND {IS_UNCOMPACTED} AND dot > ?2"
@@ -70,16 +70,17 @@ _LAST_IN_RANGE = (
 )
 _decode_seals = msgspec.json.Decoder(list[tuple[int, str]]).decode
 _FORGET_RANGE = (
-    f"UPDATE %s SET past = NULL WHERE {_PAST_GOES_BY_RANGE} AND {_NO_EVICTION}"  # noqa: S608  # constant
+    f"UPDATE version AS own INDEXED BY version_unsettled SET past = NULL"  # noqa: S608  # constant
+    f" WHERE {_PAST_GOES_BY_RANGE} AND {_NO_EVICTION}"
 )
 _ARE_SEALS = f"{_IS_WANTED} AND {_IS_SEAL}"
 _MEASURE_SEALS = (
     "SELECT count(*), ifnull(sum(size), 0)"  # noqa: S608  # constant
     f" FROM ({_select('octet_length(key) AS size', _ARE_SEALS)})"
 )
-_DELETE_SEALS = f"DELETE FROM %s WHERE {_ARE_SEALS} AND dot NOT IN replaced"  # noqa: S608  # constant
+_DELETE_SEALS = f"DELETE FROM {_INDEXED} WHERE {_ARE_SEALS}"  # noqa: S608  # constant
 _FORGET_DOTS = (
-    "UPDATE %s SET past = NULL"
+    "UPDATE version SET past = NULL"
     " WHERE dot IN (SELECT value FROM json_each(?)) AND past IS NOT NULL"
 )
 
@@ -152,11 +153,8 @@ class UncompactedRows:
         """Drop the pasts of a range of versions; return how many had one."""
         if pasts.count == len(pasts.seals):
             return 0
-        span = self._span(pasts)
-        return sum(
-            self._execute(_FORGET_RANGE % table, (0, *span)).connection.changes()
-            for table in ("version AS own INDEXED BY version_unsettled", "fresh AS own")
-        )
+        self._execute(_FORGET_RANGE, (0, *self._span(pasts)))
+        return self._connection.changes()
 
     def drop_seals(self, pasts: Pasts) -> tuple[int, Usage]:
         """
@@ -166,17 +164,16 @@ class UncompactedRows:
         """
         wanted = 0, *self._span(pasts)
         [(count, key_bytes)] = self._execute(_MEASURE_SEALS, wanted)
-        for table in _INDEXED, "fresh":
-            self._execute(_DELETE_SEALS % table, wanted)
+        self._execute(_DELETE_SEALS, wanted)
         return count, Usage(tombstones=key_bytes + count * TOMBSTONE_BYTES)
 
-    def bury(self, burials: GraveyardChanges, at_once: int) -> int:
+    def bury(self, burials: GraveyardChanges) -> int:
         """Change the graves of dropped seals; return the number of changed rows."""
         deleted = (
             burials.emptied and self._execute("DELETE FROM gone").connection.changes()
         )
         graves = [(self._actors.dot(dot), key) for dot, key in burials.graves]
-        insert_rows(self._connection, BURY, graves, at_once)
+        insert_rows(self._connection, BURY, graves)
         return deleted + len(graves)
 
     def _span(self, pasts: Pasts) -> list[int | None]:
@@ -188,7 +185,4 @@ class UncompactedRows:
 
         :param dots: their primary keys, as a JSON list.
         """
-        return sum(
-            self._execute(_FORGET_DOTS % table, (dots,)).connection.changes()
-            for table in ("version", "fresh")
-        )
+        return self._execute(_FORGET_DOTS, (dots,)).connection.changes()

@@ -32,9 +32,9 @@ from twisted_kvs.storage.sqlite.tables.columns import (
     AllColumns,
 )
 from twisted_kvs.storage.sqlite.tables.liveness import IS_DEAD, IS_HIDDEN, IS_LIVE
+from twisted_kvs.storage.sqlite.tables.memtable import select_stored
 from twisted_kvs.storage.sqlite.tables.pieces import IS_CRDT
 from twisted_kvs.storage.sqlite.tables.schema import read_meta, store_meta
-from twisted_kvs.storage.sqlite.tables.write_buffer import select_stored
 
 from .lookups import EXPIRED, EXPIRING, json_list
 
@@ -49,8 +49,8 @@ _UNEXPIRED_SIBLINGS = select_stored(
 _TO_HIDE = f"{IS_LIVE} AND NOT EXISTS ({_UNEXPIRED_SIBLINGS})"
 _TO_SHOW = f"{IS_DEAD} = 1 AND {IS_HIDDEN} AND NOT {_IS_PASSED}"
 _FLIP = (
-    "UPDATE %s AS own SET key_hash = ~key_hash"
-    " WHERE key IN (SELECT value FROM json_each(?1)) AND dot NOT IN replaced AND %s"
+    "UPDATE version AS own SET key_hash = ~key_hash"
+    " WHERE key IN (SELECT value FROM json_each(?1)) AND %s"
 )
 # One row of JSON, because SQLite releases the GIL for each row.
 _AS_JSON = """WITH found (expires, dot, key, size) AS (%s)
@@ -121,9 +121,8 @@ def hide_until(
             if value is None or _may_outlive(bytes.fromhex(value))
         }
         keys = [key for key in keys if key not in still_shown]
-    for table in "version", "fresh":
-        flip = _FLIP % (table, _TO_SHOW if is_back else _TO_HIDE)
-        connection.execute(flip, (json_list(keys), *reached))
+    flip = _FLIP % (_TO_SHOW if is_back else _TO_HIDE)
+    connection.execute(flip, (json_list(keys), *reached))
     store_meta(connection, "hidden", msgspec.msgpack.encode(reached))
     return reached, keys
 

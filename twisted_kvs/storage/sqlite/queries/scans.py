@@ -16,9 +16,9 @@ from twisted_kvs.core.gc.usage import measure
 from twisted_kvs.core.keys.rows import CATALOG
 from twisted_kvs.storage.api import VersionSummary, limit_to_one_query
 from twisted_kvs.storage.sqlite.tables.columns import ActorNumbers
+from twisted_kvs.storage.sqlite.tables.memtable import select_stored
 from twisted_kvs.storage.sqlite.tables.pieces import LENGTH
 from twisted_kvs.storage.sqlite.tables.schema import Record
-from twisted_kvs.storage.sqlite.tables.write_buffer import select_stored
 from twisted_kvs.storage.tally import Tally
 
 from .key_counts import ReadableRows

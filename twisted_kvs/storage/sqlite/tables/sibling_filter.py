@@ -20,8 +20,8 @@ import apsw
 import msgspec
 
 from .liveness import IS_DEAD, IS_LIVE, KEY_HASH
+from .memtable import select_stored
 from .schema import is_indexed_by_liveness
-from .write_buffer import select_stored
 
 BUCKETS = 2**16
 MARKED_MAX = BUCKETS // 8

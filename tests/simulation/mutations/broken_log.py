@@ -1,0 +1,142 @@
+"""Ways to break the log of a store, and its memtable (R62)."""
+
+from __future__ import annotations
+
+from tests.simulation.mutations.mutation import History, Mutation
+
+_LOG = "tests.storage.test_log."
+_FILES = "tests.storage.sqlite.test_files."
+_MEMTABLE = "tests.storage.sqlite.test_memtable."
+_POWER_CUT = History(
+    "advance milliseconds=2000; put node=n0; advance milliseconds=100; put node=n0; "
+    "advance milliseconds=100; cut_power node=n0 draw=5; advance milliseconds=100"
+)
+
+MUTATIONS = (
+    Mutation(
+        "R62",
+        "a commit is not synced",
+        "        self._sync_or_refuse()\n        self._serial += 1",
+        "        self._serial += 1",
+        _POWER_CUT,
+    ),
+    Mutation(
+        "R62",
+        "a start ignores the commits of the log",
+        "self.log.recovered.commits if self.log else ()",
+        "()",
+        _POWER_CUT,
+    ),
+    Mutation(
+        "R62",
+        "a start does not sync what a killed process has written",
+        "        if self._has_commits:\n            # After",
+        "        if False:\n            # After",
+        _LOG + "FileTests.test_syncs",
+    ),
+    Mutation(
+        "R62",
+        "the log begins anew while the database lacks its commits",
+        "if self._has_commits or self._has_early:\n            return",
+        "if self._has_early:\n            return",
+        _LOG + "CrashTests.test_recovery",
+    ),
+    Mutation(
+        "R62",
+        "a flush erases early answers that are not committed",
+        "if self._has_commits or self._has_early:\n            return",
+        "if self._has_commits:\n            return",
+        _LOG + "CrashTests.test_recovery",
+    ),
+    Mutation(
+        "R62",
+        "a start reads records after a gap",
+        "(start, record.previous) == (self.size, self.checksum)",
+        "True",
+        _LOG + "CrashTests.test_recovery",
+    ),
+    Mutation(
+        "R62",
+        "the zeros of the file complete a refused record",
+        '_END = b"\\n"',
+        '_END = b"\\0"',
+        _LOG + "CrashTests.test_recovery",
+    ),
+    Mutation(
+        "R62",
+        "damage is taken for a torn end",
+        "max(self._named_serial, record.serial)",
+        "0",
+        _FILES + "DamageTests.test_damage_after_a_power_cut",
+    ),
+    Mutation(
+        "R62",
+        "damage of the last commit goes unnoticed after a kill",
+        "        self._progress.logged(self._serial)\n",
+        "",
+        _FILES + "DamageTests.test_damaged_file",
+    ),
+    Mutation(
+        "R62",
+        "the log keeps deleted values",
+        "self._write(bytes(self._used_bytes), 0)",
+        "pass",
+        _FILES + "ErasureTests.test_busy_store",
+    ),
+    Mutation(
+        "R62",
+        "a point read shows rows that the memtable has removed",
+        "if row[DOT] not in self._by_dot]",
+        "]",
+        _MEMTABLE + "LoggedTests.test_flush_is_not_published",
+    ),
+    Mutation(
+        "R62",
+        "a scan shows rows that the memtable has removed",
+        "DELETE FROM logged WHERE dot IN (SELECT value FROM json_each(:dots));",
+        "",
+        _MEMTABLE + "LoggedTests.test_removal_after_a_scan",
+    ),
+    Mutation(
+        "R62",
+        "a snapshot mixes the memtable with a later commit",
+        "connection.show(Memtable([]))",
+        "pass",
+        _MEMTABLE + "LoggedTests.test_snapshot_of_an_unpublished_commit",
+    ),
+    Mutation(
+        "R62",
+        "a failed flush loses the memtable",
+        "            self._connection.show(memtable)\n",
+        "",
+        _MEMTABLE + "LoggedTests.test_locked_database",
+    ),
+    Mutation(
+        "R62",
+        "commits go into the log although the flush has failed",
+        "            self._may_log = False\n            # After",
+        "            # After",
+        _MEMTABLE + "LoggedTests.test_locked_database",
+    ),
+    Mutation(
+        "R62",
+        "a store uses the log while it can be rolled back",
+        "LOG_FORMAT = 10",
+        "LOG_FORMAT = 9",
+        _MEMTABLE + "ReleaseTests.test_no_log_before_the_update",
+    ),
+    Mutation(
+        "R62",
+        "the write buffer of a release is ignored",
+        "chain(buffered, map(",
+        "chain(map(",
+        _MEMTABLE + "ReleaseTests.test_write_buffer",
+    ),
+    Mutation(
+        "R8",
+        "a replica denies a pushed write that an early answer keeps",
+        "if covers(replica.applied_vv, dot):\n",
+        "if False:\n",
+        "tests.protocol.test_speculation.EarlyAnswerTests.test_receiver_is_full",
+    ),
+)

@@ -1,0 +1,171 @@
+"""
+The records of a store's log, and what a start recovers from them (R62).
+
+A record holds a commit, or the writes of an early answer (R55).  It names the checksum
+of the record before it.  So a reader gets the first records that were written since the
+log last began anew, without a gap, whichever pages a power cut has left.
+
+A record also says how many commits were durable when it was written.  A valid record
+that names more commits than a start can recover proves damage.  Without such a record,
+an invalid one is the torn end of the log, which no client was told of.
+
+Rules: R55, early answers; R62, the log.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator
+from hashlib import blake2b
+from pathlib import Path
+from typing import NamedTuple
+from zlib import crc32
+
+import msgspec
+
+from twisted_kvs.core.causality import as_dict
+from twisted_kvs.core.errors import StoreRefused
+from twisted_kvs.core.versions import Version
+
+from .progress import PROGRESS_FILE, Written
+
+LOG_FILE = "kvs.log"
+JOURNAL_FILE = "kvs.journal"
+"""Where releases up to 0.7.0 kept the writes of early answers."""
+_START = struct.Struct("<8sI")
+"""The store's ``magic``, and the checksum of the rest of the record."""
+_HEADER = struct.Struct("<IQ?I")
+"""The fields of a ``LogRecord`` but its body, and the length of the body."""
+_END = b"\n"
+"""The last byte of a record.  It is not 0, so that the zeros of the file never complete
+a record whose write has failed."""
+_JOURNAL_HEADER = struct.Struct("<II")
+
+
+class LogRecord(NamedTuple):
+    """A commit, or an encoded ``EarlyRecord``."""
+
+    previous: int
+    """The checksum of the record before this one; 0 for the first."""
+    serial: int
+    """How many commits were durable when this record was written."""
+    is_commit: bool
+    body: bytes
+
+    def encode(self, magic: bytes) -> tuple[bytes, int]:
+        """Return the bytes of the record, and its checksum."""
+        checked = _HEADER.pack(*self[:3], len(self.body)) + self.body + _END
+        return _START.pack(magic, checksum := crc32(checked)) + checked, checksum
+
+
+class EarlyRecord(msgspec.Struct, array_like=True, gc=False):
+    """Whole batches of versions, in the order in which the replica has applied them."""
+
+    lamport: int
+    versions: list[Version]
+
+
+encode_early = msgspec.msgpack.Encoder(enc_hook=as_dict).encode
+_decode_early = msgspec.msgpack.Decoder(EarlyRecord).decode
+
+
+def magic_of(store_id: str) -> bytes:
+    """Return the first bytes of a store's records; no client can guess them."""
+    return blake2b(store_id.encode(), digest_size=8).digest()
+
+
+class LogContents:
+    """What the last process has left in the log; reading it changes no file."""
+
+    def __init__(self, directory: Path, store_id: str, stored_serial: int) -> None:
+        """
+        :param stored_serial: the number of commits in the database.
+        :raises StoreRefused: if the log cannot be read.
+        """
+        self.path = directory / LOG_FILE
+        self.commits: list[bytes] = []
+        """The commits that follow those of the database."""
+        self.serial = self._named_serial = self._stored_serial = stored_serial
+        """How many commits the database and the log have together."""
+        self.early = EarlyRecord(0, [])
+        """The writes of all early answers, as one record; some may be committed."""
+        self.size = self.checksum = self.journal_size = 0
+        """Where the readable records end, and the checksum of the last one."""
+        self._has_gap = False
+        self._read_journal(directory / JOURNAL_FILE, crc32(store_id.encode()))
+        data = _read(self.path)
+        self.file_bytes, self.used_bytes = len(data), len(data.rstrip(b"\0"))
+        for start, end, checksum, record in _valid_records(data, magic_of(store_id)):
+            self._named_serial = max(self._named_serial, record.serial)
+            if (start, record.previous) == (self.size, self.checksum):
+                self.size, self.checksum = end, checksum
+                self._add(record)
+
+    def _add(self, record: LogRecord) -> None:
+        self._has_gap |= record.serial > self.serial
+        if not record.is_commit:
+            self._add_early(record.body)
+        elif record.serial == self.serial:
+            self.commits.append(record.body)
+            self.serial += 1
+
+    def _add_early(self, body: bytes) -> None:
+        try:
+            record = _decode_early(body)
+        except msgspec.MsgspecError as error:
+            raise StoreRefused(f"{self.path}: cannot be read: {error}") from error
+        self.early.lamport = record.lamport
+        self.early.versions += record.versions
+
+    def _read_journal(self, path: Path, checksum: int) -> None:
+        """Read the records of a journal, whose checksums continue each other."""
+        data = _read(path)
+        while (start := self.journal_size + _JOURNAL_HEADER.size) < len(data):
+            length, expected = _JOURNAL_HEADER.unpack_from(data, self.journal_size)
+            body = data[start : start + length]
+            if not 0 < length == len(body) or crc32(body, checksum) != expected:
+                return
+            self._add_early(body)
+            self.journal_size, checksum = start + length, expected
+
+    def check(self, written: Written, sqlite_log: Path) -> None:
+        """
+        :param written: what the progress file says.
+        :raises StoreRefused: if commits are missing; it names the damaged file.
+        """
+        durable = max(self._named_serial, written.stored_serial, written.logged_serial)
+        if self.serial < durable:
+            is_database = self._has_gap or self._stored_serial < written.stored_serial
+            path = sqlite_log if is_database else self.path
+            raise StoreRefused(
+                f"{path}: {'damaged' if path.exists() else 'missing'}: the store lacks "
+                f"at least its last {durable - self.serial} commits, which may have "
+                "been acknowledged; replace this node's data from the other replicas "
+                f"or a backup, or remove {PROGRESS_FILE} and {LOG_FILE} to start "
+                "without them"
+            )
+
+
+def _read(path: Path) -> bytes:
+    try:
+        return path.read_bytes()
+    except FileNotFoundError:
+        return b""
+    except OSError as error:
+        raise StoreRefused(f"{path}: cannot be read: {error.strerror}") from error
+
+
+def _valid_records(
+    data: bytes, magic: bytes
+) -> Iterator[tuple[int, int, int, LogRecord]]:
+    """Yield start, end, checksum and content of each valid record, even after gaps."""
+    start = data.find(magic)
+    while 0 <= start <= len(data) - _START.size - _HEADER.size:
+        _, checksum = _START.unpack_from(data, start)
+        header = start + _START.size
+        previous, serial, is_commit, length = _HEADER.unpack_from(data, header)
+        body = data[header + _HEADER.size : header + _HEADER.size + length]
+        end = header + _HEADER.size + length + len(_END)
+        if crc32(data[header:end]) == checksum:
+            yield start, end, checksum, LogRecord(previous, serial, is_commit, body)
+        start = data.find(magic, start + 1)
