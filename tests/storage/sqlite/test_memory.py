@@ -11,6 +11,7 @@ from twisted.internet.task import Clock
 
 from tests.storage.commits import A, listed, version
 from tests.storage.contract import StorageCase
+from twisted_kvs.core.replica.state import Commit, CommitResult
 from twisted_kvs.core.settings import MIB
 from twisted_kvs.core.versions import Version
 from twisted_kvs.storage.api import SnapshotLost
@@ -27,6 +28,12 @@ class MemoryTests(StorageCase):
         self.clock = Clock()
         return MemoryStorage(self.clock, 8 * MIB)
 
+    def finish(self, commit: Commit) -> CommitResult:
+        committing = self.give(commit)
+        self.assertNoResult(committing)  # More writes may arrive in this turn.
+        self.clock.advance(0)
+        return self.successResultOf(committing)
+
     def write(self, counter: int) -> Version:
         """Store a value of 2 MiB."""
         value = f'"{os.urandom(MIB).hex()}"'.encode()
@@ -38,11 +45,9 @@ class MemoryTests(StorageCase):
         return sum(one.size for one in self.storage._files.contents.values())
 
     def test_no_disk(self) -> None:
-        """It has no journal and no disk, and its size is that of keys and values."""
+        """It has no log and no disk, and its size is that of keys and values."""
         self.write(1)
-        self.assertEqual(
-            (self.storage.journal, self.storage.disk_space()), (None, None)
-        )
+        self.assertEqual((self.storage.log, self.storage.disk_space()), (None, None))
         self.assertEqual(self.storage.size_bytes, 2 * MIB + 4)
 
     def test_snapshot_beside_commits(self) -> None:

@@ -8,22 +8,21 @@ No call waits for a disk, so all of them run on the reactor's thread.
 from __future__ import annotations
 
 import os
-from contextlib import closing
 from functools import cached_property
 
 import apsw
+from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.replica.state import ReplicaState
+from twisted_kvs.core.replica.state import Commit, CommitResult, ReplicaState
 from twisted_kvs.storage.sqlite.store import SqliteStorage
+from twisted_kvs.storage.sqlite.tables.memtable import StoreConnection
 from twisted_kvs.storage.sqlite.tables.schema import (
     BUSY_MS,
     connect,
     create_tables,
-    decode_record,
-    read_meta,
 )
 from twisted_kvs.storage.sqlite.thread import CallersThread
 from twisted_kvs.storage.sqlite.writing import CommitWriter
@@ -61,7 +60,7 @@ class MemoryStorage(SqliteStorage):
 
     def _connect(
         self, cache_kib: int = CACHE_KIB, busy_ms: int = BUSY_MS
-    ) -> apsw.Connection:
+    ) -> StoreConnection:
         path, vfs = self._directory.database, self._files.name
         connection = connect(path, cache_kib=cache_kib, busy_ms=busy_ms, vfs=vfs)
         connection.pragma("synchronous", "OFF")
@@ -71,14 +70,17 @@ class MemoryStorage(SqliteStorage):
         return connection
 
     def open(self) -> ReplicaState | None:
-        with closing(self._connect()) as connection:
-            stored = read_meta(connection, "record")
-            record = decode_record(stored, connection) if stored else None
-        return self._start(*self._attach(record))
+        return self._start(*self._attach())
+
+    def commit(self, commit: Commit) -> Deferred[CommitResult]:
+        """Commit in the next turn of the reactor, so that writes form batches."""
+        if self._clock is None:
+            return super().commit(commit)
+        return deferLater(self._clock, 0, super().commit, commit)
 
     async def _close(self, writer: CommitWriter) -> None:
         await self._maintained
-        writer.close()
+        self._close_writer(writer)
 
     @property
     def size_bytes(self) -> int:
@@ -89,14 +91,10 @@ class MemoryStorage(SqliteStorage):
     def wal_bytes(self) -> int:
         return self._files.contents[f"{self._path}-wal"].size
 
-    @property
-    def journal(self) -> None:
-        return None
-
     def disk_space(self) -> tuple[int, int] | None:
         return None
 
-    def _committed(self, serial: int) -> None:
+    def _check_in_place(self) -> None:
         """Do nothing: there is no directory."""
 
     def _checkpoint_concurrently(self) -> None:
