@@ -9,6 +9,7 @@ from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.causality import VersionVector, leq
 from twisted_kvs.core.gc.retired_actors import has_marker
 from twisted_kvs.core.messages.peer import Push
+from twisted_kvs.storage.log_records import LogContents
 
 
 def retire_one(case: ClusterCase) -> VersionVector:
@@ -63,9 +64,9 @@ class JournalTests(EarlyCase):
         retired = retire_one(self)
         self.write_early(0)
         self.injector.kill(0)
+        left = LogContents(self.disk.log.path.parent, self.disk._store_id, 0)
         self.injector.start(0)
-        left = self.disk.log.recovered.early.versions
-        self.assertEqual([has_marker(one.past) for one in left], [True])
+        self.assertEqual([has_marker(one.past) for one in left.early.versions], [True])
         replayed = self.node(0).replica.antichains.applied("k")[-1]
         self.assertTrue(leq(retired, replayed.past))
         self.assert_everywhere(b"new")

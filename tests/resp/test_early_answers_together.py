@@ -199,7 +199,7 @@ class NoLossTests(TogetherCase):
     def test_damaged_value(self) -> None:
         """Another replica has the value, but not the last write of another key."""
         self.begin()
-        self.patch(self.simulation.monitor, "look", lambda: None)
+        self.patch(self.simulation.monitor, "on_time_step", lambda: None)
         read = self.disk.versions
 
         def damaged(key: str) -> Antichain:

@@ -6,6 +6,7 @@ import errno
 import os
 import random
 import struct
+import sys
 from contextlib import closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -28,7 +29,7 @@ from twisted_kvs.storage.log_records import (
     LogContents,
     encode_early,
 )
-from twisted_kvs.storage.progress import Written
+from twisted_kvs.storage.progress import Progress, Written
 
 ACTOR = make_actor(Name("10.0.0.1:8080"), 1)
 STEPS = (
@@ -167,7 +168,7 @@ class FileTests(LogCase):
         """Each commit is synced, also one that a killed process has left."""
         synced: list[int] = []
         self.patch(os, "fdatasync", lambda fd: synced.append(os.fstat(fd).st_ino))
-        self.patch(log.sys, "platform", "linux")  # type: ignore[attr-defined]  # imported
+        self.patch(sys, "platform", "linux")
         self.log.append_early(early(1))
         self.assertEqual(synced, [])
         self.log.append_commit(body(1))
@@ -189,6 +190,33 @@ class FileTests(LogCase):
 
         self.patch(self.log, "_sync", fail)
         self.assertRaises(StoreRefused, self.log.append_commit, body(1))
+
+    def test_progress_after_the_sync(self) -> None:
+        """Else a power cut that tears an unacknowledged commit would be damage."""
+        named: list[int] = []
+
+        def look(descriptor: int) -> None:
+            named.append(Progress(self.place, "store").left.logged_serial)
+
+        self.patch(self.log, "_sync", look)
+        self.log.append_commit(body(1))
+        look(0)
+        self.assertEqual(named, [0, 1])
+
+    def test_torn_record_is_erased(self) -> None:
+        """It may have a value that was deleted later."""
+        self.log.append_commit(body(1))
+        self.log.path.write_bytes(b"torn" + self.log.path.read_bytes()[4:])
+        self.opened().stored(0)
+        self.assertFalse(any(self.log.path.read_bytes()))
+
+    def test_slow_truncation(self) -> None:
+        """Early answers fall back meanwhile: the reactor must not wait for the disk."""
+        was_full: list[bool] = []
+        self.patch(os, "ftruncate", lambda *_: was_full.append(self.log.is_full))
+        self.log.restart_soon(frees_space=True)
+        self.log.stored(0)
+        self.assertEqual((was_full, self.log.is_full), ([True], False))
 
     def test_short_writes(self) -> None:
         """A record is whole even if the system takes a few bytes at a time."""

@@ -35,6 +35,7 @@ from twisted_kvs.core.settings import LARGE_BYTES, MIB, Settings
 from twisted_kvs.core.versions import Version
 from twisted_kvs.metrics import Fallback
 
+from .log import Log
 from .log_records import EarlyRecord
 from .sqlite.store import SqliteStorage
 
@@ -83,10 +84,7 @@ class EarlyWrites:
         """The applied VV at the last successful call of ``promise``."""
         self._unlogged = self._replica.log_versions() if self._window_ms else []
         if self._store_log is not None:
-            self._replica.hear_lamport(self._store_log.recovered.early.lamport)
-            self._replay(
-                _with_full_pasts(self._store_log.recovered.early, self._replica)
-            )
+            self._replay(_recover(self._store_log, self._replica))
         self.check_room()
 
     def promise(self) -> Fallback | None:
@@ -198,14 +196,16 @@ class EarlyWrites:
         self._cancel_timer()
 
 
-def _with_full_pasts(record: EarlyRecord, replica: Replica) -> list[Version]:
+def _recover(log: Log, replica: Replica) -> list[Version]:
     """
-    Return the versions of early answers, with the retired actors of each past spelled
-    out.
+    Take the early answers that the last process has left, and return their versions
+    with the retired actors of each past spelled out.
 
     Stop at the first version that names an unknown generation of retired actors: the
     database has lost an earlier commit.
     """
+    record, log.recovered.early = log.recovered.early, EarlyRecord(0, [])
+    replica.hear_lamport(record.lamport)
     versions = convert_pasts(record.versions, replica.durable.retired.unpack)
     return list(takewhile(lambda version: not has_marker(version.past), versions))
 
@@ -228,8 +228,7 @@ def flush_log(storage: SqliteStorage, name: Name) -> None:
             rng=random.Random(0),  # It mints nothing.
             graves_min=Settings().graves_min,
         )
-        replica.hear_lamport(log.recovered.early.lamport)
-        replica.replay(_with_full_pasts(log.recovered.early, replica))
+        replica.replay(_recover(log, replica))
         failures: list[Failure] = []
         # The first commit of a process goes to the database, and takes the log along.
         commit = replica.take_commit()

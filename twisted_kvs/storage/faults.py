@@ -9,7 +9,9 @@ writes a test file and looks at its errno.
 from __future__ import annotations
 
 import errno
+import fcntl
 import os
+import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -104,6 +106,14 @@ def copies_on_write(path: Path) -> bool:
     the overlay of a container.
     """
     return not os.statvfs(path).f_files
+
+
+def sync_file(descriptor: int) -> None:
+    """Return when the disk has the content of a file."""
+    if sys.platform == "darwin":
+        fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)  # fsync leaves the disk's cache.
+    else:
+        os.fdatasync(descriptor)
 
 
 def sync_directory(path: Path) -> None:

@@ -29,7 +29,8 @@ from twisted_kvs.core.versions import Version
 
 from .progress import PROGRESS_FILE, Written
 
-LOG_FILE = "kvs.log"
+LOG_FILE = "kvs.commits"
+"""Not ``*.log``, which tools rotate and backups leave out."""
 JOURNAL_FILE = "kvs.journal"
 """Where releases up to 0.7.0 kept the writes of early answers."""
 _START = struct.Struct("<8sI")

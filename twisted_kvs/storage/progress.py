@@ -2,8 +2,8 @@
 The file that lets a start notice lost writes: it says how far the last process got.
 
 SQLite takes damage in its write-ahead log for the end of that log, and at its very end
-so does the reader of ``kvs.log``.  Both files then show an older state, as after a torn
-last write.
+so does the reader of ``kvs.commits``.  Both files then show an older state, as after a
+torn last write.
 
 The file is never synced.  It is exact after ``kill -9``.  After a power cut it is as
 old as the kernel's last write-back, usually up to half a minute.  It is not mapped into

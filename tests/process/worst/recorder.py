@@ -41,7 +41,7 @@ class Kill:
         match Path(path).name:
             case "kvs.sqlite":
                 return "a checkpoint"
-            case "kvs.sqlite-wal" | "kvs.log" if kind in ("write", "sync"):
+            case "kvs.sqlite-wal" | "kvs.commits" if kind in ("write", "sync"):
                 return "a commit"
             case _:
                 return "a directory's change"

@@ -8,7 +8,7 @@ MUTATIONS = (
     Mutation(
         "R55",
         "a start ignores the journal",
-        "_with_full_pasts(self._store_log.recovered.early, self._replica)",
+        "_recover(self._store_log, self._replica)",
         "[]",
         History(
             "advance milliseconds=2000; "

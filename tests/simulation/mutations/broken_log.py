@@ -133,6 +133,27 @@ MUTATIONS = (
         _MEMTABLE + "ReleaseTests.test_write_buffer",
     ),
     Mutation(
+        "R62",
+        "a start trusts a flush that is not synced",
+        "sync_file(file.fileno())",
+        "pass",
+        _FILES + "DamageTests.test_start_syncs_the_database",
+    ),
+    Mutation(
+        "R62",
+        "the memtable outgrows the ballast",
+        "max(1, min(rows, ROWS_MAX))",
+        "ROWS_MAX",
+        _FILES + "BallastTests.test_enough_for_a_flush",
+    ),
+    Mutation(
+        "R62",
+        "a transaction without a flush erases the log",
+        "if not self.memtable.length:\n                self._release_log()",
+        "self._release_log()",
+        _MEMTABLE + "LoggedTests.test_large_value_beside_the_log",
+    ),
+    Mutation(
         "R8",
         "a replica denies a pushed write that an early answer keeps",
         "if covers(replica.applied_vv, dot):\n",

@@ -18,6 +18,7 @@ from twisted_kvs.storage.log_records import LOG_FILE
 from twisted_kvs.storage.progress import PROGRESS_FILE
 from twisted_kvs.storage.sqlite.cleanup_timer import ERASE_S, READER_WARNING_S
 from twisted_kvs.storage.sqlite.reserve import BALLAST_FILE
+from twisted_kvs.storage.sqlite.tables import schema
 from twisted_kvs.storage.sqlite.tables.memtable import SMALL_BYTES
 
 from .store_case import SECRET, WAL, FilesCase
@@ -41,7 +42,8 @@ class DamageTests(FilesCase):
 
     def assert_refused(self, name: str, how: str = "damaged") -> None:
         """Assert that the store does not start until the operator says so."""
-        before = {file: file.read_bytes() for file in self.path.glob("kvs.*[lg]")}
+        files = filter(Path.exists, (self.path / WAL, self.path / LOG_FILE))
+        before = {file: file.read_bytes() for file in files}
         error = self.assertRaises(StoreRefused, self.storage.open)
         self.assertIn(f"{name}: {how}", str(error))
         self.assertEqual(before, {file: file.read_bytes() for file in before})
@@ -88,7 +90,24 @@ class DamageTests(FilesCase):
         (self.path / LOG_FILE).unlink()
         commit = self.commits.of(insert=[version(A, 99)])
         failure = self.failureResultOf(self.storage.commit(commit), StoreRefused)
-        self.assertIn("kvs.log: was removed", str(failure.value))
+        self.assertIn("kvs.commits: was removed", str(failure.value))
+
+    def test_replaced_log(self) -> None:
+        """Nor what it has written to a file that another one has replaced."""
+        (self.path / "other").touch()
+        (self.path / "other").replace(self.path / LOG_FILE)
+        os.utime(self.path, (1, 1))  # The clock of the file system may be coarse.
+        commit = self.commits.of(insert=[version(A, 99)])
+        self.failureResultOf(self.storage.commit(commit), StoreRefused)
+
+    def test_start_syncs_the_database(self) -> None:
+        """Else a power cut could undo a flush after the start has erased the log."""
+        self.storage.flush_memtable()
+        self.kill()
+        synced: list[int] = []
+        self.patch(schema, "sync_file", lambda fd: synced.append(os.fstat(fd).st_ino))
+        self.storage.open()
+        self.assertEqual(synced, [(self.path / WAL).stat().st_ino])
 
     def test_torn_commit(self) -> None:
         """A commit that a crash has interrupted was not acknowledged."""
@@ -114,7 +133,7 @@ class DamageTests(FilesCase):
         self.kill()
         flip(self.path / LOG_FILE, 0.55)
         damaged = (self.path / LOG_FILE).read_bytes()
-        self.assertIn("kvs.log is damaged", self.logged_at_start())
+        self.assertIn("kvs.commits is damaged", self.logged_at_start())
         [kept] = self.path.glob("*.damaged-*")
         self.assertEqual(kept.read_bytes(), damaged)
         self.assertEqual(len(self.log.recovered.early.versions), 5)
@@ -212,6 +231,16 @@ class BallastTests(FilesCase):
             self.write(b"x" * 200_000)
             growth = count * 200_000 - database.stat().st_size
             self.assertLess(growth, ballast.stat().st_size)
+
+    def test_enough_for_a_flush(self) -> None:
+        """Else no delete could follow when another program has filled a small disk."""
+        disk = os.statvfs_result((4096, 4096, 4096, 3000, 3000, 9, 9, 9, 0, 255))
+        self.patch(os, "statvfs", lambda path: disk)
+        self.storage.check_room()
+        ballast = (self.path / BALLAST_FILE).stat().st_size
+        for _ in range(300):
+            self.write(b"x" * 1000)
+            self.assertLess(self.log.size, ballast // 8)
 
     def test_holds_nothing(self) -> None:
         """A node says so once where ``fallocate`` only sets the size, as on ZFS."""

@@ -35,7 +35,7 @@ class LostStoreTests(SqliteCase):
         self.put(version(A, 1))
         shutil.rmtree(self.path)
         failure = self.failureResultOf(self.storage.commit(self.commits.of()))
-        self.assertIn(f"{self.path}/kvs.log: was removed", str(failure.value))
+        self.assertIn(f"{self.path}/kvs.commits: was removed", str(failure.value))
 
     def test_so_does_one_to_files_that_were_removed(self) -> None:
         """Each of them; also where the rest is there, or is made anew."""

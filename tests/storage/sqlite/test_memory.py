@@ -30,7 +30,6 @@ class MemoryTests(StorageCase):
 
     def finish(self, commit: Commit) -> CommitResult:
         committing = self.give(commit)
-        self.assertNoResult(committing)  # More writes may arrive in this turn.
         self.clock.advance(0)
         return self.successResultOf(committing)
 
@@ -49,6 +48,16 @@ class MemoryTests(StorageCase):
         self.write(1)
         self.assertEqual((self.storage.log, self.storage.disk_space()), (None, None))
         self.assertEqual(self.storage.size_bytes, 2 * MIB + 4)
+
+    def test_close_during_a_commit(self) -> None:
+        """The commit ends, and the store has it."""
+        committing = self.give(self.commits.of(insert=[version(A, 1)]))
+        self.assertNoResult(committing)  # More writes may arrive in this turn.
+        self.storage.close()
+        self.clock.advance(0)
+        self.successResultOf(committing)
+        self.storage.open()
+        self.assertEqual(self.storage.count(), 1)
 
     def test_snapshot_beside_commits(self) -> None:
         """A snapshot shows its commit until the log exceeds its limit."""

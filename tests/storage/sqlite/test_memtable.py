@@ -7,11 +7,22 @@ from contextlib import closing
 import apsw
 from msgspec.structs import replace
 
-from tests.storage.commits import MEMBERSHIP, A, dots, hash_of, listed, run_of, version
+from tests.storage.commits import (
+    MEMBERSHIP,
+    A,
+    B,
+    C,
+    dots,
+    hash_of,
+    listed,
+    run_of,
+    tombstone,
+    version,
+)
 from twisted_kvs.core.errors import DiskFull, StoreLocked
+from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.storage.log_records import LOG_FILE
-from twisted_kvs.storage.sqlite import writing
 from twisted_kvs.storage.sqlite.tables import memtable
 from twisted_kvs.storage.sqlite.tables.schema import FORMAT_RELEASED
 
@@ -88,6 +99,25 @@ class LoggedTests(MemtableCase):
         self.assert_shows(2)
         self.assertEqual(dots(self.storage.versions("a")), [(A, 4)])
 
+    def test_marks_of_a_failed_commit(self) -> None:
+        """A listing does not show a deleted value that the commit was to remove."""
+        self.put(version(A, 2), tombstone(B, 5))
+        assert self.storage._writer is not None
+        self.storage._writer.marks.postpone()
+        new = version(C, 1, past={A: 2, B: 5})
+        commit = self.commits.of(insert=[new], remove=[(A, 2), (B, 5)])
+        with self.file_size_limit(4096):
+            self.failureResultOf(self.storage.commit(commit), DiskFull)
+        listing = self.storage.listed("", deleted=False)
+        self.assertNotIn([(A, 2)], [dots(siblings) for _, siblings in listing])
+
+    def test_large_value_beside_the_log(self) -> None:
+        """Its pieces are transactions without a flush, and must not erase the log."""
+        self.put(version(A, 2))
+        self.successResultOf(self.storage.preload(b"1" * 2 * LARGE_BYTES))
+        self.recover()
+        self.assert_shows(1)
+
     def test_snapshot_of_an_unpublished_commit(self) -> None:
         """It shows that commit whole, without rows of the memtable that it removes."""
         self.put(version(A, 2))
@@ -117,7 +147,7 @@ class LoggedTests(MemtableCase):
 
     def test_large_values_are_flushed_sooner(self) -> None:
         """Commits never wait for a flush of hundreds of megabytes."""
-        value, most = b"1" * memtable.SMALL_BYTES, 0
+        value, most = b"1" * (memtable.SMALL_BYTES - 10), 0
         for counter in range(2, 100):
             self.put(version(A, counter, f"k{counter}", value=value))
             most = max(most, counter - 1 - self.in_database())
@@ -125,7 +155,8 @@ class LoggedTests(MemtableCase):
 
     def test_locked_database(self) -> None:
         """Commits stop when a flush has failed, and none that was logged is lost."""
-        self.patch(writing, "ROWS_MAX", 2)
+        assert self.storage._writer is not None
+        self.storage._writer.flush_rows = 2
         with self.database() as other:
             other.execute("BEGIN IMMEDIATE")
             self.put(version(A, 2, "a"), version(A, 3, "b"))
@@ -168,6 +199,18 @@ class ReleaseTests(MemtableCase):
         with self.database() as connection:
             left = "SELECT dot FROM fresh UNION ALL SELECT dot FROM replaced"
             self.assertEqual(list(connection.execute(left)), [])
+
+    def test_write_buffer_with_only_a_removal(self) -> None:
+        """The removed row does not come back."""
+        self.close()
+        with self.database() as connection:
+            connection.execute(
+                "INSERT INTO version VALUES (7, 'gone', x'31', 1, NULL, 0, 0, 0, 0);"
+                "INSERT INTO replaced VALUES (7)"
+            )
+        self.storage = self.make()
+        self.storage.open()
+        self.assert_shows(0)
 
     def test_no_log_before_the_update(self) -> None:
         """The database has each commit, so a killed node can be rolled back."""

@@ -219,7 +219,7 @@ class _MachineStores:
             return
         for slot_range in SlotRange.all_of(identity.parts):
             path = directory_of(self._root, slot_range)
-            if (path / DATABASE_FILE).exists():
+            if (path / LOG_FILE).exists() or (path / JOURNAL_FILE).exists():
                 store = SqliteStorage(
                     path,
                     name=self._name,

@@ -1,7 +1,7 @@
 """
 Time the clean-up that removes deleted values from the files of a store.
 
-Until then such a value stays in ``kvs.log``, in spare pieces and in the
+Until then such a value stays in ``kvs.commits``, in spare pieces and in the
 write-ahead log.  An idle store erases these copies, and also returns its free disk
 space.  A busy store only erases them.
 """

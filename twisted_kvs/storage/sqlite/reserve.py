@@ -44,6 +44,7 @@ from twisted_kvs.core.settings import MIB
 from twisted_kvs.storage.faults import copies_on_write
 
 from .file_space import MaintenanceTask, file_bytes
+from .tables.memtable import ROWS_MAX
 from .writing import ROW_BYTES, CommitWriter
 
 T = TypeVar("T")
@@ -66,6 +67,9 @@ SHRINK_PARTS = 8
 """The ballast shrinks in this many parts: other programs may take what it frees."""
 EXTENT_BYTES = MIB
 """The ballast grows in pieces of this size, which btrfs can free one by one."""
+BALLAST_PER_LOGGED_ROW = 64 * 1024
+"""The memtable is flushed when it has one row for this many bytes of the ballast.  Its
+flush must fit when another program has filled the disk, or no delete could follow."""
 WRITE_FRACTION = 0.4
 """The fraction of the ballast that one commit's values may take while space is low.
 They are in the log and in the database before the old values go."""
@@ -230,6 +234,9 @@ class Reserve:
         # In whole MiB, so that the file does not change with each commit.
         self._full_size = min(BALLAST_BYTES + used // STORE_DIVISOR // MIB * MIB, most)
         self.near_bytes = NEAR_BYTES + NEAR_BALLASTS * self._groups * self._full_size
+        if total:
+            rows = self._full_size // BALLAST_PER_LOGGED_ROW
+            self._writer.flush_rows = max(1, min(rows, ROWS_MAX))
         rewritten = file_bytes(self._log_path) if self._is_cow else 0
         self._growth = max(rewritten, used + unused - stored)
         self._after_checkpoint = free + file_bytes(self._ballast) - self._growth

@@ -110,8 +110,8 @@ def narrow_database(
     The copies are on disk when this returns.  After a failure or a crash they are
     useless, and nothing shows that: give them their final names afterwards.
 
-    :param whole: the source, which has passed ``flush_log`` and ``check_database``.  It
-        is upgraded as when a store opens it.
+    :param whole: the source, which has all commits of its log, and has passed
+        ``check_database``.  It is upgraded as when a store opens it.
     :param copies: the empty targets, made by ``create_database``.
     :param place_of: returns the index of the copy that gets a stored key.
     :param on_progress: gets the number of versions copied since its last call.
@@ -123,6 +123,9 @@ def narrow_database(
             source = connect(whole, busy_ms=START_BUSY_MS)
             opened.callback(source.close)
             bring_up_to_date(source)
+            source.recover(())  # An earlier release may have left a write buffer.
+            source.flush()
+            source.execute("COMMIT")
             parts = []
             for path in copies:
                 connection = apsw.Connection(str(path))

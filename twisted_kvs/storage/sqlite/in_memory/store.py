@@ -8,7 +8,9 @@ No call waits for a disk, so all of them run on the reactor's thread.
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from functools import cached_property
+from typing import TypeVar
 
 import apsw
 from twisted.internet.defer import Deferred
@@ -16,7 +18,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.replica.state import Commit, CommitResult, ReplicaState
+from twisted_kvs.core.replica.state import ReplicaState
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.storage.sqlite.tables.memtable import StoreConnection
 from twisted_kvs.storage.sqlite.tables.schema import (
@@ -29,10 +31,27 @@ from twisted_kvs.storage.sqlite.writing import CommitWriter
 
 from .files import MemoryFiles
 
+T = TypeVar("T")
+
 CACHE_KIB = 2048
 """Small, because a cached page is in memory twice."""
 LOG_BYTES_MAX = 256 * 2**20
 """Lower than on a disk: the log takes memory, and its checkpoint blocks the reactor."""
+
+
+class _NextTurn(CallersThread):
+    """
+    Runs a call at once, but fires its Deferred in the next turn of the reactor.
+
+    So other writes arrive during a commit and form a batch, as they do with a disk.
+    """
+
+    def __init__(self, clock: IReactorTime) -> None:
+        self._clock = clock
+
+    def run(self, call: Callable[[], T]) -> Deferred[T]:
+        done = super().run(call)
+        return deferLater(self._clock, 0).addCallback(lambda _: done)
 
 
 class MemoryStorage(SqliteStorage):
@@ -45,7 +64,7 @@ class MemoryStorage(SqliteStorage):
             os.devnull,  # No real file can be below it.
             name=Name(""),
             fingerprints=("",),
-            thread=CallersThread(),
+            thread=CallersThread() if clock is None else _NextTurn(clock),
             clock=clock,
             wal_bytes_max=min(wal_bytes_max, LOG_BYTES_MAX),
         )
@@ -72,12 +91,6 @@ class MemoryStorage(SqliteStorage):
     def open(self) -> ReplicaState | None:
         return self._start(*self._attach())
 
-    def commit(self, commit: Commit) -> Deferred[CommitResult]:
-        """Commit in the next turn of the reactor, so that writes form batches."""
-        if self._clock is None:
-            return super().commit(commit)
-        return deferLater(self._clock, 0, super().commit, commit)
-
     async def _close(self, writer: CommitWriter) -> None:
         await self._maintained
         self._close_writer(writer)
@@ -99,7 +112,3 @@ class MemoryStorage(SqliteStorage):
 
     def _checkpoint_concurrently(self) -> None:
         """Do nothing: there is no other thread."""
-
-    async def _pause(self) -> None:
-        if self._clock is not None:
-            await deferLater(self._clock, 0)

@@ -30,7 +30,7 @@ DEAD_ROWS_MAX = 250_000
 """With more dead rows than this, the table is not made anew: it takes too long."""
 SLICE_ROWS = 2000
 """How many dead rows one slice of that work examines; commits wait for it."""
-SKIPPED_CALLS = 100
+SKIPPED_CALLS = 2000
 IS_MARKED = f"substr(?2, key_hash % {BUCKETS} + 1, 1) = x'01'"
 """The SQL condition for a marked row; its parameter is ``SiblingFilter.table``."""
 _HAS_LIVE = select_stored("1", f"{IS_LIVE} AND key = own.key")
@@ -63,7 +63,7 @@ class SiblingFilter:
 
     @property
     def is_renewing(self) -> bool:
-        return self._next_table is not None
+        return self._next_table is not None and self._reached != _BEYOND
 
     def mark(self, key_hashes: Sequence[int]) -> None:
         """Mark keys that may have siblings."""
@@ -74,12 +74,17 @@ class SiblingFilter:
 
     def renew(self) -> None:
         """
-        Begin to remove the wrong marks if there may be many.
+        Begin a new table if many marks may be wrong, and use one that is complete.
 
-        Call it only while no stage is filling, and no transaction has changed a row.
+        Call it when a commit begins, and no stage is filling.  At other times readers
+        may still see rows that the last commit has removed, and need their marks.
         """
-        if self.is_renewing:
-            return
+        if self._next_table is None:
+            self._begin_table()
+        if self._next_table is not None and not self.is_renewing:
+            self.table, self._next_table = self._next_table, None
+
+    def _begin_table(self) -> None:
         # Keep all keys marked with the old index, where the search is cheap: it has the
         # rows of a key side by side.
         if self._new_marks < MARKED_MAX or not is_indexed_by_liveness(self._connection):
@@ -90,11 +95,8 @@ class SiblingFilter:
             # To count the dead rows takes some milliseconds, too many for each call.
             self._calls_to_skip = SKIPPED_CALLS
         else:
-            self._next_table, self._reached, self._new_marks = (
-                bytearray(BUCKETS),
-                b"",
-                0,
-            )
+            self._next_table = bytearray(BUCKETS)
+            self._reached, self._new_marks = b"", 0
             self.renew_slice()
 
     def postpone(self) -> None:
@@ -103,7 +105,7 @@ class SiblingFilter:
 
     def renew_slice(self) -> None:
         """Continue ``renew``; call it only while no transaction has changed a row."""
-        if (table := self._next_table) is None:
+        if (table := self._next_table) is None or not self.is_renewing:
             return
         execute, first = self._connection.execute, self._reached
         [(last,)] = list(execute(_SLICE_END, (first, SLICE_ROWS - 1))) or [(_BEYOND,)]
@@ -111,5 +113,3 @@ class SiblingFilter:
         for bucket in msgspec.json.decode(buckets, type=list[int]):
             table[bucket] = 1
         self._reached = last
-        if last == _BEYOND:
-            self.table, self._next_table = table, None
