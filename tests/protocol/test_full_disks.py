@@ -118,7 +118,7 @@ class ShortTests(FailoverCase):
 
     def lack(self, size: int, *expiring: str) -> list[object]:
         """Let each disk lack some bytes; return whether each of the keys stays."""
-        missing = property(lambda disk: size * disk.short)
+        missing = property(lambda disk: size * disk.is_low)
         self.patch(SimulatedDisk, "missing_bytes", missing)
         for key in expiring:
             self.lines[0].ask("EXPIRE", key, 9999)

@@ -114,8 +114,8 @@ MUTATIONS = (
     Mutation(
         "R8",
         "a client is notified of a write that the primary does not show",
-        " or self.events.has_readers",
-        "",
+        "is_welcome=not self.events.has_readers",
+        "is_welcome=True",
         "tests.protocol.test_speculation.ReadTests.test_a_notification",
     ),
     Mutation(

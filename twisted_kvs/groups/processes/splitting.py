@@ -16,7 +16,7 @@ Invariants: only two things are ever removed: copies that were never used, and s
 whose split is recorded.  Other files stay, and so do their directories.  From phase 2
 on, releases without groups refuse the directory.
 
-Rules: R55, early answers; G8, split.
+Rules: R62, the log; G8, split.
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ Invariant: graves are removed one commit after ``horizon`` has risen above them.
 store may show a commit before the node knows that it is durable, and until then the
 node uses the old horizon.
 
-Rules: R9, delete; R20, retired actors; R26, feed.
+Rules: R9, delete; R10, floor and full join; R20, retired actors; R26, feed.
 """
 
 from __future__ import annotations

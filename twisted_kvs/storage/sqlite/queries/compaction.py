@@ -24,6 +24,7 @@ from twisted_kvs.storage.sqlite.tables.liveness import IS_DEAD
 from twisted_kvs.storage.sqlite.tables.memtable import insert_rows, select_stored
 from twisted_kvs.storage.sqlite.tables.pieces import IS_PLAIN_REFERENCE, LENGTH
 from twisted_kvs.storage.sqlite.tables.schema import IS_UNCOMPACTED
+from twisted_kvs.storage.tally import Tally
 
 from .lookups import BURY
 
@@ -110,7 +111,30 @@ class UncompactedRows:
                 yield max(first, after), first + last
             after = first + STORED_COUNTER_MAX
 
-    def rows(
+    def keys(
+        self,
+        tally: Tally,
+        upto: VersionVector,
+        after: Cursor,
+        versions_max: int,
+        bytes_max: int,
+    ) -> tuple[list[str], Cursor | None]:
+        """Implement ``SqliteStorage.uncompacted``."""
+        assert versions_max > 0
+        keys: dict[str, None] = {}
+        examined, last, bytes_left = 0, after, bytes_max
+        # One row more than wanted, to know whether there is another part.
+        rows = self._rows(upto, after, (0, *tally.valid), versions_max + 1)
+        for dot, key, length in rows:
+            bytes_left -= len(key.encode()) + length
+            if examined and (bytes_left < 0 or examined == versions_max):
+                return list(keys), last
+            if not (tally.active_fences and tally.excludes(self._actors.named(dot))):
+                keys[key] = None
+            examined, last = examined + 1, Cursor(dot)
+        return list(keys), None
+
+    def _rows(
         self, upto: VersionVector, after: Cursor, stages: Sequence[int], limit: int
     ) -> Iterator[tuple[int, str, int]]:
         """

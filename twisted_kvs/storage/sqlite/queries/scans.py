@@ -1,28 +1,36 @@
 """
-SQL that surveys a store: its versions without their values (R45), its size and its
-stages.
+SQL that surveys a store: its versions without their values (R45), its changes, its size
+and its stages.
 
 Rule: R45, eviction.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import closing
 
 import apsw
+import msgspec
 from msgspec.structs import replace
 
+from twisted_kvs.core.causality import Dot
 from twisted_kvs.core.gc.usage import measure
 from twisted_kvs.core.keys.rows import CATALOG
-from twisted_kvs.storage.api import VersionSummary, limit_to_one_query
-from twisted_kvs.storage.sqlite.tables.columns import ActorNumbers
+from twisted_kvs.core.replica.reader import Change
+from twisted_kvs.storage.api import (
+    STORED_COUNTER_MAX,
+    VersionSummary,
+    limit_to_one_query,
+)
+from twisted_kvs.storage.sqlite.tables.columns import COUNTER_BITS, ActorNumbers
 from twisted_kvs.storage.sqlite.tables.memtable import select_stored
 from twisted_kvs.storage.sqlite.tables.pieces import LENGTH
 from twisted_kvs.storage.sqlite.tables.schema import Record
-from twisted_kvs.storage.tally import Tally
+from twisted_kvs.storage.tally import ActiveFence, Tally
 
 from .key_counts import ReadableRows
-from .lookups import LIVE_FROM_KEY, OF_KEY
+from .lookups import CHANGED, DOTS, LIVE_FROM_KEY, OF_KEY
 
 _SUMMARY_COLUMNS = f"key, {LENGTH}, ts, expires, dot"
 BY_DOT = select_stored(_SUMMARY_COLUMNS, "dot > ?1 AND dot <= ?2") + " ORDER BY dot"
@@ -78,3 +86,56 @@ def stored_stages(connection: apsw.Connection) -> list[int]:
         if stage is None:
             return stages
         stages.append(stage)
+
+
+def changed_keys(
+    connection: apsw.Connection,
+    actors: ActorNumbers,
+    tally: Tally,
+    spans: Iterable[tuple[int, int]],
+    examined_max: int,
+) -> tuple[list[Change], Dot | None]:
+    """Implement ``SqliteStorage.changed`` for some ranges of primary keys."""
+    changes: list[Change] = []
+    named, left = actors.named, examined_max
+    # Numbers of actors differ between nodes, so go by their names.
+    for span in sorted(spans, key=lambda span: named(span[1])):
+        rows = list(connection.execute(CHANGED, (*span, left)))
+        for packed, key, stage in rows:
+            dot = named(packed)
+            if tally.shows(stage) and not tally.excludes(dot):
+                changes.append((dot, key))
+        left -= len(rows)
+        if not left:
+            return changes, named(rows[-1][0])
+    return changes, None
+
+
+def find_excluded(
+    connection: apsw.Connection,
+    actors: ActorNumbers,
+    active: ActiveFence,
+    count: int,
+    limit: int,
+) -> tuple[list[int], int | None]:
+    """
+    Return the next ``count`` rows that a ``Fence`` excludes, among ``limit`` rows.
+
+    :returns: their primary keys, and the last one examined; None at the store's end.
+    """
+    cursor, excluded = active.searched, []
+    for above, upto in actors.spans(active.fence.claim, {}):
+        if upto <= cursor:
+            continue
+        [(encoded,)] = connection.execute(DOTS, (max(above, cursor), upto, limit))
+        dots = msgspec.json.decode(encoded, type=list[int])
+        actor = actors.name(upto >> COUNTER_BITS)
+        for cursor in dots:
+            if active.fence.excludes((actor, cursor & STORED_COUNTER_MAX)):
+                excluded.append(cursor)
+            if len(excluded) == count:
+                break
+        limit -= len(dots)
+        if not limit or len(excluded) == count:
+            return excluded, cursor
+    return excluded, None
