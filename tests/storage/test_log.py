@@ -111,8 +111,8 @@ class CrashTests(LogCase):
                     SimulatedLog(place, "store", stored),
                 )
                 current.unsynced, found = unsynced, current.recovered
-                found.check(current._progress.left, place / "wal")
                 self.assertIn(found.serial, (durable, durable + (step == "torn")))
+                found.check(current._progress.left, place / "wal")
                 durable = found.serial
                 self.assertEqual(
                     found.commits, [*map(body, range(stored + 1, durable + 1))]

@@ -81,14 +81,14 @@ MUTATIONS = (
         "the log keeps deleted values",
         "self._write(bytes(self._used_bytes), 0)",
         "pass",
-        _FILES + "ErasureTests.test_busy_store",
+        _FILES + "ErasureTests.test_early_answers",
     ),
     Mutation(
         "R62",
         "a point read shows rows that the memtable has removed",
         "if row[DOT] not in self._by_dot]",
         "]",
-        _MEMTABLE + "LoggedTests.test_flush_is_not_published",
+        _MEMTABLE + "LoggedTests.test_removal_of_a_stored_row",
     ),
     Mutation(
         "R62",
@@ -130,7 +130,7 @@ MUTATIONS = (
         "the write buffer of a release is ignored",
         "chain(buffered, map(",
         "chain(map(",
-        _MEMTABLE + "ReleaseTests.test_write_buffer",
+        _MEMTABLE + "ReleaseTests.test_write_buffer_with_only_a_removal",
     ),
     Mutation(
         "R62",

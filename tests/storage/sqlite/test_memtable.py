@@ -81,6 +81,14 @@ class LoggedTests(MemtableCase):
         self.put(remove=[(A, 2)])
         self.assert_shows(1)
 
+    def test_removal_of_a_stored_row(self) -> None:
+        """No read shows it, although the database still has it."""
+        self.put(version(A, 2, "a"))
+        self.storage.flush_memtable()
+        self.put(remove=[(A, 2)])
+        self.assertEqual((self.storage.versions("a"), self.in_database()), ((), 1))
+        self.assert_shows(0)
+
     def test_stop(self) -> None:
         """An orderly stop leaves everything in the database."""
         self.put(version(A, 2))
@@ -115,6 +123,7 @@ class LoggedTests(MemtableCase):
         """Its pieces are transactions without a flush, and must not erase the log."""
         self.put(version(A, 2))
         self.successResultOf(self.storage.preload(b"1" * 2 * LARGE_BYTES))
+        self.assertTrue(any((self.path / LOG_FILE).read_bytes()))
         self.recover()
         self.assert_shows(1)
 
