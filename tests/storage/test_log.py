@@ -12,7 +12,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from zlib import crc32
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -53,7 +53,7 @@ def early(counter: int) -> EarlyRecord:
 
 def body(serial: int) -> bytes:
     """Return a commit that covers several sectors."""
-    return b"commit %03d" % serial + b"." * 100
+    return b"commit %03d" % serial + b"." * 100 + b"\0"
 
 
 class LogCase(SynchronousTestCase):
@@ -78,6 +78,7 @@ class CrashTests(LogCase):
     """Commits, early answers and flushes, with kills and power cuts between them."""
 
     @given(st.lists(st.sampled_from(STEPS), max_size=30), st.integers(0, 999))
+    @example(["refused"], 0)
     def test_recovery(self, steps: list[str], seed: int) -> None:
         """A start finds each durable commit, no refused one, and never any damage."""
         rng, stored, durable, counter = random.Random(seed), 0, 0, 0
@@ -133,6 +134,14 @@ class FileTests(LogCase):
         """A new database does not get the writes of the one that it replaces."""
         self.log.append_early(early(1))
         self.assertEqual((self.counters(), self.counters("other")), ([1], []))
+
+    def test_gap(self) -> None:
+        """A start ignores the records after one that a power cut has taken."""
+        self.log.append_early(early(1))
+        size = self.log.size
+        self.log.append_early(early(2))
+        self.log.path.write_bytes(bytes(size) + self.log.path.read_bytes()[size:])
+        self.assertEqual(self.counters(), [])
 
     def test_close(self) -> None:
         """The files stay only while the log has something that the database lacks."""

@@ -37,9 +37,6 @@ _START = struct.Struct("<8sI")
 """The store's ``magic``, and the checksum of the rest of the record."""
 _HEADER = struct.Struct("<IQ?I")
 """The fields of a ``LogRecord`` but its body, and the length of the body."""
-_END = b"\n"
-"""The last byte of a record.  It is not 0, so that the zeros of the file never complete
-a record whose write has failed."""
 _JOURNAL_HEADER = struct.Struct("<II")
 
 
@@ -55,7 +52,7 @@ class LogRecord(NamedTuple):
 
     def encode(self, magic: bytes) -> tuple[bytes, int]:
         """Return the bytes of the record, and its checksum."""
-        checked = _HEADER.pack(*self[:3], len(self.body)) + self.body + _END
+        checked = _HEADER.pack(*self[:3], len(self.body)) + self.body
         return _START.pack(magic, checksum := crc32(checked)) + checked, checksum
 
 
@@ -166,7 +163,7 @@ def _valid_records(
         header = start + _START.size
         previous, serial, is_commit, length = _HEADER.unpack_from(data, header)
         body = data[header + _HEADER.size : header + _HEADER.size + length]
-        end = header + _HEADER.size + length + len(_END)
+        end = header + _HEADER.size + length
         if crc32(data[header:end]) == checksum:
             yield start, end, checksum, LogRecord(previous, serial, is_commit, body)
         start = data.find(magic, start + 1)

@@ -53,13 +53,13 @@ MUTATIONS = (
         "a start reads records after a gap",
         "(start, record.previous) == (self.size, self.checksum)",
         "True",
-        _LOG + "CrashTests.test_recovery",
+        _LOG + "FileTests.test_gap",
     ),
     Mutation(
         "R62",
         "the zeros of the file complete a refused record",
-        '_END = b"\\n"',
-        '_END = b"\\0"',
+        "self._write(bytes(len(self._magic)), self.size)",
+        "pass",
         _LOG + "CrashTests.test_recovery",
     ),
     Mutation(

@@ -211,15 +211,13 @@ class ReleaseTests(MemtableCase):
 
     def test_write_buffer_with_only_a_removal(self) -> None:
         """The removed row does not come back."""
+        self.put(version(A, 2))
         self.close()
         with self.database() as connection:
-            connection.execute(
-                "INSERT INTO version VALUES (7, 'gone', x'31', 1, NULL, 0, 0, 0, 0);"
-                "INSERT INTO replaced VALUES (7)"
-            )
+            connection.execute("INSERT INTO replaced SELECT dot FROM version")
         self.storage = self.make()
         self.storage.open()
-        self.assert_shows(0)
+        self.assertEqual(self.storage.versions("k"), ())
 
     def test_no_log_before_the_update(self) -> None:
         """The database has each commit, so a killed node can be rolled back."""

@@ -6,9 +6,17 @@ from .file_space import MaintenanceTask
 from .writing import CommitWriter
 
 
-def maintain_slice(writer: CommitWriter, task: MaintenanceTask) -> MaintenanceTask:
-    """Do one slice of database maintenance, and return the next task."""
+def maintain_slice(
+    writer: CommitWriter, task: MaintenanceTask, is_published: bool
+) -> MaintenanceTask:
+    """
+    Do one slice of database maintenance, and return the next task.
+
+    :param is_published: whether readers see all commits that come before this slice.
+    """
     writer.maintain(task)
+    if is_published:
+        writer.renew_marks()
     return writer.next_task
 
 

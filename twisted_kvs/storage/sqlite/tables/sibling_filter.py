@@ -76,8 +76,8 @@ class SiblingFilter:
         """
         Begin a new table if many marks may be wrong, and use one that is complete.
 
-        Call it when a commit begins, and no stage is filling.  At other times readers
-        may still see rows that the last commit has removed, and need their marks.
+        Call it only while no stage is filling, and readers see the last commit. Until
+        then they need the marks of the rows that it has removed.
         """
         if self._next_table is None:
             self._begin_table()
