@@ -40,10 +40,10 @@ FORMS = every_form([*FAULTS, DESTRUCTIVE]).values()
 ORPHANING = """
 import multiprocessing, os, time
 from concurrent.futures import ProcessPoolExecutor
-from twisted_kvs.simulation.runner import begin
+from twisted_kvs.simulation.runner import init_worker
 
 context = multiprocessing.get_context("spawn")
-pool = ProcessPoolExecutor(1, context, initializer=begin)
+pool = ProcessPoolExecutor(1, context, initializer=init_worker)
 pool.submit(time.sleep, 0).result()
 pool.submit(time.sleep, 300)
 os._exit(0)

@@ -77,8 +77,8 @@ MUTATIONS = (
     Mutation(
         "R33",
         "an increment replaces writes that its node lacks",
-        "derived = bool(renewed or edited)",
-        "derived = bool(renewed)",
+        "is_derived = bool(renewed or edited)",
+        "is_derived = bool(renewed)",
         "tests.core.replica.test_replica.WriteTests."
         "test_an_edit_replaces_no_missing_write",
     ),

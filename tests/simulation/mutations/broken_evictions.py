@@ -227,8 +227,8 @@ MUTATIONS = (
     Mutation(
         "R45",
         "an eviction does not name its value",
-        "below, _evicted_versions(siblings)",
-        "below, ()",
+        "ts_below, _evicted_versions(siblings)",
+        "ts_below, ()",
         History(
             "advance milliseconds=2000; evict_beside_slow_clock node=n0",
             policy="allkeys-lru",

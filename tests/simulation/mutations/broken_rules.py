@@ -231,8 +231,8 @@ MUTATIONS = (
     Mutation(
         "R10",
         "a node below the floor gets an ordinary delta (H11)",
-        "full = not leq(frontier.floor, base)",
-        "full = False",
+        "is_full = not leq(frontier.floor, base)",
+        "is_full = False",
         "tests.replication.compaction.test_deletes.ReturnTests."
         "test_a_removed_member_returns_with_old_data",
     ),
