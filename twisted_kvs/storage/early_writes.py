@@ -4,9 +4,9 @@ The writes that Redis clients may see before their commit (R55).
 Before an early answer, ``promise`` appends all uncommitted versions to the log.  It
 also schedules their commit within ``KVS_REDIS_COMMIT_MS``.
 
-Invariants: the logged writes that are not durable were all logged within one such
-interval.  No commit succeeds without the writes that were logged before it began,
-also after a rollback or ``kill -9``.  So these writes are in time for compaction (R12).
+Invariants: all writes that are in the log but not durable were appended within one such
+interval.  No commit succeeds without the writes that were logged before it began, also
+after a rollback or ``kill -9``.  So these writes are in time for compaction (R12).
 
 Rules: R12, stable; R55, early answers.
 """
@@ -198,8 +198,9 @@ class EarlyWrites:
 
 def _recover(log: Log, replica: Replica) -> list[Version]:
     """
-    Take the early answers that the last process has left, and return their versions
-    with the retired actors of each past spelled out.
+    Take the early answers that the last process has left, and return their versions.
+
+    In each past, the retired actors replace the marker of their generation.
 
     Stop at the first version that names an unknown generation of retired actors: the
     database has lost an earlier commit.
@@ -230,7 +231,8 @@ def flush_log(storage: SqliteStorage, name: Name) -> None:
         )
         replica.replay(_recover(log, replica))
         failures: list[Failure] = []
-        # The first commit of a process goes to the database, and takes the log along.
+        # The first commit of a process goes to the database, together with the
+        # memtable.
         commit = replica.take_commit()
         stored_all = storage.commit(commit) if commit else storage.flush_memtable()
         stored_all.addErrback(failures.append)

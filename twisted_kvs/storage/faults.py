@@ -28,7 +28,7 @@ _LOCKED = frozenset({apsw.SQLITE_BUSY, apsw.SQLITE_LOCKED})
 _QUERY_ERRORS = frozenset({apsw.SQLITE_ERROR, apsw.SQLITE_TOOBIG, apsw.SQLITE_MISMATCH})
 _MAYBE_FULL = frozenset(
     {
-        # When SQLite writes a page, or enlarges the index of its log (-shm).  Not when
+        # When SQLite writes a page, or enlarges the index of its WAL (-shm).  Not when
         # it syncs a file: after that fails, the content of the disk is unknown.
         apsw.SQLITE_IOERR_WRITE,
         apsw.SQLITE_IOERR_SHMSIZE,
@@ -127,7 +127,7 @@ def sync_directory(path: Path) -> None:
 
 def database_files(path: Path) -> list[Path]:
     """
-    Return the existing files of a database: the main file, log, index and journal.
+    Return the existing files of a database: the main file, WAL, index and journal.
 
     The files of an unfinished database (``.new``) are included.
 

@@ -2,8 +2,8 @@
 The records of a store's log, and what a start recovers from them (R62).
 
 A record holds a commit, or the writes of an early answer (R55).  It names the checksum
-of the record before it.  So a reader gets the first records that were written since the
-log last began anew, without a gap, whichever pages a power cut has left.
+of the record before it.  So whichever pages survive a power cut, a start reads the
+records from the log's beginning, and stops at the first gap.
 
 A record also says how many commits were durable when it was written.  A valid record
 that names more commits than a start can recover proves damage.  Without such a record,
@@ -36,7 +36,7 @@ JOURNAL_FILE = "kvs.journal"
 _START = struct.Struct("<8sI")
 """The store's ``magic``, and the checksum of the rest of the record."""
 _HEADER = struct.Struct("<IQ?I")
-"""The fields of a ``LogRecord`` but its body, and the length of the body."""
+"""The first three fields of a ``LogRecord``, and the length of its body."""
 _JOURNAL_HEADER = struct.Struct("<II")
 
 
@@ -82,7 +82,7 @@ class LogContents:
         """
         self.path = directory / LOG_FILE
         self.commits: list[bytes] = []
-        """The commits that follow those of the database."""
+        """The commits that the database does not have yet."""
         self.serial = self._named_serial = self._stored_serial = stored_serial
         """How many commits the database and the log have together."""
         self.early = EarlyRecord(0, [])
@@ -129,12 +129,13 @@ class LogContents:
     def check(self, written: Written, sqlite_log: Path) -> None:
         """
         :param written: what the progress file says.
+        :param sqlite_log: the path of the WAL.
         :raises StoreRefused: if commits are missing; it names the damaged file.
         """
         durable = max(self._named_serial, written.stored_serial, written.logged_serial)
         if self.serial < durable:
-            is_database = self._has_gap or self._stored_serial < written.stored_serial
-            path = sqlite_log if is_database else self.path
+            is_in_wal = self._has_gap or self._stored_serial < written.stored_serial
+            path = sqlite_log if is_in_wal else self.path
             raise StoreRefused(
                 f"{path}: {'damaged' if path.exists() else 'missing'}: the store lacks "
                 f"at least its last {durable - self.serial} commits, which may have "

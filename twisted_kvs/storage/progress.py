@@ -1,14 +1,14 @@
 """
 The file that lets a start notice lost writes: it says how far the last process got.
 
-SQLite takes damage in its write-ahead log for the end of that log, and at its very end
-so does the reader of ``kvs.commits``.  Both files then show an older state, as after a
-torn last write.
+SQLite mistakes damage in its write-ahead log for the end of that file.  A start makes
+the same mistake if the last record of the log (``kvs.commits``) is damaged.  Either
+file then shows an older state, as after a torn last write.
 
-The file is never synced.  It is exact after ``kill -9``.  After a power cut it is as
-old as the kernel's last write-back, usually up to half a minute.  It is not mapped into
-memory: on a full copy-on-write file system, a write to the mapping would kill the
-process.
+The progress file is never synced.  It is exact after ``kill -9``.  After a power cut it
+is as old as the kernel's last write-back, usually up to half a minute.  It is not
+mapped into memory: on a full copy-on-write file system, a write to the mapping would
+kill the process.
 
 Invariant: the file never names a commit that is not synced.  Early answers are not
 synced, so their size counts only while the machine has not restarted.
@@ -38,7 +38,7 @@ class Written(NamedTuple):
     early_bytes: int
     """Where the last early answer ends in the log."""
     logged_serial: int
-    """The number of commits, as of the last one that went into the log."""
+    """The number of all commits, up to the last one that went into the log."""
 
 
 class Progress:

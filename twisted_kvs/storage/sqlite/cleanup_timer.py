@@ -19,10 +19,10 @@ from .writing import CommitWriter
 IDLE_AFTER_S = 5.0
 """After this long without a commit the store is idle."""
 ERASE_S = 60.0
-"""How often a busy store erases deleted values.  Commits are slower while the log grows
+"""How often a busy store erases deleted values.  Commits are slower while the WAL grows
 again."""
 READER_WARNING_S = 3 * IDLE_AFTER_S
-"""A reader that has kept the log from being reused for this long is logged."""
+"""The node warns if a reader has kept the WAL from being reused for this long."""
 
 
 @dataclass(eq=False, repr=False)

@@ -1,5 +1,5 @@
 """
-Keep SQLite's files small: checkpoint the write-ahead log, and vacuum free pages.
+Keep SQLite's files small: checkpoint the write-ahead log (WAL), and vacuum free pages.
 
 Invariant: the work is done in short slices, because commits wait for each.
 """
@@ -28,11 +28,12 @@ PIECE_WEIGHT = 8
 """The pieces of large values count this many times towards a checkpoint: each of their
 pages must be copied, and 16 MB of them would take 50 ms."""
 TRUNCATE_BUSY_MS = 20
-"""How long a truncation of the log waits for readers: the node's own are short."""
+"""How long a truncation of the WAL waits for readers; the node's own reads are
+short."""
 _PAGES_MAX = 2**32 - 2
 WAL_BYTES_MAX = 2**30
 CAPPED_WAL_BYTES_MIN = 20 * 2**20
-"""The lowest limit for the log of a store with a cap; above the log's usual size."""
+"""The lowest limit for the WAL of a store with a cap; above the WAL's usual size."""
 FREE_PAGES = 128
 """A busy store keeps up to this many free pages for new rows; see
 ``FREE_DIVISOR``."""
@@ -67,7 +68,7 @@ class MaintenanceTask(enum.IntEnum):
     FULL_VACUUM = 4
     """Rewrite the database file with ``VACUUM``, if it is small."""
     TRUNCATE_LOG = 5
-    """Copy the write-ahead log into the database file, and truncate the log."""
+    """Copy the write-ahead log into the database file, and truncate the WAL."""
     IDLE_CLEANUP = 6
     """The store is idle: flush the memtable, and schedule ``INCREMENTAL_VACUUM``,
     ``FULL_VACUUM`` and ``TRUNCATE_LOG`` as needed."""
@@ -108,7 +109,7 @@ class FileSpace:
         """The pages written before the last checkpoint, estimated."""
         self._copied_pages = -1
         self.pinned_since: float | None = None
-        """Since when a reader has kept the log from being reused; None if none does."""
+        """Since when a reader has kept the WAL from being reused; None if none does."""
         self.saves_space = False
 
     def count(self, pages: int, *, removed: int = 0) -> None:
@@ -143,7 +144,7 @@ class FileSpace:
 
         Commits then bypass the log, because the flush of the memtable might not fit.
         SQLite does not overwrite the pages that it frees, which would take as much
-        space in the log.  So deleted values stay in the file until an idle store has
+        space in the WAL.  So deleted values stay in the file until an idle store has
         vacuumed these pages.
         """
         if saves_space != self.saves_space:
@@ -164,7 +165,7 @@ class FileSpace:
     def next_task(self) -> MaintenanceTask:
         if self._log_pages * self._page_bytes >= CHECKPOINT_BYTES:
             return MaintenanceTask.CHECKPOINT
-        # While a reader holds the log, a vacuum would only make it longer.
+        # While a reader holds the WAL, a vacuum would only make it longer.
         if self._free_max is not None and not self.pinned_since:
             return MaintenanceTask.INCREMENTAL_VACUUM
         if self._must_vacuum and not self.pinned_since:
@@ -179,19 +180,19 @@ class FileSpace:
         """
         Copy the write-ahead log into the database, except what snapshots still need.
 
-        :returns: the size of the log in bytes, copied pages included.
+        :returns: the size of the WAL in bytes, copied pages included.
         :raises DiskFull: if the disk is full.
         """
         self._checkpointed_pages += self._log_pages
         self._log_pages = 0
-        logged, copied = checkpoint_log(self._connection)
-        if logged >= 0:
-            self._set_pinned(self._copied_pages == copied < logged)
+        wal_pages, copied = checkpoint_log(self._connection)
+        if wal_pages >= 0:
+            self._set_pinned(self._copied_pages == copied < wal_pages)
             self._copied_pages = copied
         free, pages = self._free_and_total_pages()
         if free > FREE_PAGES and free * FREE_DIVISOR > pages and self._free_max is None:
             self._free_max = FREE_PAGES // 2
-        return logged * self._page_bytes
+        return wal_pages * self._page_bytes
 
     def _set_pinned(self, is_pinned: bool) -> None:
         self.pinned_since = (
@@ -205,7 +206,7 @@ class FileSpace:
 
     def schedule_idle_cleanup(self, rows: int) -> None:
         """
-        Schedule a vacuum and a truncation of the log, because the store is idle.
+        Schedule a vacuum and a truncation of the WAL, because the store is idle.
 
         :param rows: the number of all rows.
         """
@@ -254,7 +255,7 @@ class FileSpace:
 
     def finish_cleanup(self) -> None:
         """
-        End a clean-up: truncate the log, and in an idle store return free heap memory.
+        End a clean-up: truncate the WAL, and in an idle store return free heap memory.
 
         :raises DiskFull: if the disk is full.
         """
@@ -294,17 +295,17 @@ def checkpoint_log(connection: apsw.Connection) -> tuple[int, int]:
 
     Commits on other connections can go on meanwhile.
 
-    :returns: the pages in the log, and how many of them are copied; both -1 while
+    :returns: the pages in the WAL, and how many of them are copied; both -1 while
         another checkpoint runs.
     :raises DiskFull: if the disk is full.
     """
     with report_full_disk(connection):
-        [(_, logged, copied)] = connection.execute("PRAGMA wal_checkpoint(PASSIVE)")
-    return logged, copied
+        [(_, wal_pages, copied)] = connection.execute("PRAGMA wal_checkpoint(PASSIVE)")
+    return wal_pages, copied
 
 
 def checkpoint_concurrently(path: Path) -> None:
-    """Checkpoint the log on a connection of its own, while commits go on."""
+    """Checkpoint the WAL on a connection of its own, while commits go on."""
     try:
         connection = connect(path)
     except apsw.Error as error:

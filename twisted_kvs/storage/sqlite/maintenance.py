@@ -21,5 +21,5 @@ def maintain_slice(
 
 
 def checkpoint_slice(writer: CommitWriter) -> tuple[int, MaintenanceTask]:
-    """Checkpoint the log; return its size, and the next task."""
+    """Checkpoint the WAL; return its size, and the next task."""
     return writer.space.checkpoint(), writer.next_task

@@ -17,8 +17,8 @@ Invariants:
 * A commit leaves room for the later commits that free space.  Values from peers must
   leave the most, then this node's own values, its deletes, and the parts of a stage.
   The deletes of peers and compaction leave only what the write-ahead log needs.
-* The ballast keeps what the next checkpoint adds to the database.  A log that could not
-  be checkpointed would end all commits.
+* The ballast keeps what the next checkpoint adds to the database.  A write-ahead log
+  (WAL) that could not be checkpointed would end all commits.
 
 Rule: R6, knowledge, applied and durable.
 """
@@ -62,17 +62,18 @@ ballasts for each group.  It cannot write that much between two calls of ``tend`
 PEERS_LEAVE, VALUES_LEAVE, DELETES_LEAVE, STAGES_LEAVE = 0.65, 0.6, 0.5, 0.3
 """The fractions of ``Reserve._baseline`` that each kind of commit must leave."""
 LOG_FRACTION = 0.25
-"""The fraction of ``Reserve._baseline`` that the database leaves to the log."""
+"""The fraction of ``Reserve._baseline`` that the database leaves to the WAL."""
 SHRINK_PARTS = 8
 """The ballast shrinks in this many parts: other programs may take what it frees."""
 EXTENT_BYTES = MIB
 """The ballast grows in pieces of this size, which btrfs can free one by one."""
 BALLAST_PER_LOGGED_ROW = 64 * 1024
-"""The memtable is flushed when it has one row for this many bytes of the ballast.  Its
-flush must fit when another program has filled the disk, or no delete could follow."""
+"""The memtable is flushed when it has one row for this many bytes of the ballast.  The
+flush must fit even if another program has filled the disk; else all later deletes would
+fail."""
 WRITE_FRACTION = 0.4
 """The fraction of the ballast that one commit's values may take while space is low.
-They are in the log and in the database before the old values go."""
+They are in the WAL and in the database before the old values go."""
 _BTRFS_START_SYNC, _BTRFS_WAIT_SYNC = 0x80089418, 0x40089416
 LOG_PINNED_S = 2.0
 """A write-ahead log that a reader has held for this long is not usable space."""
@@ -92,7 +93,7 @@ class Reserve:
         self.near_bytes = 0
         """With less free space ``tend`` has work to do."""
         self.has_ballast = self.must_truncate = False
-        """Whether there is a ballast, and whether the log is too long for the disk."""
+        """Whether there is a ballast, and whether the WAL is too long for the disk."""
         self.had_ballast = False
         """``has_ballast`` at the last ``tend``; a commit may have found room
         since."""
@@ -186,11 +187,11 @@ class Reserve:
                     if keep is not None and not self._shrink(keep=keep):
                         self._resize_ballast()
                         raise
-                    # With copy on write, the checkpoint needs as much as the log.
+                    # With copy on write, the checkpoint needs as much space as the WAL.
                     keep = self._growth + (half if self._is_cow else allowed)
 
     def _update(self, size: int, *, truncates: bool = False) -> None:
-        """Measure the space; truncate the log if the next ``size`` bytes need it."""
+        """Measure the space; truncate the WAL if the next ``size`` bytes need it."""
         self._measure()
         is_long = file_bytes(self._log_path) > self._full_size // SHRINK_PARTS
         must_truncate = (
@@ -220,7 +221,8 @@ class Reserve:
         )
         fitting /= 1 + self._is_cow  # The old values may keep their blocks.
         self.write_bytes_max = fitting if is_low else math.inf
-        # A page is first in the log and then in the database, too.  Other groups write.
+        # A page is first in the WAL and then in the database, too.  Other groups also
+        # write.
         credit = (self._after_checkpoint - LOW_BALLASTS * self._full_size) / (
             4 * self._groups
         )
@@ -343,7 +345,7 @@ def release_at_start(directory: Path) -> None:
         # single extent that release 0.7.0 has made on btrfs.
         if copies_on_write(ballast) or _is_sparse(ballast):
             ballast.unlink()
-        # A full XFS creates no file, so SQLite would get no log.
+        # A full XFS creates no file, so SQLite would get no WAL.
         elif shutil.disk_usage(ballast).free < EXTENT_BYTES:
             os.truncate(ballast, max(0, file_bytes(ballast) - EXTENT_BYTES))
 

@@ -119,7 +119,7 @@ class SqliteSnapshot:
             larger version gets a part of its own.
         :returns: the versions, and the cursor for the next part, which is None after
             the last part.  A part may be empty, if a ``Fence`` excludes many versions.
-        :raises SnapshotLost: if the store closed the snapshot to shrink its log.
+        :raises SnapshotLost: if the store closed the snapshot to shrink its WAL.
         :raises ValueDamaged: if a value does not match its hash.
         """
         assert versions_max > 0
@@ -166,7 +166,7 @@ class SqliteSnapshot:
         :param listed: leave out the dots that this vector covers.
         :returns: ascending counters by actor, and the cursor for the next part, which
             is None after the last part.
-        :raises SnapshotLost: if the store closed the snapshot to shrink its log.
+        :raises SnapshotLost: if the store closed the snapshot to shrink its WAL.
         """
         assert dots_max > 0
         part: LiveDots = {}

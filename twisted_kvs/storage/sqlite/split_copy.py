@@ -110,8 +110,8 @@ def narrow_database(
     The copies are on disk when this returns.  After a failure or a crash they are
     useless, and nothing shows that: give them their final names afterwards.
 
-    :param whole: the source, which has all commits of its log, and has passed
-        ``check_database``.  It is upgraded as when a store opens it.
+    :param whole: the source database.  It must have all commits of the store's log, and
+        have passed ``check_database``.  It is upgraded as when a store opens it.
     :param copies: the empty targets, made by ``create_database``.
     :param place_of: returns the index of the copy that gets a stored key.
     :param on_progress: gets the number of versions copied since its last call.
@@ -153,7 +153,7 @@ class _Copy:
         self._execute = execute = connection.execute
         self._connection, self._count = connection, _Checksum()
         self._dots: list[int] = []
-        # Else SQLite maps an index of the log, which may be SIGBUS on a full disk.
+        # Else SQLite maps an index of the WAL, which may be SIGBUS on a full disk.
         execute("PRAGMA main.locking_mode = EXCLUSIVE").fetchall()
         # A journal would only take space: a failed copy is thrown away.
         connection.pragma("journal_mode", "OFF")

@@ -61,7 +61,7 @@ class FileContent:
 
 
 class _File(apsw.VFSFile):
-    """An open file; it inherits only the locks and the index of the log."""
+    """An open file; it inherits only the locks and the index of the WAL."""
 
     def attach(self, content: FileContent, closed: list[_File]) -> _File:
         """:param closed: gets this file when SQLite closes it."""

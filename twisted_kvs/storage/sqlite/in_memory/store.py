@@ -36,7 +36,7 @@ T = TypeVar("T")
 CACHE_KIB = 2048
 """Small, because a cached page is in memory twice."""
 LOG_BYTES_MAX = 256 * 2**20
-"""Lower than on a disk: the log takes memory, and its checkpoint blocks the reactor."""
+"""Lower than on a disk: the WAL takes memory, and its checkpoint blocks the reactor."""
 
 
 class _NextTurn(CallersThread):
@@ -83,7 +83,7 @@ class MemoryStorage(SqliteStorage):
         path, vfs = self._directory.database, self._files.name
         connection = connect(path, cache_kib=cache_kib, busy_ms=busy_ms, vfs=vfs)
         connection.pragma("synchronous", "OFF")
-        # Do not zero freed pages: in the log, the zeros would take as much memory as
+        # Do not zero freed pages: in the WAL, the zeros would take as much memory as
         # the deleted values.
         connection.pragma("secure_delete", "FAST")
         return connection

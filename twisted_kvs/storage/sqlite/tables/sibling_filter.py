@@ -6,6 +6,9 @@ for each key would read a page of the index for each key, once there are many
 tombstones.  So it searches only for the keys that are marked in the filter: a fixed
 table in memory, indexed by the hash of the key.
 
+A row is dead if it is a tombstone, an emptied CRDT or a hidden value, and otherwise
+live (``liveness.py``).
+
 Invariant: each key with both a live and a dead row is marked, before a commit stores
 the second of them.  A wrong mark costs only the search.
 
@@ -25,9 +28,9 @@ from .schema import is_indexed_by_liveness
 
 BUCKETS = 2**16
 MARKED_MAX = BUCKETS // 8
-"""After so many new marks, the table is made anew from the store."""
+"""After this many new marks, the table is rebuilt from the store."""
 DEAD_ROWS_MAX = 250_000
-"""With more dead rows than this, the table is not made anew: it takes too long."""
+"""With more dead rows than this, the table is not rebuilt: that takes too long."""
 SLICE_ROWS = 2000
 """How many dead rows one slice of that work examines; commits wait for it."""
 SKIPPED_CALLS = 2000
@@ -74,10 +77,11 @@ class SiblingFilter:
 
     def renew(self) -> None:
         """
-        Begin a new table if many marks may be wrong, and use one that is complete.
+        Begin a new table if many marks may be wrong, and switch to it once it is
+        complete.
 
-        Call it only while no stage is filling, and readers see the last commit. Until
-        then they need the marks of the rows that it has removed.
+        Call it only while no stage is filling, and readers see the last commit.  Until
+        they see it, they need the marks of the rows that this commit has removed.
         """
         if self._next_table is None:
             self._begin_table()
