@@ -126,16 +126,16 @@ class LogContents:
             self._add_early(body)
             self.journal_size, checksum = start + length, expected
 
-    def check(self, written: Written, sqlite_log: Path) -> None:
+    def check(self, written: Written, wal: Path) -> None:
         """
         :param written: what the progress file says.
-        :param sqlite_log: the path of the WAL.
+        :param wal: the path of the WAL.
         :raises StoreRefused: if commits are missing; it names the damaged file.
         """
         durable = max(self._named_serial, written.stored_serial, written.logged_serial)
         if self.serial < durable:
             is_in_wal = self._has_gap or self._stored_serial < written.stored_serial
-            path = sqlite_log if is_in_wal else self.path
+            path = wal if is_in_wal else self.path
             raise StoreRefused(
                 f"{path}: {'damaged' if path.exists() else 'missing'}: the store lacks "
                 f"at least its last {durable - self.serial} commits, which may have "

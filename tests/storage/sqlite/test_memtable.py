@@ -175,6 +175,16 @@ class LoggedTests(MemtableCase):
         self.put(version(A, 5, "d"))
         self.assertEqual(self.in_database(), 3)
 
+    def test_commit_after_a_failed_one(self) -> None:
+        """It goes to the database, where it overwrites what the other has left."""
+        large = version(A, 2, value=b"1" * 2 * memtable.SMALL_BYTES)
+        with self.file_size_limit(4096):
+            refused = self.storage.commit(self.commits.of(insert=[large]))
+        self.failureResultOf(refused, DiskFull)
+        self.storage.flush_memtable()
+        self.put(version(A, 3))
+        self.assertEqual(self.in_database(), 1)
+
     def test_full_disk(self) -> None:
         """A commit that the log refuses is shown nowhere, also after ``kill -9``."""
         self.put(version(A, 2, "a"))

@@ -67,11 +67,11 @@ class MaintenanceTask(enum.IntEnum):
     """Return free pages to the file system (incremental vacuum)."""
     FULL_VACUUM = 4
     """Rewrite the database file with ``VACUUM``, if it is small."""
-    TRUNCATE_LOG = 5
+    TRUNCATE_WAL = 5
     """Copy the write-ahead log into the database file, and truncate the WAL."""
     IDLE_CLEANUP = 6
     """The store is idle: flush the memtable, and schedule ``INCREMENTAL_VACUUM``,
-    ``FULL_VACUUM`` and ``TRUNCATE_LOG`` as needed."""
+    ``FULL_VACUUM`` and ``TRUNCATE_WAL`` as needed."""
     FLUSH_MEMTABLE = 7
     """Put the commits of the log into the database."""
     DELETE_PIECES = 8
@@ -80,7 +80,7 @@ class MaintenanceTask(enum.IntEnum):
     """Continue to rebuild the ``SiblingFilter``."""
     ERASE = 10
     """Remove deleted values from the files of a busy store: flush the memtable,
-    and schedule ``DELETE_PIECES`` and ``TRUNCATE_LOG``."""
+    and schedule ``DELETE_PIECES`` and ``TRUNCATE_WAL``."""
 
 
 class FileSpace:
@@ -95,7 +95,7 @@ class FileSpace:
         """
         self._connection = connection
         self._page_bytes: int = connection.pragma("page_size")
-        self._log_pages = 0
+        self._wal_pages = 0
         """Pages written to the write-ahead log since the last checkpoint, estimated;
         decides when the next checkpoint is due."""
         self._free_max: int | None = None
@@ -119,19 +119,19 @@ class FileSpace:
         :param pages: an estimate of the pages that it writes.
         :param removed: the rows that it removes or makes smaller.
         """
-        self._log_pages += pages
+        self._wal_pages += pages
         self._removed_rows += removed
 
     def count_piece(self, size: int) -> None:
         """
         Count a written or deleted piece of a large value towards the next checkpoint.
         """
-        self._log_pages += PIECE_WEIGHT * size // self._page_bytes
+        self._wal_pages += PIECE_WEIGHT * size // self._page_bytes
 
     @property
     def written(self) -> int:
         """The bytes written to the write-ahead log since the start, estimated."""
-        return (self._checkpointed_pages + self._log_pages) * self._page_bytes
+        return (self._checkpointed_pages + self._wal_pages) * self._page_bytes
 
     def usage(self) -> tuple[int, int]:
         """Return the bytes of the database's pages: those in use, and the free ones."""
@@ -163,7 +163,7 @@ class FileSpace:
 
     @property
     def next_task(self) -> MaintenanceTask:
-        if self._log_pages * self._page_bytes >= CHECKPOINT_BYTES:
+        if self._wal_pages * self._page_bytes >= CHECKPOINT_BYTES:
             return MaintenanceTask.CHECKPOINT
         # While a reader holds the WAL, a vacuum would only make it longer.
         if self._free_max is not None and not self.pinned_since:
@@ -171,7 +171,7 @@ class FileSpace:
         if self._must_vacuum and not self.pinned_since:
             return MaintenanceTask.FULL_VACUUM
         return (
-            MaintenanceTask.TRUNCATE_LOG
+            MaintenanceTask.TRUNCATE_WAL
             if self._must_truncate
             else MaintenanceTask.NOTHING
         )
@@ -183,9 +183,9 @@ class FileSpace:
         :returns: the size of the WAL in bytes, copied pages included.
         :raises DiskFull: if the disk is full.
         """
-        self._checkpointed_pages += self._log_pages
-        self._log_pages = 0
-        wal_pages, copied = checkpoint_log(self._connection)
+        self._checkpointed_pages += self._wal_pages
+        self._wal_pages = 0
+        wal_pages, copied = checkpoint_wal(self._connection)
         if wal_pages >= 0:
             self._set_pinned(self._copied_pages == copied < wal_pages)
             self._copied_pages = copied
@@ -201,7 +201,7 @@ class FileSpace:
 
     def schedule_truncation(self) -> None:
         """Schedule a checkpoint, which commits do not wait for, and a truncation."""
-        self._log_pages = max(self._log_pages, CHECKPOINT_BYTES // self._page_bytes + 1)
+        self._wal_pages = max(self._wal_pages, CHECKPOINT_BYTES // self._page_bytes + 1)
         self._must_truncate = True
 
     def schedule_idle_cleanup(self, rows: int) -> None:
@@ -236,7 +236,7 @@ class FileSpace:
             self._vacuum_pages = max(1, self._vacuum_pages // 2)
         elif took_s < VACUUM_SLICE_S / 2:
             self._vacuum_pages += 1 + self._vacuum_pages // 4
-        self._log_pages += 2 * pages
+        self._wal_pages += 2 * pages
         if self._free_and_total_pages()[0] >= free:
             # The file cannot shrink: see bring_up_to_date.
             self._free_max = None
@@ -280,8 +280,8 @@ class FileSpace:
                 connection.set_busy_timeout(BUSY_MS)
         self._set_pinned(bool(busy))
         if not busy:
-            self._checkpointed_pages += self._log_pages
-            self._log_pages = 0
+            self._checkpointed_pages += self._wal_pages
+            self._wal_pages = 0
 
     def _free_and_total_pages(self) -> tuple[int, int]:
         [(free,)] = self._connection.execute("PRAGMA freelist_count")
@@ -289,7 +289,7 @@ class FileSpace:
         return free, pages
 
 
-def checkpoint_log(connection: apsw.Connection) -> tuple[int, int]:
+def checkpoint_wal(connection: apsw.Connection) -> tuple[int, int]:
     """
     Copy the write-ahead log into the database file, except what snapshots still need.
 
@@ -314,7 +314,7 @@ def checkpoint_concurrently(path: Path) -> None:
         raise
     # On a full disk the writing thread tries again, with the reserve.
     with closing(connection), suppress(DiskFull):
-        checkpoint_log(connection)
+        checkpoint_wal(connection)
 
 
 def file_bytes(path: Path) -> int:

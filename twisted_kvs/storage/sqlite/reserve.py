@@ -61,7 +61,7 @@ NEAR_BYTES, NEAR_BALLASTS = 1024 * MIB, 4
 ballasts for each group.  It cannot write that much between two calls of ``tend``."""
 PEERS_LEAVE, VALUES_LEAVE, DELETES_LEAVE, STAGES_LEAVE = 0.65, 0.6, 0.5, 0.3
 """The fractions of ``Reserve._baseline`` that each kind of commit must leave."""
-LOG_FRACTION = 0.25
+WAL_FRACTION = 0.25
 """The fraction of ``Reserve._baseline`` that the database leaves to the WAL."""
 SHRINK_PARTS = 8
 """The ballast shrinks in this many parts: other programs may take what it frees."""
@@ -75,7 +75,7 @@ WRITE_FRACTION = 0.4
 """The fraction of the ballast that one commit's values may take while space is low.
 They are in the WAL and in the database before the old values go."""
 _BTRFS_START_SYNC, _BTRFS_WAIT_SYNC = 0x80089418, 0x40089416
-LOG_PINNED_S = 2.0
+WAL_PINNED_S = 2.0
 """A write-ahead log that a reader has held for this long is not usable space."""
 
 
@@ -88,7 +88,7 @@ class Reserve:
         """:param groups: how many stores share the disk; 0: keep no reserve."""
         self._writer, self._space, self._groups = writer, writer.space, groups
         self._database = database
-        self._log_path = database.with_name(database.name + "-wal")
+        self._wal_path = database.with_name(database.name + "-wal")
         self._ballast = database.with_name(BALLAST_FILE)
         self.near_bytes = 0
         """With less free space ``tend`` has work to do."""
@@ -172,7 +172,7 @@ class Reserve:
         if file_bytes(self._ballast) < self._full_size // 2:
             self._resize_ballast()
         half = (file_bytes(self._ballast) - self._growth) // 2
-        left = self._after_checkpoint - int(self._baseline * LOG_FRACTION)
+        left = self._after_checkpoint - int(self._baseline * WAL_FRACTION)
         allowed = max(0, min(half, left, 2 * size + self._full_size // 4))
         with self._space.growing_by(allowed):
             keep = None
@@ -182,7 +182,7 @@ class Reserve:
                 except StoreLocked:
                     raise
                 except DiskFull:
-                    self._truncate_log()
+                    self._truncate_wal()
                     self._measure()
                     if keep is not None and not self._shrink(keep=keep):
                         self._resize_ballast()
@@ -193,7 +193,7 @@ class Reserve:
     def _update(self, size: int, *, truncates: bool = False) -> None:
         """Measure the space; truncate the WAL if the next ``size`` bytes need it."""
         self._measure()
-        is_long = file_bytes(self._log_path) > self._full_size // SHRINK_PARTS
+        is_long = file_bytes(self._wal_path) > self._full_size // SHRINK_PARTS
         must_truncate = (
             self.has_ballast and self._after_checkpoint - 2 * size < 2 * self._full_size
         )
@@ -203,7 +203,7 @@ class Reserve:
             self.has_ballast and self._growth + size > self._full_size // 2
         )
         if truncates or self.must_truncate or outgrows_ballast:
-            self._truncate_log()
+            self._truncate_wal()
             self._measure()
         limit = RECOVERED_BALLASTS if self.missing_bytes else LOW_BALLASTS
         is_low = self.has_ballast and self._usable < limit * self._full_size
@@ -239,7 +239,7 @@ class Reserve:
         if total:
             rows = self._full_size // BALLAST_PER_LOGGED_ROW
             self._writer.flush_rows = max(1, min(rows, ROWS_MAX))
-        rewritten = file_bytes(self._log_path) if self._is_cow else 0
+        rewritten = file_bytes(self._wal_path) if self._is_cow else 0
         self._growth = max(rewritten, used + unused - stored)
         self._after_checkpoint = free + file_bytes(self._ballast) - self._growth
         self._usable, self._used = (
@@ -251,8 +251,8 @@ class Reserve:
             1 + self.has_ballast
         )
         pinned_since = self._space.pinned_since
-        if pinned_since is None or time.monotonic() - pinned_since < LOG_PINNED_S:
-            self._usable += file_bytes(self._log_path)
+        if pinned_since is None or time.monotonic() - pinned_since < WAL_PINNED_S:
+            self._usable += file_bytes(self._wal_path)
 
     def _disk(self) -> tuple[int, int]:
         """Return the bytes that this user may still write, and the disk's size."""
@@ -284,7 +284,7 @@ class Reserve:
         ):
             raise DiskFull(f"{self._database}: the space that is left is for deletes")
 
-    def _truncate_log(self) -> None:
+    def _truncate_wal(self) -> None:
         while True:
             try:
                 self._space.truncate_wal()

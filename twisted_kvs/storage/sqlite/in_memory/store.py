@@ -8,6 +8,7 @@ No call waits for a disk, so all of them run on the reactor's thread.
 from __future__ import annotations
 
 import os
+from collections import deque
 from collections.abc import Callable
 from functools import cached_property
 from typing import TypeVar
@@ -15,7 +16,6 @@ from typing import TypeVar
 import apsw
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
-from twisted.internet.task import deferLater
 
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.replica.state import ReplicaState
@@ -35,7 +35,7 @@ T = TypeVar("T")
 
 CACHE_KIB = 2048
 """Small, because a cached page is in memory twice."""
-LOG_BYTES_MAX = 256 * 2**20
+MEMORY_WAL_BYTES_MAX = 256 * 2**20
 """Lower than on a disk: the WAL takes memory, and its checkpoint blocks the reactor."""
 
 
@@ -48,17 +48,23 @@ class _NextTurn(CallersThread):
 
     def __init__(self, clock: IReactorTime) -> None:
         self._clock = clock
+        self._waiting: deque[Deferred[None]] = deque()
 
     def run(self, call: Callable[[], T]) -> Deferred[T]:
         done = super().run(call)
-        return deferLater(self._clock, 0).addCallback(lambda _: done)
+        self._waiting.append(turn := Deferred[None]())
+        # Fire the oldest: the reactor does not keep the order of equal timers.
+        self._clock.callLater(0, lambda: self._waiting.popleft().callback(None))
+        return turn.addCallback(lambda _: done)
 
 
 class MemoryStorage(SqliteStorage):
     """A store whose content lives as long as the object, also while it is closed."""
 
     def __init__(
-        self, clock: IReactorTime | None = None, wal_bytes_max: int = LOG_BYTES_MAX
+        self,
+        clock: IReactorTime | None = None,
+        wal_bytes_max: int = MEMORY_WAL_BYTES_MAX,
     ) -> None:
         super().__init__(
             os.devnull,  # No real file can be below it.
@@ -66,7 +72,7 @@ class MemoryStorage(SqliteStorage):
             fingerprints=("",),
             thread=CallersThread() if clock is None else _NextTurn(clock),
             clock=clock,
-            wal_bytes_max=min(wal_bytes_max, LOG_BYTES_MAX),
+            wal_bytes_max=min(wal_bytes_max, MEMORY_WAL_BYTES_MAX),
         )
         self._path = str(self._directory.database)
 
