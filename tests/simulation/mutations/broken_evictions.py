@@ -277,14 +277,14 @@ MUTATIONS = (
         "R45",
         "an eviction of a stable value depends on clocks",
         "return (key, None, EMPTIED), SEAL_TS, ()",
-        "return (key, None, 0), below, ()",
+        "return (key, None, 0), ts_below, ()",
         "tests.eviction.test_replicas.PartitionTests.test_concurrent_write_wins",
     ),
     Mutation(
         "R45",
         "an eviction removes the items that it has seen",
         "replica.editor.forgetting(shown)",
-        "replica.editor.replacing(siblings, None, 0, below)[0]",
+        "replica.editor.replacing(siblings, None, 0, ts_below)[0]",
         "tests.eviction.test_whole_keys.WholeKeyTests.test_concurrent_change",
     ),
     Mutation(

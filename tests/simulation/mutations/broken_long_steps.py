@@ -93,7 +93,7 @@ MUTATIONS = (
         "R52",
         "a stage that fills the disk is dropped only with a test for room",
         "may make the room.\n        if self._commits.has_stage_change:",
-        "may make the room.\n        if self._commits.filling:",
+        "may make the room.\n        if self._commits.has_stage_part:",
         "tests.core.replica.test_staging.FailedCommitTests.test_a_refused_stage_makes_room",
     ),
 )

@@ -122,7 +122,7 @@ MUTATIONS = (
         "a primary that receives no answers asks replicas as witnesses",
         "[name for name in names if peer(name).failed_since is None]",
         "names",
-        "tests.protocol.test_one_sick_node.PrimaryTests.test_deaf",
+        "tests.protocol.test_one_sick_node.WitnessTests.test_deaf_primary",
     ),
     Mutation(
         "R53",

@@ -18,6 +18,7 @@ MUTATIONS = (
             "advance milliseconds=2000; race apart=False; "
             "slow node=n0 delay_ms=50; race draw=1 apart=False",
             commit_ms=5,
+            knobs=(("storage.sqlite.tables.memtable.SMALL_ROWS", 1),),
         ),
     ),
     Mutation(

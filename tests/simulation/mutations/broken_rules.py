@@ -171,7 +171,7 @@ MUTATIONS = (
     Mutation(
         "R7",
         "a process can continue a delta in parts that another one began",
-        "_runtime.rng.getrandbits(NUMBER_BITS)",
+        "self._runtime.rng.getrandbits(NUMBER_BITS)",
         "NUMBER_BITS",
         "tests.replication.gossip.test_parts.SessionTests."
         "test_a_delta_ends_with_the_process_that_began_it",

@@ -260,7 +260,7 @@ MUTATIONS = (
         "R38",
         "a node with a full disk stops before the members know it",
         "while order.has_unconfirmed() or (",
-        "while not self.committer.full and (",
+        "while not self.committer.is_failing and (",
         "tests.protocol.test_primary.StopTests.test_stop_with_a_full_disk",
     ),
     Mutation(
