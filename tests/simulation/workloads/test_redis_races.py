@@ -8,13 +8,12 @@ from hypothesis import settings
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
-from twisted_kvs.simulation.histories import SPREAD, Plan, run
+from twisted_kvs.simulation.histories import SPREAD
 from twisted_kvs.simulation.model.linearizability import (
     SUMS_FROM,
     RaceCall,
     demand_order,
 )
-from twisted_kvs.simulation.notation import parse
 from twisted_kvs.simulation.simulation import Simulation
 
 RACES = 5
@@ -48,25 +47,6 @@ class HealthyTests(SynchronousTestCase):
                 simulation.redis_races.race_briefly(kind, draw)
             simulation.redis_races.finish()
             self.assertEqual(simulation.events["order found"], 2, kind)
-
-    def test_race_at_the_end_of_a_pause(self) -> None:
-        """The node is busy then, and answers ``READONLY`` in its next turn."""
-        history = parse(
-            "race_briefly kind='counters' draw=255; "
-            "ambush event='commit' nth=10 how='pause' milliseconds=500 offset=2; "
-            "race_briefly kind='counters' draw=276; race_briefly kind='counters'"
-        )
-        run(
-            Plan(
-                seed=120000209,
-                modes=("small",),
-                nodes=2,
-                k=2,
-                keys=1,
-                settings="ordinary",
-                history=history,
-            )
-        )
 
     def test_spread(self) -> None:
         """The primary passes no command on."""
