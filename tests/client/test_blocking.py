@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import select
 from threading import Event
 from typing import Any
@@ -38,6 +39,7 @@ class WithoutPollTests(SynchronousTestCase):
         """The client reuses an open connection, and replaces one that was closed."""
         self.addCleanup(setattr, select, "poll", select.poll)
         del select.poll
+        gc.collect()  # Close the disks of earlier tests: select needs low descriptors.
         world = World()
         world.start(1)
         with MemoryClient(world, world.names) as kvs:

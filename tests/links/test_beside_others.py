@@ -140,7 +140,7 @@ class MovingTests(SynchronousTestCase):
         changed = copying.ChangedKeys([(0, n) for n in names], "c", True, False, False)
         self.patch(copying, "has_groups", lambda _: False)
         self.patch(copying, "names", lambda *_: (names, "next"))
-        self.patch(copying, "changed", lambda *_: changed)
+        self.patch(copying, "changed_keys", lambda *_: changed)
         store = ClusterStore(cast(Any, None))
         store.watch()
         self.assertEqual(store.scan(0, ""), ([b"price:1", b"~other"], "next"))
