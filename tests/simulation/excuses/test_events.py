@@ -282,6 +282,8 @@ class CountTests(ExcuseCase):
             majority_keys=("major.*",),
         )
         far = Simulation(settings, nodes=2, sites=Sites("ab", 80))
+        far.step(("advance", 2000))
+        far.step(("cache", 0, 0, 0, 0))
         far.step(("renew", 0))
         far.step(("take_ids", 0))
         far.step(("use_functions", 0, 1))
