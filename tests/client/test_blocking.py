@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import gc
 import select
 from threading import Event
+from types import SimpleNamespace
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.client.memory import MemoryClient, World
-from twisted_kvs.client import Client, NoNodeReached
+from twisted_kvs.client import Client, NoNodeReached, blocking
 
 
 class LookUpTests(SynchronousTestCase):
@@ -32,14 +32,21 @@ class LookUpTests(SynchronousTestCase):
         self.assertEqual(ended, [], "the call has waited for the name server")
 
 
+def select_any_descriptor(
+    sockets: list[Any], *_: object
+) -> tuple[list[Any], list[Any], list[Any]]:
+    """Stand in for the ``select`` of Windows and eventlet, which go beyond 1023."""
+    [one], ready = sockets, select.poll()
+    ready.register(one, select.POLLIN)
+    return [one] * len(ready.poll(0)), [], []
+
+
 class WithoutPollTests(SynchronousTestCase):
     """Windows and eventlet have no ``select.poll``."""
 
     def test_connections_are_reused(self) -> None:
         """The client reuses an open connection, and replaces one that was closed."""
-        self.addCleanup(setattr, select, "poll", select.poll)
-        del select.poll
-        gc.collect()  # Close the disks of earlier tests: select needs low descriptors.
+        self.patch(blocking, "select", SimpleNamespace(select=select_any_descriptor))
         world = World()
         world.start(1)
         with MemoryClient(world, world.names) as kvs:
