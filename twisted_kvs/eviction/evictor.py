@@ -23,6 +23,7 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, Name, leq
 from twisted_kvs.core.crdt.contents import content_of, is_paged, kind_of
+from twisted_kvs.core.crdt.field_ttls import key_expiry
 from twisted_kvs.core.crdt.sequences.consumer_groups import cursors_of
 from twisted_kvs.core.crdt.sequences.lanes import lanes_of
 from twisted_kvs.core.errors import CapReached, Overloaded, StorageFull
@@ -341,7 +342,8 @@ class Evictor:
             version
             for key, ts in keys.items()
             if (version := visible(replica.antichains.applied(key)))
-            if version.ts <= ts and self.victims.allows(key, version.expires)
+            if version.ts <= ts
+            and self.victims.allows(key, key_expiry(version.value, version.expires))
         ]
         stable = self.compactor.stable if replica.holds_all else EMPTY
         evictions = evict(replica, shown, stable)

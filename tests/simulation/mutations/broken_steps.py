@@ -202,7 +202,7 @@ MUTATIONS = (
     Mutation(
         "R36",
         "an expiry is told while a renewal is being committed",
-        "upto_us = shown.expires - 1",
+        "upto_us = expires - 1",
         "pass",
         "tests.resp.test_notifications.EventTests.test_a_renewal_on_a_slow_disk",
     ),

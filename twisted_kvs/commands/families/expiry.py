@@ -29,8 +29,8 @@ class TimeUnit(NamedTuple):
 
 EX, PX = TimeUnit(1000, from_now=True), TimeUnit(1, from_now=True)
 EXAT, PXAT = TimeUnit(1000, from_now=False), TimeUnit(1, from_now=False)
-_UNITS = {b"EX": EX, b"PX": PX, b"EXAT": EXAT, b"PXAT": PXAT}
-TIME_OPTIONS = dict.fromkeys(_UNITS, 1)
+UNITS = {b"EX": EX, b"PX": PX, b"EXAT": EXAT, b"PXAT": PXAT}
+TIME_OPTIONS = dict.fromkeys(UNITS, 1)
 _CONDITIONS = {b"NX": 0}, {b"XX": 0}, {b"GT": 0}, {b"LT": 0}
 
 
@@ -51,7 +51,7 @@ def expiry_of(
 
 def expiry_in(keyspace: Keyspace, args: Args, options: dict[bytes, list[bytes]]) -> int:
     """Return the expiry time that EX, PX, EXAT or PXAT sets; 0 without any."""
-    for name, unit in _UNITS.items():
+    for name, unit in UNITS.items():
         if name in options:
             return expiry_of(keyspace, args, options[name][0], unit)
     return 0

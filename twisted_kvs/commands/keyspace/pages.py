@@ -3,7 +3,7 @@ Reads and changes a large hash, set or sorted set.  Its key holds only a small r
 the head.  Its items are in pages: internal keys that form a tree.  A summary in memory
 has its size and order (R47).
 
-Rules: R36, pub/sub and keyspace notifications; R47, pages.
+Rules: R36, pub/sub and keyspace notifications; R47, pages; R63, TTLs of fields.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from bisect import insort
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from itertools import chain, islice
+from typing import TypeAlias
 
 from twisted_kvs.commands.meter import BYTE_US, ITEM_US, KEY_US, STEP_US_MAX, Meter
 from twisted_kvs.commands.node_state.step_context import (
@@ -22,16 +23,24 @@ from twisted_kvs.commands.node_state.step_context import (
     StepContext,
 )
 from twisted_kvs.core.causality import covers
-from twisted_kvs.core.crdt.contents import Items
+from twisted_kvs.core.crdt.cells import expiry_of
+from twisted_kvs.core.crdt.contents import Expiries, Items, ValueKind
 from twisted_kvs.core.crdt.draft import BYTES_MAX, ITEMS_MAX, Draft
 from twisted_kvs.core.crdt.heads import ADDED, DEPTH_MAX
 from twisted_kvs.core.crdt.numbers import Number
 from twisted_kvs.core.crdt.ranking import Ranking
 from twisted_kvs.core.crdt.state import State
-from twisted_kvs.core.keys.rows import INTERNAL_VALUE
-from twisted_kvs.core.pages.paths import DIGITS, following, is_full, quarters
+from twisted_kvs.core.keys.rows import INTERNAL_VALUE, rows_of
+from twisted_kvs.core.pages.paths import (
+    DIGITS,
+    following,
+    is_full,
+    parse_page_name,
+    quarters,
+)
 from twisted_kvs.core.pages.summaries import Summaries, Summary
 from twisted_kvs.core.pages.tree import NotReady, PageTree
+from twisted_kvs.core.values import EMPTIED
 
 READ_US, WRITE_US, _NAME_US = 30, 40, 3
 """The cost of reading a page, of encoding one, and of finding a name's page."""
@@ -49,6 +58,8 @@ _DOUBLINGS_MAX = 4
 """Each time a step finds the summary incomplete, the next step may read twice as many
 pages for it, up to this many doublings.  The reason is that writers or the row sweeper
 may change more pages before the step is sent again."""
+_Change: TypeAlias = Callable[[Draft, list[bytes]], object]
+"""Changes some names in the draft of their page."""
 
 
 class PagedItems(PageTree, Mapping[bytes, bytes]):
@@ -72,6 +83,11 @@ class PagedItems(PageTree, Mapping[bytes, bytes]):
         self._summaries = context.node.summaries
         self._all_items: Items | None = None
         self._followed: Summary | None = None
+        self._is_hash = head.kind is ValueKind.HASH
+        # A read that ignores the TTL of the key has no time; fields expire all the
+        # same.
+        self._wall_us = context.wall_us or context.node.wall_us()
+        self.paging.may_be_empty |= 0 < self.paging.last_expiry <= self._wall_us
 
     def _values(self, row: str) -> list[bytes]:
         if edit := self._earlier.get(row):
@@ -91,7 +107,10 @@ class PagedItems(PageTree, Mapping[bytes, bytes]):
         if self._all_items is not None:
             return self._all_items[name]
         self._meter.charge(_NAME_US)
-        return self.page_of(name).items[name]
+        page = self.page_of(name)
+        if expiry_of(page.marks[name]) <= self._wall_us:
+            raise KeyError(name)
+        return page.items[name]
 
     def __iter__(self) -> Iterator[bytes]:
         return iter(self.read_all())
@@ -100,7 +119,11 @@ class PagedItems(PageTree, Mapping[bytes, bytes]):
         return True
 
     def __len__(self) -> int:
-        return self.summary().count if self._all_items is None else len(self._all_items)
+        if self._all_items is not None:
+            return len(self._all_items)
+        summary = self.summary()
+        expired = summary.count_expired(self._wall_us) if self._is_hash else 0
+        return summary.count - expired
 
     def read_all(self) -> Items:
         """Return all items; do not modify them."""
@@ -121,7 +144,7 @@ class PagedItems(PageTree, Mapping[bytes, bytes]):
         items: Items = {}
         for path, page in self.leaves(first):
             self._meter.charge(ITEM_US / 2 * len(page.items))
-            items.update(page.items)
+            items.update(page.unexpired(self._wall_us) if self._is_hash else page.items)
             size, leaves = size - page.history.size, leaves - 1
             if len(items) >= count or size <= 0 or leaves <= 0:
                 return items, following(path)
@@ -136,7 +159,7 @@ class PagedItems(PageTree, Mapping[bytes, bytes]):
 
     def estimated_count(self) -> int:
         """Return the number of items; the head's estimate if counting takes long."""
-        if self.paging.is_rough:
+        if self.paging.is_rough or self.paging.has_ttls:
             with suppress(NotReady):
                 return len(self)
         return self.paging.count
@@ -147,12 +170,21 @@ class PagedItems(PageTree, Mapping[bytes, bytes]):
         assert ranking is not None
         return ranking
 
+    def may_draw(self, count: int) -> bool:
+        """Return whether to ``draw`` so many names is quicker than to read all."""
+        summary = self.summary()
+        return 2 * count < summary.leaves and 2 * len(self) >= summary.count
+
     def draw(self) -> bytes:
         """Return a random name."""
-        path, index = self.summary().draw(self._context.node.rng)
-        self._meter.charge(10 * _NAME_US)
-        pages = [page for _, page in self.leaves(path, path)]
-        return next(islice(chain(*[page.items for page in pages]), index, None))
+        while True:
+            path, index = self.summary().draw(self._context.node.rng)
+            self._meter.charge(10 * _NAME_US)
+            pages = [page for _, page in self.leaves(path, path)]
+            marks = chain(*[page.marks.items() for page in pages])
+            name, mark = next(islice(marks, index, None))
+            if expiry_of(mark) > self._wall_us:
+                return name
 
     def summary(self, *, ranked: bool = False) -> Summary:
         context, summaries = self._context, self._summaries
@@ -218,9 +250,11 @@ class PagedDraft(PagedItems):
 
     def put(self, items: Items) -> int:
         """Set fields or members, as ``Draft.put`` does."""
-        before = self.paging.count
-        self._change(items, lambda page, names: page.put({n: items[n] for n in names}))
-        return self.paging.count - before
+        new = list[int]()
+        self._change(
+            items, lambda page, some: new.append(page.put({n: items[n] for n in some}))
+        )
+        return sum(new)
 
     def count(self, name: bytes, target: Number) -> None:
         self._change([name], lambda page, _: page.count(name, target))
@@ -232,27 +266,67 @@ class PagedDraft(PagedItems):
 
     def remove(self, names: list[bytes]) -> None:
         """Remove fields or members; ``names`` must be distinct and present."""
-        if names and not self._change(names, Draft.remove, adds=False):
-            self.paging.may_be_empty = True
+        if names:
+            self._change(names, Draft.remove, adds=False)
 
-    def _change(
-        self,
-        names: Iterable[bytes],
-        change: Callable[[Draft, list[bytes]], object],
-        *,
-        adds: bool = True,
-    ) -> bool:
-        """Change the pages of some names; return whether any of them has items."""
-        self._meter.charge_overhead(_CHANGE_US)
+    def remove_expired(self, names: list[bytes]) -> None:
+        """Remove those of some fields that have expired, so no renewal shows them."""
+        pages = zip(names, map(self.page_of, names), strict=True)
+        expired = [
+            name
+            for name, page in (pages if self.paging.has_ttls else ())
+            if page.has_expired(name) or (name in page.items and name not in self)
+        ]
+        if expired:
+            self._change(expired, Draft.remove_expired, adds=False)
+
+    def expire_fields(self, expiries: Expiries) -> None:
+        """Change when present fields expire, as ``Draft.expire_fields`` does."""
+        self.paging.has_ttls = self.draft.changed = True
+        self._change_pages(
+            self._by_path(expiries),
+            lambda page, names: page.expire_fields({n: expiries[n] for n in names}),
+        )
+
+    def drop_expired(self, row: str) -> bool:
+        """Write a page without its expired fields; return whether it is in use."""
+        tree, path = parse_page_name(row[len(rows_of(self.key)) :])
+        if is_used := tree in self.trees and bool(self.at(path)):
+            self._store_root()
+            self.paging.has_ttls = True
+            path = self._writable_path(path.ljust(DEPTH_MAX, DIGITS[0]))
+            self._change_pages({path: []}, lambda page, names: None)
+        return is_used
+
+    def _by_path(self, names: Iterable[bytes]) -> dict[str, list[bytes]]:
+        """Group names by the pages that must be changed for them."""
         self._store_root()
-        paging, has_items, by_path = self.paging, False, dict[str, list[bytes]]()
+        by_path = dict[str, list[bytes]]()
         for name in names:
             self._meter.charge(_NAME_US)
-            by_path.setdefault(self._writable_path(name), []).append(name)
+            by_path.setdefault(self._writable_path(self._path(name)), []).append(name)
+        return by_path
+
+    def _change(
+        self, names: Iterable[bytes], change: _Change, *, adds: bool = True
+    ) -> None:
+        """Write or remove some items."""
+        self._change_pages(self._by_path(names), change)
+        self._record_in_head(adds=adds)
+
+    def _change_pages(self, by_path: dict[str, list[bytes]], change: _Change) -> None:
+        """
+        Change pages, and leave the items of the head as they are.  So a change of only
+        TTLs does not keep the tree against a concurrent delete.
+        """
+        self._meter.charge_overhead(_CHANGE_US)
+        paging, has_items = self.paging, False
         summary, is_complete = self._summaries.find(self.key), self.is_complete()
         for path, page_names in self._meter.each(by_path.items(), WRITE_US):
             [page] = self.at(path)
             count, size = len(page.items), page.history.size
+            if self._is_hash and page.bury_expired(self._wall_us):
+                self.draft.note_expired()
             change(self.draft.for_page(page, is_complete=is_complete), page_names)
             paging.count += len(page.items) - count
             paging.size += page.history.size - size
@@ -261,9 +335,10 @@ class PagedDraft(PagedItems):
                 summary.mark_dirty(path)
             self._split_if_full(path)
         self._all_items = None
-        self._record_in_head(adds=adds)
-        paging.may_be_empty &= not has_items
-        return has_items
+        paging.may_be_empty = not has_items
+        if len(self.trees) > 1 and self.draft.only_renewed:
+            # The items of all trees are now in the oldest one, which must not end.
+            self._record_in_head(adds=False)
 
     def _record_in_head(self, *, adds: bool) -> None:
         """
@@ -305,13 +380,12 @@ class PagedDraft(PagedItems):
             for digit in DIGITS:
                 self._split_if_full(path + digit)
 
-    def _writable_path(self, name: bytes) -> str:
+    def _writable_path(self, full: str) -> str:
         """
-        Return the path of the page to change for a name.  The shallower pages on the
-        name's path are split first, because a change claims to have seen all earlier
-        writes of this writer.
+        Return the path of the page to change for a name, given the name's full path.
+        The shallower pages on it are split first, because a change claims to have seen
+        all earlier writes of this writer.
         """
-        full = self._path(name)
         on_path = (full[:depth] for depth in range(self.paging.depth + 1))
         path = next(filter(self.at, on_path), "")
         if path in self._writable:
@@ -361,7 +435,10 @@ class PagedDraft(PagedItems):
                 paging.depth = max([depth, *map(len, self.unstored)])
                 paging.size = paging.size * count // max(paging.count, 1)
                 paging.count, paging.is_rough = count, False
+                paging.has_ttls |= self._is_hash and bool(self.summary().ranking)
         paging.is_rough |= paging.is_partial
+        if paging.has_ttls:
+            self._find_last_expiry()
         for path in self._meter.each(sorted(self._changed)):
             self._split_if_full(path)
         for path in self._meter.each(sorted(self._changed), WRITE_US):
@@ -376,6 +453,19 @@ class PagedDraft(PagedItems):
                 elif self._values(prefix + path):
                     edits[prefix + path] = SEALED
         return edits
+
+    def _find_last_expiry(self) -> None:
+        """
+        Let the head expire with the last field, so that listings and counts need no
+        page.  If that time is unknown, readers must look for a field.
+        """
+        paging = self.paging
+        paging.last_expiry, paging.may_be_empty = 0, True
+        if not paging.is_partial:
+            with suppress(NotReady):
+                last = self.summary().last_expiry()
+                paging.last_expiry = EMPTIED if 0 < last <= self._wall_us else last
+                paging.may_be_empty = paging.last_expiry == EMPTIED
 
     def _merge_trees(self) -> None:
         """

@@ -13,6 +13,7 @@ import hashlib
 from collections.abc import Callable
 from itertools import product
 
+from twisted_kvs.core.crdt.contents import FIELD_TTLS_PREFIX
 from twisted_kvs.core.crdt.heads import DEPTH_MAX
 from twisted_kvs.core.crdt.state import History, State
 from twisted_kvs.core.keys.rows import rows_of
@@ -31,11 +32,15 @@ def is_full(state: State, size: PageSize, times: int = 1) -> bool:
     """Return whether a state is larger than ``times`` pages."""
     history = state.history
     count = len(state.items) + len(history.removed) + len(history.leaving)
+    # Expired fields keep their contents.
+    size_bytes = history.size + sum(
+        [len(history.removed.get(name, b"")) for name in state.expired_names()]
+    )
     # Keep a few long items together; otherwise each would need a row of its own.
     return (
         count > times * size.items
-        or (count > times * 4 and history.size > times * size.size)
-        or (count > 1 and history.size > times * 64 * size.size)
+        or (count > times * 4 and size_bytes > times * size.size)
+        or (count > 1 and size_bytes > times * 64 * size.size)
     )
 
 
@@ -77,6 +82,11 @@ def parse_page_name(text: str) -> tuple[bytes, str]:
 def is_empty_page(value: bytes) -> bool:
     """Return whether a stored page has no items, without decoding it."""
     return value[3:5] == _NO_ITEMS
+
+
+def is_page_with_ttls(value: bytes) -> bool:
+    """Return whether a stored page has fields with TTLs, without decoding it."""
+    return value.startswith(FIELD_TTLS_PREFIX, 1)
 
 
 def quarters(

@@ -4,13 +4,15 @@ Derives Redis keyspace notifications (set, del, expired and so on) from the chan
 
 The feed (R26) shows only the current state of a key.  So while there are readers, a
 replica also remembers what its last commits have changed.  Expiries are not writes:
-they come from the store's index of expiry times.
+they come from the store's index of expiry times.  The expiry of hash fields is
+reported with the write that drops them (R63).
 
 Invariant: a reader's checkpoint and its ``ExpiryCursor`` say what it has received.
 Both only move forward, so no event is sent twice, whichever replica is
 asked.
 
-Rules: R26, feed; R31, renewals; R32, join; R36, pub/sub and keyspace notifications.
+Rules: R26, feed; R31, renewals; R32, join; R36, pub/sub and keyspace notifications;
+R63, TTLs of fields.
 """
 
 from __future__ import annotations
@@ -19,9 +21,13 @@ from collections import defaultdict, deque
 from collections.abc import Callable
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Dot, VersionVector, covers, leq
-from twisted_kvs.core.crdt.contents import content_of
+from twisted_kvs.core.crdt.contents import content_of, has_field_ttls
+from twisted_kvs.core.crdt.field_ttls import key_expiry, unexpired
+from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.keys.rows import is_internal
 from twisted_kvs.core.messages.requests import ExpiryCursor
@@ -30,6 +36,7 @@ from twisted_kvs.core.queries.feed import EXAMINED_MAX, FeedPage
 from twisted_kvs.core.replica.operations.eviction import is_eviction
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit
+from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import Antichain, Version, has_crdt, visible, winner
 from twisted_kvs.storage.api import START, Cursor, Expiry
 from twisted_kvs.storage.sqlite.store import SqliteStorage
@@ -65,9 +72,43 @@ def describe(dot: Dot, before: Antichain, after: Antichain, wall_us: int) -> Key
     """Return the events of a write, from its key's siblings before and after."""
     old, new = winner(before), winner(after)
     assert new is not None, "a write leaves a version"
+    if not (old and has_field_ttls(old.value)):
+        return _describe(dot, old, _with_key_ttl(new), after, wall_us)
+    key = _with_key_ttl(old)
+    change = _describe(dot, key, _with_key_ttl(new), after, wall_us)
+    if key.is_over(wall_us):
+        return change
+    if old.is_over(wall_us) and new.is_over(0):
+        return change._replace(names=("hexpired", "del"))
+    if _expired_at(new) > _expired_at(old):
+        return change._replace(names=("hexpired", *change.names))
+    return change
+
+
+def _with_key_ttl(version: Version) -> Version:
+    """Return a version with the expiry of its key's TTL, not that of its last field."""
+    if version.is_over(0) or not has_field_ttls(version.value):
+        return version
+    return replace(version, expires=key_expiry(version.value, version.expires))
+
+
+def _key_expiry(siblings: Antichain) -> int:
+    shown = visible(siblings)
+    return _with_key_ttl(shown).expires if shown else 0
+
+
+def _expired_at(version: Version) -> int:
+    """Return when a write of a hash last found expired fields."""
+    return 0 if version.value == DAMAGED else State.of(version.value).history.expired_at
+
+
+def _describe(
+    dot: Dot, old: Version | None, new: Version, after: Antichain, wall_us: int
+) -> KeyChange:
+    """:param old: the winner before the write; ``new`` is that of ``after``."""
     if old and old.expires == new.expires and _is_same_write(old, new):
         return KeyChange(dot, new.key)
-    old_value = visible(before, wall_us=wall_us)
+    old_value = None if old is None or old.is_over(wall_us) else old
     lapsed = old.expires if old and not old_value and not old.is_over(0) else 0
     if new.is_over(0):
         if old_value and is_eviction(old_value, new, wall_us):
@@ -94,6 +135,9 @@ def _is_same_write(one: Version, other: Version) -> bool:
     if one.value == other.value or one.value is None or other.value is None:
         return one.value == other.value
     try:
+        if has_field_ttls(one.value):
+            left = unexpired(one.value, _expired_at(other))
+            return left == content_of(other.value).items
         return content_of(one.value) == content_of(other.value)
     except ValueDamaged:
         return False
@@ -216,14 +260,12 @@ class KeyEvents:
         antichains = self._replica.antichains
         expired: dict[str, None] = {}
         for position, key in reversed(found):
-            shown = visible(antichains.durable(key))
-            if shown and shown.expires == position.expires:
+            if _key_expiry(antichains.durable(key)) == position.expires:
                 expired[key] = None
         # Check the keys of a running commit, too: the index may already lack the values
         # that it removes.
         for key in antichains.pending_keys():
-            shown = visible(antichains.durable(key))
-            expires = shown.expires if shown else 0
+            expires = _key_expiry(antichains.durable(key))
             if cursor.is_ahead(expires) and not after.is_ahead(expires):
                 expired[key] = None
         return list(expired), after
@@ -235,11 +277,10 @@ class KeyEvents:
         """
         antichains = self._replica.antichains
         for key in antichains.pending_keys():
-            shown = visible(antichains.durable(key))
-            if shown and cursor.upto_us < shown.expires <= upto_us:
-                applied = visible(antichains.applied(key))
-                if applied is None or applied.expires != shown.expires:
-                    upto_us = shown.expires - 1
+            expires = _key_expiry(antichains.durable(key))
+            is_due = cursor.upto_us < expires <= upto_us
+            if is_due and _key_expiry(antichains.applied(key)) != expires:
+                upto_us = expires - 1
         return upto_us
 
     def _read_expiries(self, cursor: ExpiryCursor) -> list[tuple[Expiry, str]]:

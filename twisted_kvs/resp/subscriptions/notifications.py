@@ -32,6 +32,7 @@ _CLASSES: dict[EventName, frozenset[str]] = {
     "del": frozenset("g"),
     "expired": frozenset("x"),
     "evicted": frozenset("e"),
+    "hexpired": frozenset("h"),
 }
 
 

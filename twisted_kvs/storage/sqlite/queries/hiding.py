@@ -18,7 +18,7 @@ from __future__ import annotations
 import apsw
 import msgspec
 
-from twisted_kvs.core.crdt.contents import ONLY, kind_of
+from twisted_kvs.core.crdt.contents import ONLY, has_field_ttls, kind_of
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.keys.rows import is_internal
@@ -142,8 +142,11 @@ def hide_expired_rows(rows: list[AllColumns], hidden_until: Expiry) -> list[AllC
 def _may_outlive(value: bytes) -> bool:
     """
     Whether a join may show a value after all siblings have expired: a string with
-    concurrent writes can lose its TTL if a sibling has deleted only the winner (R32).
+    concurrent writes can lose its TTL if a sibling has deleted only the winner (R32),
+    and so can a field of a hash.
     """
+    if has_field_ttls(value):
+        return True
     if not (merges(value) and kind_of(value).is_string):
         return False
     try:

@@ -7,8 +7,10 @@ Rule: R45, eviction.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterable
 from contextlib import closing
+from itertools import accumulate
 
 import apsw
 import msgspec
@@ -20,6 +22,8 @@ from twisted_kvs.core.keys.rows import CATALOG
 from twisted_kvs.core.replica.reader import Change
 from twisted_kvs.storage.api import (
     STORED_COUNTER_MAX,
+    Cursor,
+    Expiry,
     VersionSummary,
     limit_to_one_query,
 )
@@ -30,7 +34,7 @@ from twisted_kvs.storage.sqlite.tables.schema import Record
 from twisted_kvs.storage.tally import ActiveFence, Tally
 
 from .key_counts import ReadableRows
-from .lookups import CHANGED, DOTS, LIVE_FROM_KEY, OF_KEY
+from .lookups import CHANGED, DOTS, EXPIRING, LIVE_FROM_KEY, OF_KEY
 
 _SUMMARY_COLUMNS = f"key, {LENGTH}, ts, expires, dot"
 BY_DOT = select_stored(_SUMMARY_COLUMNS, "dot > ?1 AND dot <= ?2") + " ORDER BY dot"
@@ -139,3 +143,14 @@ def find_excluded(
         if not limit or len(excluded) == count:
             return excluded, cursor
     return excluded, None
+
+
+def scan_expiring(
+    connection: apsw.Connection, before: Expiry, versions_max: int, bytes_max: int
+) -> list[tuple[Expiry, str]]:
+    """Return the entries of the TTL index before one, with their keys, latest first."""
+    rows = list(connection.execute(EXPIRING, (*before, versions_max)))
+    if bytes_max:
+        sizes = list(accumulate(length for *_, length in rows))
+        del rows[bisect_left(sizes, bytes_max) + 1 :]
+    return [(Expiry(expires, Cursor(dot)), key) for expires, dot, key, _ in rows]

@@ -5,7 +5,7 @@ SQLite writes a row as a whole, even to change one column, and all commits wait 
 that.  Pieces can be written one at a time between commits, before their version exists.
 The commit of the version then writes only a row, whose column ``value`` holds an
 integer that refers to the pieces: ``number of the value << 27 | is a CRDT << 26 |
-length``.
+has fields with TTLs << 25 | length``.
 
 Invariant: each reference that has pieces is either in one row of ``version``, or in the
 table ``loose``.  After a restart all values in ``loose`` are garbage.
@@ -24,6 +24,8 @@ from typing import TypeAlias
 
 import apsw
 
+from twisted_kvs.core.crdt.contents import has_field_ttls
+from twisted_kvs.core.keys.rows import INTERNAL_VALUE
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import CRDT, merges
 
@@ -40,7 +42,8 @@ large value takes over.  Otherwise it would vacuum the file after each overwrite
 then enlarge it again."""
 _NUMBER_SHIFT = 27
 _CRDT_BIT = 2**26
-_LENGTH_MASK = _CRDT_BIT - 1
+FIELD_TTLS_BIT = 2**25
+_LENGTH_MASK = FIELD_TTLS_BIT - 1
 _LABEL = -1
 """The ``position`` of an extra piece that repeats dot, expiry and hash of the value's
 row.  A read compares these and the CRC of each piece, in a third of the time of the
@@ -212,9 +215,9 @@ class PieceWriter:
             self._execute(statement)
         self._last_number += 1
         self._spare_bytes = SPARE_BYTES
-        reference = (
-            self._last_number << _NUMBER_SHIFT | _CRDT_BIT * merges(value) | len(value)
-        )
+        has_ttls = has_field_ttls(value[:3].removeprefix(INTERNAL_VALUE))
+        flags = _CRDT_BIT * merges(value) | FIELD_TTLS_BIT * has_ttls
+        reference = self._last_number << _NUMBER_SHIFT | flags | len(value)
         self._execute("INSERT INTO loose VALUES (?)", (reference,))
         return reference
 

@@ -1,0 +1,169 @@
+"""The fields of a hash expire, whether it is stored whole or in pages (R63)."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from tests.resp.pages_case import TINY, WHOLE, PagesCase
+from twisted_kvs.core.keys.rows import ROWS
+from twisted_kvs.core.settings import LARGE_BYTES, PageSize
+from twisted_kvs.requests.local.active_expiry import ActiveExpiry
+
+NAMES = [f"f{n}" for n in range(12)]
+
+
+class FieldCase(PagesCase):
+    """A hash ``h`` of twelve fields, each with its own name as its value."""
+
+    size: PageSize = WHOLE
+
+    def setUp(self) -> None:
+        self.begin(self.size)
+        self.ask("HSET", "h", *[word for name in NAMES for word in (name, f"<{name}>")])
+
+    def on(self, command: str, *names: str) -> Any:
+        """Return the reply to a command that ends with some fields."""
+        return self.ask(*command.split(), "FIELDS", len(names), *names)
+
+    def stop_active_expiry(self) -> None:
+        self.patch(ActiveExpiry, "beat", lambda _: None)
+
+    def stored(self, at: int = 0) -> bytes:
+        """Return all values in a node's store."""
+        storage = self.node(at).storage
+        found = [one for _, siblings in storage.listed(ROWS) for one in siblings]
+        return b"".join([one.value or b"" for one in found])
+
+
+class WholeTests(FieldCase):
+    """A small hash at one node."""
+
+    def test_replies(self) -> None:
+        """A TTL is set, read, kept by an increment, and removed by a write."""
+        self.assertEqual(self.on("HEXPIRE h 100", "f0", "f1", "none"), [1, 1, -2])
+        self.assertEqual(self.on("HEXPIRE h 50 GT", "f0", "f2"), [0, 0])
+        self.assertEqual(self.on("HEXPIRE h 50 LT", "f0", "f2"), [1, 1])
+        self.assertEqual(self.on("HTTL h", "f0", "f1", "f3", "x"), [50, 100, -1, -2])
+        self.assertEqual(self.on("HPERSIST h", "f2", "f3", "x"), [1, -1, -2])
+        self.assertEqual(self.on("HGETEX h EX 70", "f3", "x"), [b"<f3>", None])
+        self.assertEqual(
+            self.ask("HSETEX", "h", "FNX", "EX", "80", "FIELDS", "1", "n", "1"), 1
+        )
+        self.assertEqual(self.ask("HINCRBY", "h", "n", 2), 3)
+        self.assertEqual(
+            self.ask("HSETEX", "h", "KEEPTTL", "FIELDS", "1", "f3", "new"), 1
+        )
+        self.assertEqual(self.ask("HSET", "h", "f0", "new"), 0)
+        self.assertEqual(self.on("HTTL h", "f0", "f2", "f3", "n"), [-1, -1, 70, 80])
+        self.assertEqual(self.on("HEXPIRE h 0", "f4", "f4"), [2, -2])
+        self.assertEqual(self.ask("TTL", "h"), -1)
+
+    def test_expired_without_a_write(self) -> None:
+        """No command shows an expired field, although it is still stored."""
+        self.stop_active_expiry()
+        self.on("HEXPIRE h 1", *NAMES[1:])
+        self.cluster.advance(1.1)
+        self.assertIn(b"<f1>", self.stored())
+        for command, expected in (
+            ("HGET h f1", None),
+            ("HEXISTS h f1", 0),
+            ("HLEN h", 1),
+            ("HGETALL h", [b"f0", b"<f0>"]),
+            ("HSCAN h 0 COUNT 100 NOVALUES", [b"0", [b"f0"]]),
+            ("HRANDFIELD h -3", [b"f0"] * 3),
+            ("KVS.ELEMENTS h hash 0", [b"0", [[b"f0", b"<f0>"]]]),
+            ("HDEL h f1", 0),
+            ("HSETNX h f2 new", 1),
+            ("HINCRBY h f3 5", 5),
+            ("HSET h f4 new f0 new", 1),
+            ("HTTL h FIELDS 3 f2 f3 f4", [-1, -1, -1]),
+            ("HLEN h", 4),
+        ):
+            self.assertEqual(self.ask(*command.split()), expected, command)
+
+    def test_the_last_field(self) -> None:
+        """A hash ends with its last field; the next one begins without a TTL."""
+        self.stop_active_expiry()
+        self.ask("EXPIRE", "h", 100)
+        self.on("HEXPIRE h 1", *NAMES)
+        self.assertEqual([self.ask("TTL", "h"), self.ask("DBSIZE")], [100, 1])
+        self.cluster.advance(1.01)
+        for command, expected in ("EXISTS h", 0), ("KEYS *", []), ("DBSIZE", 0):
+            self.assertEqual(self.ask(*command.split()), expected, command)
+        self.assertEqual(self.ask("HSET", "h", "f0", "new"), 1)
+        self.assertEqual([self.ask("TTL", "h"), self.ask("HLEN", "h")], [-1, 1])
+
+    def test_another_type(self) -> None:
+        """The key of an expired hash can get any type."""
+        self.on("HEXPIRE h 1", *NAMES)
+        self.cluster.advance(1.01)
+        self.assertEqual(self.ask("SADD", "h", "f0"), 1)
+        self.assertEqual(self.ask("SMEMBERS", "h"), [b"f0"])
+
+    def test_copies(self) -> None:
+        """COPY and RENAME take the TTLs along, and give the key none."""
+        self.on("HEXPIRE h 100", *NAMES)
+        self.ask("COPY", "h", "copy")
+        self.ask("RENAME", "copy", "renamed")
+        self.assertEqual(self.on("HTTL renamed", *NAMES), [100] * 12)
+        self.assertEqual(self.ask("TTL", "renamed"), -1)
+
+    def test_watch(self) -> None:
+        """A transaction fails if a field of a watched hash has expired."""
+        self.stop_active_expiry()
+        self.on("HEXPIRE h 2", "f0")
+        for expected in [1], None:
+            self.ask("WATCH", "h")
+            self.cluster.advance(1.1)
+            self.ask("MULTI")
+            self.ask("EXISTS", "h")
+            self.assertEqual(self.ask("EXEC"), expected)
+
+    def test_space_is_freed(self) -> None:
+        """Expired fields leave the store, and then nothing more is written."""
+        self.on("HEXPIRE h 1", *NAMES[::2])
+        self.cluster.advance(10)
+        stored, vv = self.stored(), self.node(0).replica.durable.vv
+        self.assertEqual([n for n in NAMES if f"<{n}>".encode() in stored], NAMES[1::2])
+        self.cluster.advance(10)
+        self.assertEqual(self.node(0).replica.durable.vv, vv)
+        self.on("HEXPIRE h 1", *NAMES[1::2])
+        self.cluster.advance(15)
+        self.assertEqual(self.stored(), b"")
+
+    def test_a_large_field(self) -> None:
+        """A field that is stored in pieces is freed, too."""
+        self.ask("HSET", "h", "large", b"x" * (LARGE_BYTES + 1))
+        self.on("HEXPIRE h 1", "large")
+        self.cluster.advance(10)
+        self.assertLess(len(self.stored()), 10_000)
+
+    def test_events_after_a_restart(self) -> None:
+        """A node that never saw the TTLs set reports their end, once each."""
+        self.on("HEXPIRE h 20", "f0")
+        self.on("HEXPIRE h 30", *NAMES[1:])
+        self.simulation.injector.restart(0)
+        self.cluster.advance(6)
+        line = self.connect()
+        line.ask("SUBSCRIBE", "__keyspace@0__:h")
+        for expected in [b"hexpired"], [b"hexpired", b"del"]:
+            self.cluster.advance(16 if len(expected) == 1 else 10)
+            messages: list[Any] = line.received()
+            self.assertEqual([message[-1] for message in messages], expected)
+
+    def test_tracking(self) -> None:
+        """A client that caches a hash is told when a field expires."""
+        self.on("HEXPIRE h 3", "f0")
+        self.ask("HELLO", 3)
+        self.ask("CLIENT", "TRACKING", "ON")
+        self.ask("HGET", "h", "f0")
+        self.cluster.advance(2)
+        self.assertEqual(self.line.received(), [])
+        self.cluster.advance(2)
+        self.assertEqual(self.line.received(), [[b"invalidate", [b"h"]]])
+
+
+class PagedTests(WholeTests):
+    """The same with a hash in pages."""
+
+    size = TINY

@@ -1,0 +1,119 @@
+"""
+The TTLs of hash fields: how to read them from a stored value, and how to join them.
+
+A TTL is part of its field's ``Cell``, and names the write for which it was set.  So it
+ends with that write.  Expiry is no removal: an expired cell stays intact, and a
+concurrent renewal shows its field again.
+
+Rule: R63, TTLs of fields.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import NamedTuple
+
+from msgspec.msgpack import Decoder
+
+from .cells import TAG_BYTES, Cell, make_tag
+from .contents import Expiries, Items, has_field_ttls, unpack_content
+from .state import History, State
+
+_decode_expiries = Decoder(Expiries | History).decode
+
+
+@lru_cache(maxsize=2)
+def read_only(value: bytes) -> State:
+    """Decode a value, once for all the questions of a command; do not modify it."""
+    return State.of(value)
+
+
+def key_expiry(value: bytes | None, expires: int) -> int:
+    """
+    Return the end of a key's own TTL, given its version's value and expiry.
+
+    The two differ only for a hash: its version also expires with its last field.
+    """
+    return read_only(value).key_expires if value and has_field_ttls(value) else expires
+
+
+def expiries_of(value: bytes) -> Expiries:
+    """
+    Return when the fields of a hash without pages expire, even if that has passed.
+    """
+    if not has_field_ttls(value):
+        return {}
+    sent = _decode_expiries(unpack_content(value)[1])
+    return sent if isinstance(sent, dict) else read_only(value).expiries()
+
+
+def unexpired(value: bytes, wall_us: int) -> Items:
+    """Return the fields that a stored hash without pages shows at a time."""
+    return read_only(value).unexpired(wall_us)
+
+
+class Side(NamedTuple):
+    """What a sibling's cell had before a join changed it."""
+
+    history: History
+    ttls: list[bytes]
+    holding: list[bytes]
+    """The TTLs of the write that it showed."""
+    shares: set[tuple[bytes, int]]
+    """The writer and beginning of each share of which something was left."""
+
+    @classmethod
+    def of(cls, cell: Cell, history: History) -> Side:
+        return cls(history, cell.ttls, cell.holding(), _shares_left(cell))
+
+
+def _shares_left(cell: Cell) -> set[tuple[bytes, int]]:
+    return {(w, s.began) for w, s in cell.shares.items() if s.last > s.spent_at}
+
+
+def remove_overtaken(cells: tuple[Cell, Cell], one: History, other: History) -> None:
+    """
+    Before a join, remove a field from a sibling if the other sibling has incremented it
+    after its expiry.  Otherwise a counter for a new period would include the old one.
+    """
+    first, second = cells
+    overtaken = _is_overtaken(first, one, second), _is_overtaken(second, other, first)
+    for cell, is_overtaken in zip(cells, overtaken, strict=True):
+        if is_overtaken:
+            cell.remove(cell.expires())
+
+
+def _is_overtaken(cell: Cell, history: History, other: Cell) -> bool:
+    """:param history: that of the sibling with ``cell``."""
+    unseen = [
+        share
+        for writer, share in other.shares.items()
+        if share.last > share.spent_at
+        and not history.has_seen(make_tag(share.last, writer))
+    ]
+    if all(map(history.has_seen, other.holding())):
+        return any(share.last >= cell.expires() for share in unseen)
+    # The other sibling has set a TTL.  That is a renewal, unless its counter is new.
+    beginnings = [began for _, began in _shares_left(other)]
+    return not other.entries and min(beginnings, default=0) >= cell.expires()
+
+
+def join_ttls(joined: Cell, one: Side, other: Side) -> list[bytes]:
+    """
+    Return the TTLs of a joined cell: those that no sibling has seen and changed, and
+    whose writes are left.
+    """
+    if not joined.entries:
+        # Only increments are left, so a sibling that has none of them has no say.
+        left = _shares_left(joined)
+        counting = [side for side in (one, other) if side.shares & left]
+        if len(counting) == 1:
+            return counting[0].holding
+    kept = {
+        ttl
+        for own, rival in ((one, other), (other, one))
+        for ttl in own.ttls
+        if ttl in rival.ttls or not rival.history.has_seen(ttl)
+    }
+    writes = tuple(entry[:TAG_BYTES] for entry in joined.entries)
+    return sorted(ttl for ttl in kept if ttl.startswith(writes or b"", TAG_BYTES))

@@ -1,0 +1,156 @@
+"""
+The primary writes a hash again when fields of it have expired (R63).
+
+No read depends on this.  But only a write reaches the feed, and so tracking clients and
+notifications.  It makes tombstones of the fields.  A second write drops these, and
+frees their space, when every member has the first.
+
+The store's index says which hashes and pages are due, so nothing is lost by a restart
+or a failover.
+
+Rules: R34, garbage collection in CRDTs; R53, majority keys; R63, TTLs of fields.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
+from itertools import chain
+from typing import TypeAlias
+
+from attrs import define
+from twisted.internet.defer import ensureDeferred
+from twisted.logger import Logger
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.replies import Reply
+from twisted_kvs.core.causality import covers
+from twisted_kvs.core.crdt.state import DUE_BYTES, pack_due
+from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.keys.rows import head_of
+from twisted_kvs.core.queries.linked_keys import LinkedKeys
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.metrics import Metric, counter
+from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.storage.api import END, START, Cursor
+from twisted_kvs.storage.sqlite.store import SqliteStorage
+from twisted_kvs.storage.sqlite.tables.due_index import UNKNOWN, DueVersion
+
+CLOCK_SLACK_S = 1.0
+"""The primary trusts its wall clock unless it is this far ahead of all its peers."""
+_Slice: TypeAlias = list[DueVersion]
+
+
+@define(eq=False, repr=False, slots=False)
+class ActiveExpiry:
+    """Finds the hashes and pages that are due, and has each written by a step."""
+
+    _log = Logger()
+
+    _runtime: Runtime
+    _members: Members
+    _replica_set: ReplicaSet
+    _replica: Replica
+    _storage: SqliteStorage
+    _primary_order: PrimaryOrder
+    _linked_keys: LinkedKeys
+    _drop: Callable[[list[list[str]]], Awaitable[list[Reply]]]
+    """Runs ``KVS.DROPEXPIRED``, once for each list of arguments."""
+
+    def __attrs_post_init__(self) -> None:
+        self._is_running = False
+        self._written = 0
+        self._until_us = 0
+        """The fields that expire up to this time are left to ``_backlog``."""
+        self._backlog: Iterator[_Slice] = iter(())
+        """A pass over what was due earlier: it came late, could not be written, or has
+        tombstones.  Much of that may wait for an absent member, so it must not delay
+        the fields that expire now."""
+
+    def beat(self) -> None:
+        """Write what is due; call this in every round of gossip."""
+        if not self._is_running and self._primary_order.is_primary:
+            self._is_running = True
+            ensureDeferred(self._run()).addErrback(
+                lambda failure: self._log.failure("internal error in expiry", failure)
+            )
+
+    def metrics(self) -> Iterator[Metric]:
+        yield counter(
+            "kvs_field_expiry_writes",
+            "Writes by which this node, as the primary, has dropped expired fields "
+            "from hashes and their pages.",
+            self._written,
+        )
+
+    async def _run(self) -> None:
+        try:
+            # An error leaves the rest to a later pass over the backlog.
+            with suppress(KVSError):
+                while self._primary_order.is_primary and await self._round():
+                    pass
+        finally:
+            self._is_running = False
+
+    async def _round(self) -> bool:
+        """Write all that has become due, and a slice of the backlog; go on if True."""
+        since_us, now_us = self._until_us, self._now_us()
+        self._until_us = now_us
+        for has_expired in (False, True) if 0 < since_us < now_us else ():
+            after = pack_due(since_us, has_expired=has_expired), END
+            for found in self._slices(after, pack_due(now_us, has_expired=has_expired)):
+                await self._write(found)
+        if not (found := next(self._backlog, [])):
+            last = pack_due(now_us, has_expired=False)
+            with_tombstones = pack_due(0, has_expired=True), START
+            self._backlog = chain(
+                self._slices((b"", START), last), self._slices(with_tombstones, UNKNOWN)
+            )
+            found = next(self._backlog, [])
+        return await self._write(found)
+
+    def _now_us(self) -> int:
+        """
+        Return the time by the wall clock, or by that of the peers if all are behind it.
+        Otherwise one wrong clock would make all fields expire for good.
+        """
+        peers = self._members.alive() & self._members.peers
+        ahead_s = [self._replica_set.of(name).clock_ahead_s for name in peers]
+        error_s = min(max(ahead_s) + CLOCK_SLACK_S, 0) if len(peers) > 1 else 0
+        return max(self._runtime.wall_us() + int(error_s * 1e6), 0)
+
+    def _slices(self, after: tuple[bytes, Cursor], last: bytes) -> Iterator[_Slice]:
+        while found := self._storage.by_due(after, last):
+            after = found[-1].due, found[-1].cursor
+            yield found
+
+    async def _write(self, found: _Slice) -> bool:
+        """Write the hashes and pages of a slice; return whether any has changed."""
+        keys = {version.key: None for version in found if self._can_drop(version)}
+        calls, before = [[key] for key in keys], self._written
+        while calls:
+            outcomes = await self._drop(calls)
+            self._written += outcomes.count([1])
+            del calls[: len(outcomes)]
+        await self._runtime.turn.wait_for_time()
+        return self._written > before
+
+    def _can_drop(self, version: DueVersion) -> bool:
+        """Return whether a write can drop something from a version now."""
+        key, majority = head_of(version.key), self._replica.majority_writes
+        if key in self._linked_keys:
+            return False  # The link brings the write of the key's source.
+        # A majority key would delay the other keys until the partition ends (R53).
+        if majority and key in majority.keys and self._members.is_outvoted:
+            return False
+        due, dot, editor = version.due, version.dot, self._replica.editor
+        if due == UNKNOWN:
+            siblings = self._replica.antichains.durable(version.key)
+            value = next((one.value for one in siblings if one.dot == dot), None)
+            if not value:
+                return False
+            due = value[-DUE_BYTES:]
+        may_sweep = covers(editor.stable, dot) and version.ts < editor.kept_from_us
+        return int.from_bytes(due[1:]) <= self._until_us or (due[0] > 0 and may_sweep)
