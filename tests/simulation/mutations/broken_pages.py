@@ -64,8 +64,8 @@ MUTATIONS = (
     Mutation(
         "R47",
         "the last removal empties a head whose pages are missing",
-        "if is_replaced or cast(PagedDraft, self._pages(key)).is_complete():",
-        "if key:",
+        "if not (is_replaced or pages.is_complete()):",
+        "if not key:",
         "tests.protocol.test_pages.MissingPageTests."
         "test_the_last_member_that_it_sees_is_not_the_last",
     ),
