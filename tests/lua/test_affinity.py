@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Callable
 from unittest import skipUnless
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -22,7 +23,10 @@ class AffinityTests(SynchronousTestCase):
         self.addCleanup(self.lua.close)
         self.lua.compile(b"return 1")
         self.cores = os.sched_getaffinity(0)
-        self.script = b"return redis.call('PING')", b"name", (), ()
+
+    def run_script(self, call: Callable[..., object]) -> object:
+        script = b"return redis.call('PING')", b"name", (), ()
+        return self.lua.run(script, call, since_s=9, version="7.4.0")
 
     def count_cores(self, *_: object) -> int:
         return len(os.sched_getaffinity(0))
@@ -33,8 +37,8 @@ class AffinityTests(SynchronousTestCase):
         def refuse(*_: object) -> None:
             raise BadRequest("no")
 
-        self.assertEqual(self.lua.run(self.script, self.count_cores, since_s=9), 1)
-        self.assertRaises(BadRequest, self.lua.run, self.script, refuse, since_s=9)
+        self.assertEqual(self.run_script(self.count_cores), 1)
+        self.assertRaises(BadRequest, self.run_script, refuse)
         self.assertEqual(os.sched_getaffinity(0), self.cores)
 
     def test_forbidden(self) -> None:
@@ -44,8 +48,8 @@ class AffinityTests(SynchronousTestCase):
             raise PermissionError
 
         unreadable = self.patch(os, "sched_getaffinity", forbid)
-        self.assertEqual(self.lua.run(self.script, lambda *_: 7, since_s=9), 7)
+        self.assertEqual(self.run_script(lambda *_: 7), 7)
         unreadable.restore()
         self.patch(os, "sched_setaffinity", forbid)
-        counted = self.lua.run(self.script, self.count_cores, since_s=9)
+        counted = self.run_script(self.count_cores)
         self.assertEqual(counted, len(self.cores))

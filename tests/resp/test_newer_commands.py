@@ -117,3 +117,89 @@ class ShardChannelTests(RedisCase):
         self.assertEqual(ask("PUBSUB", "SHARDNUMSUB", "a", "b"), [b"a", 1, b"b", 0])
         self.assertEqual(line.ask("SUNSUBSCRIBE"), [b"sunsubscribe", b"a", 0])
         self.assert_refused(ask("PUBLISH", "__shardchannel__:a", "x"), "reserved")
+
+
+class Redis74Tests(OneNodeCase):
+    """What Redis 7.4 has added besides the TTLs of fields."""
+
+    def test_maxage(self) -> None:
+        """CLIENT KILL closes the connections that have at least this age."""
+        self.connect()
+        self.cluster.advance(5)
+        young = self.connect()
+        self.assert_replies(("CLIENT KILL MAXAGE 9", 0), ("CLIENT KILL MAXAGE 3", 1))
+        self.assertEqual(young.ask("PING"), "PONG")
+        for age, error in (0, "greater than 0"), ("x", "not an integer"):
+            self.assert_refused(self.ask("CLIENT", "KILL", "MAXAGE", age), error)
+
+    def test_watched_keys(self) -> None:
+        """CLIENT INFO and INFO count them."""
+        self.ask("WATCH", "a", "b")
+        self.connect().ask("WATCH", "b")
+        self.assertIn(" watch=2 ", str(self.ask("CLIENT", "INFO")))
+        for field in "watching_clients:2", "total_watched_keys:2":
+            self.assertIn(field, str(self.ask("INFO", "clients")))
+
+    def test_clock(self) -> None:
+        """A script can measure its CPU time."""
+        script = "local at = os.clock() while os.clock() == at do end return 1"
+        self.assertEqual(self.ask("EVAL", script, 0), 1)
+
+
+class UpdateTests(RedisCase):
+    """The last of three nodes still runs the last release."""
+
+    older = True
+    WRITES = (
+        *[f"H{p}EXPIRE{at} h 1 FIELDS 1 f" for p in ("", "P") for at in ("", "AT")],
+        *("HPERSIST h FIELDS 1 f", "HGETEX h FIELDS 1 f", "HSETEX h FIELDS 1 f new"),
+    )
+
+    def setUp(self) -> None:
+        self.start(3)
+        self.update(0, 1)
+
+    def update(self, *nodes: int) -> None:
+        for at in nodes:
+            self.simulation.injector.update(at)
+            self.cluster.advance(10)
+
+    def test_version(self) -> None:
+        """Clients, scripts and libraries see 7.4 from the last update on."""
+        ask = self.connect().ask
+        both = "{redis.REDIS_VERSION, redis.REDIS_VERSION_NUM}"
+        code = f"local v = {both} redis.register_function('f', function() return v end)"
+        ask("FUNCTION", "LOAD", f"#!lua name=l\n{code}")
+        for version, number in ("7.2.0", 0x070200), ("7.4.0", 0x070400):
+            self.assertIn(f"redis_version:{version}", str(ask("INFO", "server")))
+            self.assertIn(version, str(ask("HELLO")))
+            for call in ("EVAL", f"return {both}"), ("FCALL", "f"):
+                self.assertEqual(ask(*call, 0), [version.encode(), number])
+            self.update(2)
+
+    def test_refused(self) -> None:
+        """No command for TTLs of fields writes, nor does its transaction or script."""
+        ask, why = self.connect().ask, "need 0.8.0 or later on all members"
+        script = "redis.call('set', 'k', 1) return redis.call(unpack(ARGV))"
+        ask("HSET", "h", "f", "old")
+        for words in map(str.split, self.WRITES):
+            self.assert_refused(ask(*words), why)
+            self.assert_refused(ask("EVAL", script, 0, *words), why)
+            for queued in ["MULTI"], ["SET", "k", "1"], words:
+                ask(*queued)
+            self.assert_refused(ask("EXEC"), why)
+        self.assertEqual(ask("KEYS", "*"), [b"h"])
+        self.assertEqual(ask("HGETALL", "h"), [b"f", b"old"])
+        self.assertEqual(ask("HTTL", "h", "FIELDS", 1, "f"), [-1])
+        self.update(2)
+        self.assertEqual(ask("HEXPIRE", "h", 9, "FIELDS", 1, "f"), [1])
+
+    def test_a_script_that_probes(self) -> None:
+        """It can catch the refusal, and use a TTL of the key instead."""
+        script = (
+            "if redis.pcall('hsetex', 'h', 'EX', 9, 'FIELDS', 1, 'f', 1) ~= 1 then "
+            "return redis.call('setex', 'h:f', 9, 1) end"
+        )
+        ask = self.connect().ask
+        self.assertEqual(ask("EVAL", script, 0), "OK")
+        self.assertEqual(ask("KEYS", "*"), [b"h:f"])

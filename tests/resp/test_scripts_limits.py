@@ -136,10 +136,12 @@ class SandboxTests(OneNodeCase):
 
     def test_nothing_outside(self) -> None:
         """There is no way to the machine, to Python, or to bytecode."""
-        names = "os io debug package require module python dofile loadfile load print "
+        names = "io debug package require module python dofile loadfile load print "
         for name in (names + "getfenv setfenv newproxy").split():
             for script in f"return {name}", f"return loadstring('return {name}')()":
                 self.assert_refused(self.ask("EVAL", script, 0), "nonexistent global")
+        for name in "execute", "exit", "getenv", "remove", "rename", "tmpname":
+            self.assertEqual(self.ask("EVAL", f"return type(os.{name})", 0), b"nil")
         code = self.ask("EVAL", "return string.dump(function() return 1 end)", 0)
         assert isinstance(code, bytes)
         self.assert_refused(self.ask("EVAL", code, 0), "Error compiling")

@@ -27,8 +27,6 @@ from .introspection import help_of
 from .subscriptions import check_rights, leave_all
 from .tracking import caching, tracking, tracking_info
 
-VERSION = "7.2.0"
-"""The Redis version that the node reports; clients choose commands by it."""
 NAME_BYTES_MAX = 100
 _CLIENT_TYPES = (b"normal", b"pubsub", b"master", b"replica", b"slave")
 
@@ -97,7 +95,7 @@ def hello(client: RedisClient, args: Args) -> Reply:
     client.protocol, client.name = protocol, name
     return {
         b"server": b"redis",
-        b"version": VERSION.encode(),
+        b"version": client.shared.version.encode(),
         b"proto": client.protocol,
         b"id": client.number,
         b"mode": client.shared.mode.encode(),
@@ -239,6 +237,11 @@ def _apply_filter(
             return [
                 c for c in clients if "{}:{}".format(*c.own_address).encode() == word
             ]
+        case b"MAXAGE":
+            age_s = integer(word, "ERR maxage is not an integer or out of range")
+            if age_s < 1:
+                raise RedisError("ERR maxage should be greater than 0")
+            return [one for one in clients if _age_s(one) >= age_s]
         case b"TYPE":
             return _of_type(clients, word.lower())
         case b"USER" if word == b"default":
@@ -264,6 +267,10 @@ def _of_type(clients: Iterable[RedisClient], kind: bytes) -> list[RedisClient]:
     return [c for c in clients if kind == (b"pubsub" if c.subscribed else b"normal")]
 
 
+def _age_s(client: RedisClient) -> int:
+    return int(client.shared.node.runtime.now() - client.began)
+
+
 def _lines(clients: Iterable[RedisClient]) -> Reply:
     return Verbatim(b"".join(map(_line, clients)))
 
@@ -276,7 +283,7 @@ def _line(client: RedisClient) -> bytes:
         "laddr": f"{host}:{port}",
         "fd": 0,
         "name": client.name.decode(),
-        "age": int(client.shared.node.runtime.now() - client.began),
+        "age": _age_s(client),
         "idle": 0,
         "flags": "P" if client.subscribed else "b" if client.is_blocked else "N",
         "db": client.database,
@@ -284,6 +291,7 @@ def _line(client: RedisClient) -> bytes:
         "psub": len(client.patterns),
         "ssub": client.shard_channels,
         "multi": -1 if client.queue is None else len(client.queue),
+        "watch": len(client.watched),
         # Clients expect every field of Redis 7.0.  Buffers are not measured.
         **dict.fromkeys(("qbuf", "qbuf-free", "argv-mem"), 0),
         "multi-mem": client.queued_bytes,

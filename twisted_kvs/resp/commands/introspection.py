@@ -70,11 +70,12 @@ _KEY_FLAGS = {
     "RW access delete, RW insert": ".+move .*poplpush",
     "RW access delete": ".*pop.* h?getdel delifeq",
     "RW access insert, RO access": "pfmerge",
-    "RW access update": "(de|.?in)cr.* eval(sha)? fcall get(ex|set) move setbit "
-    "set/get bitfield/(set|incrby)",
+    "RW access update": "(de|.?in)cr.* eval(sha)? fcall h?getex getset move "
+    "setbit set/get bitfield/(set|incrby)",
     "RW delete": ".del .rem.* .trim xautoclaim xgroup/de.*",
     "RW insert": "append hsetnx linsert .pushx? pfadd sadd xgroup/create.*",
-    "RW update": ".*add .*set p?expire(at)? persist setrange xack xclaim .*setid",
+    "RW update": ".*add .*set h?p?expire(at)? h?persist hsetex setrange xack xclaim "
+    ".*setid",
     "RO access": ".*",
 }
 """The flags of a command's first key, and of its other keys; the first match wins."""
