@@ -1,14 +1,23 @@
-"""Commands from after Redis 7.2 get the replies of Valkey 9.1."""
+"""Commands from after Redis 7.2 get the replies of Valkey 9.1 or Redis 8.8."""
 
 from __future__ import annotations
 
 import os
+import time
+from collections.abc import Sequence
 from random import Random
 
+from tests.process.harness import TWISTD
 from tests.process.oracle_case import OracleCase
 from tests.process.redis_commands import Commands
-from tests.process.redis_families import NEWER
-from tests.process.redis_servers import SEED
+from tests.process.redis_families import FIELD_TTL_COMMANDS, FIELD_TTLS, NEWER
+from tests.process.redis_servers import REDIS_8, SEED
+
+HISTORIES = int(os.environ.get("KVS_ORACLE_HISTORIES", "60"))
+_TINY_PAGES = """
+from twisted_kvs.core.settings import PageSize, Settings
+Settings.__init__.__kwdefaults__["page_size"] = PageSize(items=1)
+"""
 
 
 class NewerTests(OracleCase):
@@ -27,3 +36,62 @@ class NewerTests(OracleCase):
                 found, expected = node.ask([words]), valkey.ask([words])
                 if words[0].upper() != b"HELLO":
                     self.assertEqual(found, expected, words)
+
+
+class FieldTtlTests(OracleCase):
+    """One node beside Redis 8."""
+
+    skip = None if REDIS_8 else "KVS_REDIS_8_SERVER turns it on, and names the program"
+
+    def compare(self, command: Sequence[str]) -> None:
+        """Run histories, in which some fields expire."""
+        redis, node = self.beside(REDIS_8, command)
+        told = list[object]()
+
+        def ask(*pipeline: list[bytes]) -> None:
+            found, expected = node.ask([*pipeline]), redis.ask([*pipeline])
+            for words, ours, theirs in zip(pipeline, found, expected, strict=True):
+                told.append(words)
+                self.assertEqual(ours, theirs, told)
+
+        for seed in range(SEED, SEED + HISTORIES):
+            told[:] = [f"KVS_ORACLE_SEED={seed}"]
+            commands = Commands(rng := Random(seed), FIELD_TTLS)
+            for line in redis, node:
+                line.ask([[b"FLUSHALL"], [b"HELLO", b"%d" % (2 + seed % 2)]])
+            ask(*map(commands.fill, ["SET key digits", "HSET key members members"]))
+            for _ in range(30):
+                forms = rng.choices(FIELD_TTLS, k=rng.choice([1, 1, 5]))
+                ask(*[commands.spoil(commands.fill(form)) for form in forms])
+                if rng.random() < 0.1:
+                    ask(
+                        words := commands.fill("HPEXPIRE key 20 FIELDS 2 member member")
+                    )
+                    time.sleep(0.03)
+                    # Redis counts an expired field until a command names it.
+                    ask([b"HMGET", words[1], *words[-2:]])
+
+    def test_small_hashes(self) -> None:
+        """The commands for TTLs of fields answer alike, also for bad arguments."""
+        self.compare(TWISTD)
+
+    def test_paged_hashes(self) -> None:
+        """The same if a hash with three fields has pages."""
+        command = "-c", _TINY_PAGES + TWISTD[1], *TWISTD[2:]
+        self.compare(command)
+
+    def test_descriptions(self) -> None:
+        """COMMAND describes them alike, and OBJECT names the same encodings."""
+        redis, node = self.beside(REDIS_8)
+        for name in map(str.encode, FIELD_TTL_COMMANDS):
+            described = []
+            for line in redis, node:
+                [(_, [(_, row)])] = line.ask([[b"COMMAND", b"INFO", name]])
+                described.append([*row[:2], row[2][1][0], *row[3:6]])
+            self.assertEqual(*described)
+            for what in b"GETKEYS", b"GETKEYSANDFLAGS":
+                asked = [b"COMMAND", what, name, *b"k 1 FIELDS 1 f".split()]
+                self.assertEqual(node.ask([asked]), redis.ask([asked]), name)
+        for text in "HSET h a 1", "HEXPIRE h 99 FIELDS 1 a", f"HSET h b {'x' * 65}":
+            pipeline = [text.encode().split(), b"OBJECT ENCODING h".split()]
+            self.assertEqual(node.ask(pipeline), redis.ask(pipeline), text)

@@ -10,6 +10,7 @@ from typing import Any
 
 from tests.process.harness import clean_environment, free_names, start_all, wait_until
 from tests.process.machines import RealMachinesCase, redis_port, wait_ready
+from tests.process.redis_families import FIELD_TTL_COMMANDS
 from tests.process.redis_servers import IN_MEMORY, Address, RedisServersCase, converse
 from tests.resp.foreign_keys import FOREIGN, NEIGHBOUR, OWN, foreign_calls
 
@@ -34,7 +35,7 @@ EDGES = f"""
     PUBLISH {FOREIGN} text; KEYS {FOREIGN}; CONFIG GET cluster-enabled; INFO cluster
 """
 """The commands of one connection in each line."""
-NOT_IN_REDIS = "kvs.", "delifeq", "hgetdel"
+NOT_IN_REDIS = "kvs.", "delifeq", "hgetdel", *FIELD_TTL_COMMANDS
 """Redis 7 lacks the node's own commands, and those of later releases."""
 
 

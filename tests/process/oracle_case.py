@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import re
 import socket
+from collections.abc import Sequence
 from typing import Any
 
 from twisted_kvs.simulation.world.redis_client import encode_command
 
-from .harness import free_names
+from .harness import TWISTD, free_names
 from .redis_commands import APART_S, FAR_S, Words
 from .redis_servers import REPLY_S, Address, RedisServersCase
 
@@ -83,6 +84,8 @@ def _comparable(words: Words, reply: tuple[str, Any]) -> Any:
         return mark, re.sub(rb"\|[a-z]+'", b"'", content).decode(errors="replace")
     if mark == "+":
         return reply
+    if name[:1] == b"H" and name[1:] in _PER_SECOND:
+        return mark, [_comparable([name[1:]], one) for one in content]
     if name in _PER_SECOND and content > 0:
         seconds = content // _PER_SECOND[name]
         if seconds >= FAR_S:
@@ -153,11 +156,13 @@ class About:
 class OracleCase(RedisServersCase):
     """Compares a node with a real server."""
 
-    def beside(self, program: str = "redis-server") -> list[Line]:
+    def beside(
+        self, program: str = "redis-server", command: Sequence[str] = TWISTD
+    ) -> list[Line]:
         """Return connections to a real server, and to a node."""
         name, spare = free_names(2)
-        addresses = self.start_redis(spare, program=program), *self.start_nodes([name])
-        lines = list(map(Line, addresses))
+        real = self.start_redis(spare, program=program)
+        lines = list(map(Line, [real, *self.start_nodes([name], command)]))
         for line in lines:
             self.addCleanup(line.close)
         return lines

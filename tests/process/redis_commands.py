@@ -120,10 +120,10 @@ _ALL = {"keys": ALL_KEYS, "members": f"{families.MEMBERS}|MORE"}
 class Commands:
     """The commands of one history."""
 
-    def __init__(self, rng: Random) -> None:
+    def __init__(self, rng: Random, family: tuple[str, ...] = ()) -> None:
         self._rng = rng
         self._seconds = rng.sample(range(APART_S, 1000 * APART_S, APART_S), 999)
-        self._family = rng.choice([(), (), *families.FAMILIES])
+        self._family = family or rng.choice([(), (), *families.FAMILIES])
         """Most of its commands are of one family, so that they meet."""
 
     def draw(self) -> list[Words]:
@@ -138,11 +138,13 @@ class Commands:
         first, *others = map(self.fill, rng.choice(forms).split(";"))
         if others:
             return [first, [first[1] if w.upper() == b"SAME" else w for w in others[0]]]
-        return [first if forms is _SUBCOMMANDS else self._spoil(first)]
+        return [first if forms is _SUBCOMMANDS else self.spoil(first)]
 
-    def _spoil(self, words: Words) -> Words:
+    def spoil(self, words: Words) -> Words:
+        """Return a command, now and then with a word more or less."""
         rng = self._rng
-        if words[0].upper() in {b"SPOP", b"FUNCTION"}:
+        # HGETDEL has the errors of Valkey, not those of Redis 8.
+        if words[0].upper() in {b"SPOP", b"FUNCTION", b"HGETDEL"}:
             return words
         if rng.random() < 0.04:
             words = words[:-1] or words

@@ -207,6 +207,31 @@ NEWER = (
     *["XDEL key entry", "XREAD pop-option? STREAMS key key + +"],
 )
 """Redis 7.2 lacks these, so they are compared with Valkey."""
+FIELD_TTL_COMMANDS = (
+    *("hexpire", "hpexpire", "hexpireat", "hpexpireat", "hpersist", "hgetex", "hsetex"),
+    *("httl", "hpttl", "hexpiretime", "hpexpiretime"),
+)
+FIELD_TTLS = (
+    *["HSET key member digits member digits member digits", "HEXPIRE key fields"],
+    *[
+        f"{command} {words}"
+        for command in (
+            *("HEXPIRE key seconds", "HPEXPIRE key ms"),
+            *("HEXPIREAT key at", "HPEXPIREAT key at-ms"),
+        )
+        for words in ("condition? fields", "condition? fields condition?")
+    ],
+    *[f"H{p}{what} key fields" for p in ("", "P") for what in ("TTL", "EXPIRETIME")],
+    *["HPERSIST key fields", "HGETEX key getex-option? fields"] * 2,
+    *["HSETEX key hsetex-option? hsetex-option? written"] * 4,
+    "HGETEX key getex-option? fields getex-option?",
+    "HSETEX key hsetex-option? written hsetex-option*",
+    *["HPEXPIRETIME key FIELDS 3 a b c", "HINCRBY key member digits"],
+    *["HINCRBYFLOAT key member digits", "HSETNX key member digits", "HDEL key member"],
+    *["HGETDEL key FIELDS 1 member", "HGETALL key", "HLEN key", "TTL key"],
+    *["RENAME key key", "COPY key key REPLACE", "EXPIRE key seconds", "EXISTS key"],
+)
+"""These are compared with Redis 8."""
 FAMILIES = (
     _PLACES,
     _SUBSEQUENCES,
@@ -260,6 +285,15 @@ CHOICES = {
     "overflow": "OVERFLOW WRAP|OVERFLOW SAT|OVERFLOW FAIL",
     "operator": "AND|OR|XOR|NOT|NOR",
     "field": "member value|member amount",
+    "fields": "|".join(
+        ["FIELDS 1 member|FIELDS 2 member member|FIELDS 3 member member member"] * 4
+        + ["FIELDS picks member member?|FIELDS 1 member FIELDS 1 member|1 member MORE"]
+    ),
+    "written": "|".join(
+        ["FIELDS 1 member digits|FIELDS 2 member digits member digits"] * 5
+        + ["FIELDS picks member digits member?|1 member digits MORE"]
+    ),
+    "hsetex-option": "FNX|FXX|KEEPTTL|time|time",
     "scored": "score member",
     "sources": "1 key|2 key key|2 key key|3 key key key|picks key key",
     "weighted": "2 key key WEIGHTS score score|3 key key key WEIGHTS score score score",

@@ -17,6 +17,8 @@ from twisted_kvs.simulation.world.redis_client import encode_command
 from .harness import TWISTD, ProcessCase, start_all, wait_serving, wait_until
 
 SEED = int(os.environ.get("KVS_ORACLE_SEED", "0"))
+REDIS_8 = os.environ.get("KVS_REDIS_8_SERVER", "")
+"""The program of Redis 8, if there is one; ``redis-server`` is Redis 7.0."""
 REPLY_S = 60.0
 IN_MEMORY = Path("/dev/shm")
 Address = tuple[str, int]

@@ -42,6 +42,11 @@ _OF_ITEMS = """
 hset new <% v>; hmset h <1 v>; hsetnx h 1 v; hdel h <%>; hgetdel h FIELDS % <%>
 hincrby h n 1; hincrbyfloat h n 1; hget h 1; hmget h <%>; hgetall h; hkeys h; hvals h
 hstrlen h 1; hlen h; hexists h 1; hscan h 0 <COUNT 9>; hrandfield h 1 <WITHVALUES>
+hexpire h 9999 FIELDS % <%>; hpexpire h 9999999 FIELDS 1 1 <GT>; httl h FIELDS % <%>
+hexpireat h 1 FIELDS % <%>; hpexpireat h 9999999999999 FIELDS % <%>
+hpttl h FIELDS % <%>; hexpiretime h FIELDS % <%>; hpexpiretime h FIELDS % <%>
+hpersist h FIELDS % <%>; hgetex h EX 9999 FIELDS % <%>
+hsetex h EX 9999 FIELDS % <% v>
 hrandfield h 9999999 WITHVALUES; hrandfield h -9999999
 sadd new <%>; srem s <%>; spop s 9999999; smove s new 1; smembers s; sismember s 1
 smismember s <%>; scard s; sscan s 0 <MATCH *>; srandmember s -9999999

@@ -35,6 +35,10 @@ def draw_command(rng: random.Random) -> Command:
     ends = sorted([rng.randrange(-25, 25), rng.randrange(-25, 25)])
     scores = rng.choice(["", "("]) + str(n), rng.choice(["", "("]) + str(n + 2)
     any_key = rng.choice([h, s, z])
+    # Times that do not depend on when a command runs; the first has passed.
+    at, names = rng.choice([1, *range(4 * 10**9, 4 * 10**9 + 5)]), some()
+    fields = "FIELDS", len(names), *names
+    written = "FIELDS", len(names), *[word for one in names for word in (one, n)]
     return rng.choice(
         [
             *[["HSET", h, *pairs()[::-1]], ["SADD", s, *some()], ["ZADD", z, *pairs()]]
@@ -44,6 +48,14 @@ def draw_command(rng: random.Random) -> Command:
             ["HINCRBYFLOAT", h, name, n / 2],
             ["HDEL", h, *some()],
             ["HMGET", h, *some()],
+            ["HEXPIREAT", h, at, *fields],
+            ["HPEXPIREAT", h, at * 1000, rng.choice(["NX", "XX", "GT", "LT"]), *fields],
+            [rng.choice(["HEXPIRE", "HPEXPIRE"]), h, 0, "XX", *fields],
+            [rng.choice(["HEXPIRETIME", "HPEXPIRETIME", "HPERSIST"]), h, *fields],
+            [rng.choice(["HTTL", "HPTTL"]), h, *fields],
+            ["HGETEX", h, *rng.choice([(), ("PERSIST",), ("EXAT", at)]), *fields],
+            ["HSETEX", h, *rng.choice([("KEEPTTL",), ("EXAT", at)]), *written],
+            ["HSETEX", h, rng.choice(["FNX", "FXX"]), "EXAT", at, *written],
             [rng.choice(["HGETALL", "HKEYS", "HVALS", "HLEN"]), h],
             ["SREM", s, *some()],
             ["SMOVE", s, key("s"), name],
@@ -80,6 +92,8 @@ def comparable(command: Command, reply: Any) -> object:
         return str(reply)
     if command[0] == "HGETALL":
         return dict(zip(reply[::2], reply[1::2], strict=True))
+    if command[0] in {"HTTL", "HPTTL"}:
+        return [min(left, 1) for left in reply]
     return sorted(reply) if command[0] in UNORDERED else reply
 
 
