@@ -69,6 +69,7 @@ SERVERS = (
     *(GITEA, "oauth2-proxy=7.15.1"),
     *("consul=1.7.3", "etcd=3.4.16", "valkey-server=9.1.0"),
 )
+REDIS_8 = "redis-server=8.8.0"
 HELM = "kubernetes-helm=4.2.0"
 KUBERNETES = ("kubernetes-server=1.34.3", "kubernetes-client=1.34.3", "coredns=1.8.4")
 AS_ROOT = () if os.getuid() == 0 else ("sudo", "-n")
@@ -105,8 +106,8 @@ def run_tests(session: nox.Session, *command: str, may_skip: bool = False) -> No
         session.error("a test was skipped that must run here")
 
 
-def install_programs(session: nox.Session, name: str, *packages: str) -> None:
-    """Install conda-forge's packages in ``.nox/NAME`` once; put them on the path."""
+def install_packages(session: nox.Session, name: str, *packages: str) -> Path:
+    """Install conda-forge's packages in ``.nox/NAME`` once; return their ``bin``."""
     prefix, wanted = Path(".nox", name).absolute(), " ".join(packages)
     installed = prefix / "installed"
     if not installed.exists() or installed.read_text("utf-8") != wanted:
@@ -116,8 +117,13 @@ def install_programs(session: nox.Session, name: str, *packages: str) -> None:
         options = ("-qy", "-p", prefix, "-c", "conda-forge")
         session.run("micromamba", "create", *options, *packages)
         installed.write_text(wanted, "utf-8")
+    return prefix / "bin"
+
+
+def install_programs(session: nox.Session, name: str, *packages: str) -> None:
+    """Install conda-forge's packages, and put them on the path."""
     path = session.env.get("PATH") or os.environ["PATH"]
-    session.env["PATH"] = f"{prefix}/bin:{path}"
+    session.env["PATH"] = f"{install_packages(session, name, *packages)}:{path}"
 
 
 def find_readme_line(session: nox.Session, end: str) -> str:
@@ -310,6 +316,9 @@ def install_applications(session: nox.Session) -> str:
     session.run(uv, "venv", "-q", "--allow-existing", "--python", PYTHON, venv)
     packages = ("-e", ".[test]", "-r", "tests/apps/requirements.txt")
     session.run(uv, "pip", "install", "-q", "-p", python, *packages)
+    # It asks for hiredis, which would replace redis-py's parser in all programs.
+    alone = "--no-deps", "redis-om==1.2.0"
+    session.run(uv, "pip", "install", "-q", "-p", python, *alone)
     return python
 
 
@@ -398,6 +407,9 @@ def apps(session: nox.Session) -> None:
     programs = "php/* ruby/* tools/*"
     if which("micromamba"):
         install_programs(session, "servers", *SERVERS)
+        # Not on the path, where it would hide the Redis that most tests compare with.
+        redis_8 = install_packages(session, "redis-8", REDIS_8) / "redis-server"
+        session.env["KVS_REDIS_8_SERVER"] = str(redis_8)
         synapse = "matrix-synapse==1.163.2", "matrix-synapse[redis]"
         install_server(session, "synapse", *synapse)
         # prefect-redis imports orjson without asking for it.

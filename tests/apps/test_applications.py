@@ -26,11 +26,13 @@ from tests.apps.programs import (
 from tests.process.asking import status
 from tests.process.cutting import CuttableCase
 from tests.process.harness import free_names, wait_until
-from tests.process.redis_servers import Address
+from tests.process.redis_servers import REDIS_8, Address
 
 WITH_REDIS = bool(os.environ.get("KVS_APP_REDIS"))
 NEED_NODES = "partition", "cluster-clients"
 """The programs that one Redis cannot serve."""
+NEED_REDIS_8 = "client-side-cache", "redis-om"
+"""The programs that Redis 7.0 cannot serve."""
 ID_KEYS = "bull:*:id"
 """For ``queues/bullmq-ids.py``; no other program has such a key."""
 
@@ -47,13 +49,17 @@ class ApplicationTests(CuttableCase):
         names = free_names(3)
         if WITH_REDIS:
             servers = [self.start_redis(names[0])]
-            programs = [path for path in programs if path.stem not in NEED_NODES]
+            left_out = NEED_NODES + (() if REDIS_8 else NEED_REDIS_8)
+            programs = [path for path in programs if path.stem not in left_out]
         else:
             servers = self.start_cuttable(names, KVS_ID_KEYS=ID_KEYS)
         faults = []
         for number, program in enumerate(programs):
             at = number % len(servers)
-            code, printed = self.run_at(program, at, servers[at], servers[at - 1])
+            server, other = servers[at], servers[at - 1]
+            if WITH_REDIS and program.stem in NEED_REDIS_8:
+                server = other = self.start_redis(*free_names(1), program=REDIS_8)
+            code, printed = self.run_at(program, at, server, other)
             is_good = code == 0
             print(program.relative_to(HERE), "passed" if is_good else "FAILED")
             if not is_good:

@@ -20,9 +20,15 @@ from xml.etree import ElementTree
 EXPECTED = Path(__file__).with_suffix(".txt")
 FILES = (
     *("commands", "connection_pool", "encoding", "keyspace_notifications", "lock"),
-    *("pipeline", "pubsub", "scripting"),
+    *("pipeline", "pubsub", "scripting", "hash", "cache"),
 )
 OTHERS = "not onlycluster and not redismod and not ssl and not replica"
+LEFT_OUT = (
+    # These need Sentinels at ports of their own.
+    "TestSentinelCache",
+    # This passes only if the invalidations happen to come before a later reply.
+    "TestCache::test_invalidation_burst_during_a_blocking_command",
+)
 REFUSED = "not supported"
 ADDRESS = "127.0.0.1:6379"
 START_S = 30.0
@@ -31,7 +37,9 @@ START_S = 30.0
 def run_tests(suite: Path, report: Path) -> None:
     """Run the tests in a directory with redis-py's sources."""
     options = [
-        *("-q", "-p", "no:cacheprovider", "--tb=no", "--timeout=10", "-m", OTHERS),
+        *("-q", "--tb=no", "--timeout=10", "-m", OTHERS),
+        *("-o", f"cache_dir={report.with_name('cache')}"),
+        *[f"--deselect=tests/test_cache.py::{name}" for name in LEFT_OUT],
         *(f"--redis-url=redis://{ADDRESS}/0", f"--junitxml={report}"),
     ]
     files = [f"tests/test_{name}.py" for name in FILES]

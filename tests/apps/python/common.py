@@ -33,6 +33,14 @@ def patiently(work):
                 raise
 
 
+def eventually(is_true):
+    """Wait until a function returns true."""
+    until = time.monotonic() + PATIENCE_S
+    while not is_true():
+        assert time.monotonic() < until, "it has not happened in time"
+        time.sleep(0.05)
+
+
 def token():
     """Return a new text at every call, so that an equal one comes from a cache."""
     return os.urandom(8).hex()
