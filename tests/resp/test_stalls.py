@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Callable
+from itertools import islice
 from types import FrameType
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -24,6 +25,7 @@ from twisted_kvs.commands.keyspace import keyspace
 from twisted_kvs.commands.scripts.extras import EXTRAS
 from twisted_kvs.commands.table import KEY_COMMANDS
 from twisted_kvs.core.causality import Name
+from twisted_kvs.core.crdt.contents import Items
 from twisted_kvs.core.settings import PageSize, Settings
 from twisted_kvs.replication.compaction import row_sweeper
 from twisted_kvs.requests.steps import session
@@ -97,6 +99,12 @@ def _ends_stall(frame: FrameType) -> bool:
     )
 
 
+def _split_early(items: Items) -> tuple[Items, Items]:
+    """Divide items as ``split_items`` does, but after 150."""
+    pairs = iter(items.items())
+    return dict(islice(pairs, 150)), dict(pairs)
+
+
 class CoverageTests(SynchronousTestCase):
     """No command is forgotten."""
 
@@ -120,7 +128,7 @@ class StallTests(RedisCase):
             for name in names.split():
                 self.patch(module, name, getattr(module, name) // SCALE)
         # These would fall below one page or one item.
-        self.patch(keyspace, "ITEMS_MAX", 150)
+        self.patch(keyspace, "split_items", _split_early)
         self.patch(geo, "_AT_ONCE", 10)
         self.patch(row_sweeper, "SLICE_ROWS", 10)
         self.patch(SimulatedDisk, "_write", _unprofiled(SimulatedDisk._write))
@@ -249,7 +257,7 @@ class LimitTests(OneNodeCase):
 
     def test_items_in_two_parts(self) -> None:
         """A command that writes more items than fit one piece has its usual effect."""
-        self.patch(keyspace, "ITEMS_MAX", 150)
+        self.patch(keyspace, "split_items", _split_early)
         self.ask("SADD", "a", 0, 200)
         self.assertEqual(self.ask("SADD", "a", *range(300)), 298)
         self.ask("EXPIRE", "a", 100)

@@ -42,7 +42,7 @@ class BadRequest(KVSError):
 
 
 class NeedsUpdate(BadRequest):
-    """The request needs a newer protocol version than the cluster uses (R29)."""
+    """The request needs a newer protocol version than the cluster uses."""
 
 
 class BadPayload(BadRequest):
