@@ -243,10 +243,14 @@ class PagedDraft(PagedItems):
         return self
 
     def leaves(self, first: str = "", under: str = "") -> Iterator[tuple[str, State]]:
+        leaves: Iterable[tuple[str, State]]
         if first == under and first in self._writable:
             # Skip the search: a script may need the summary after each change.
-            return iter([(first, self.at(first)[0])])
-        return super().leaves(first, under)
+            leaves = [(first, self.at(first)[0])]
+        else:
+            leaves = super().leaves(first, under)
+        # Changed pages are not read again, so nothing else lets a long step pause.
+        return iter(self._meter.each(leaves, READ_US))
 
     def put(self, items: Items) -> int:
         """Set fields or members, as ``Draft.put`` does."""
