@@ -5,12 +5,14 @@ from __future__ import annotations
 import itertools
 import os
 import shutil
+import struct
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
+from zlib import crc32
 
 from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
@@ -29,7 +31,12 @@ from twisted_kvs.groups.processes.splitting import directory_of, prepare
 from twisted_kvs.service.configuration.options import directory_name
 from twisted_kvs.service.open_cluster import OPEN_FILE
 from twisted_kvs.slots import SlotRange
-from twisted_kvs.storage.log_records import LOG_FILE, EarlyRecord
+from twisted_kvs.storage.log_records import (
+    JOURNAL_FILE,
+    LOG_FILE,
+    EarlyRecord,
+    encode_early,
+)
 from twisted_kvs.storage.sqlite import split_copy
 from twisted_kvs.storage.sqlite.tables.schema import FORMAT_RELEASED
 
@@ -92,7 +99,7 @@ class SplitTests(SplitCase):
             self.machine.prepare(groups)
             self.assert_holds(self.machine, groups, self.whole)
 
-    def test_journal(self) -> None:
+    def test_early_answers(self) -> None:
         """The writes that a killed node has answered early are split, too (R55)."""
         early = [version(B, number, f"early {number}") for number in range(1, 9)]
         with self.machine.opened() as store:
@@ -103,7 +110,20 @@ class SplitTests(SplitCase):
         self.assertEqual(state and state.vv.get(B), len(early))
         self.assert_holds(self.machine, 2, Held([state], self.whole.versions + early))
 
-    def test_old_journal(self) -> None:
+    def test_journal_of_a_release(self) -> None:
+        """So are those that release 0.7.0 has left in its own file."""
+        early = [version(B, number, f"early {number}") for number in range(1, 9)]
+        record = encode_early(EarlyRecord(1, early))
+        [(store,)] = run_sql(self.root, "SELECT value FROM meta WHERE name = 'store'")
+        checksum = crc32(record, crc32(store))
+        (self.root / LOG_FILE).unlink(missing_ok=True)
+        head = struct.pack("<II", len(record), checksum)
+        (self.root / JOURNAL_FILE).write_bytes(head + record)
+        self.machine.prepare(2)
+        [state] = self.machine.held(2).states
+        self.assert_holds(self.machine, 2, Held([state], self.whole.versions + early))
+
+    def test_old_log(self) -> None:
         """A log that a power cut brings back after the split is removed."""
         self.machine.prepare(2)
         (self.root / LOG_FILE).touch()

@@ -155,4 +155,23 @@ class BtrfsTests(_ImageCase):
     mkfs = ("mkfs.btrfs",)
 
 
+class OverlayTests(Ext4Tests):
+    """A container without a volume has such a file system."""
+
+    def mount(self, disk_bytes: int) -> None:
+        super().mount(disk_bytes)
+        layers = {
+            name: self.disk / name for name in ("lowerdir", "upperdir", "workdir")
+        }
+        for layer in layers.values():
+            layer.mkdir()
+        options = ",".join(f"{name}={layer}" for name, layer in layers.items())
+        self.disk = Path(tempfile.mkdtemp(dir=self.directory))
+        if subprocess.call(
+            ["mount", "-t", "overlay", "-o", options, "none", self.disk]
+        ):
+            raise SkipTest("this kernel cannot mount an overlay")
+        self.addCleanup(self.unmount, self.disk)
+
+
 del _ImageCase  # It is no test of its own.
