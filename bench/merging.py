@@ -135,8 +135,12 @@ def _time_ms(node: Node, line: RedisLine, command: str) -> float:
     return 1000 * (node.until("reply", lambda: line.succeed(request, 1))[0] - began)
 
 
-def _others_wait(
-    name: str, what: str, nodes: list[Node], work: Callable[[], object]
+def others_wait(
+    name: str,
+    what: str,
+    nodes: list[Node],
+    work: Callable[[], object],
+    at_most_ms: float = WAIT_TARGET_MS,
 ) -> Row:
     """Time the reads of another key at each node, from its first reply on."""
 
@@ -153,11 +157,11 @@ def _others_wait(
         waits_ms = list(pool.map(probe, nodes))
         working.result()
     return row(
-        f"merging.wait_{name}",
+        name,
         f"longest wait of other clients {what}",
         max(max(one[1:]) for one in waits_ms),
         unit=" ms",
-        at_most=WAIT_TARGET_MS,
+        at_most=at_most_ms,
         besides=f"{sum(map(len, waits_ms))} reads; the first at each node does not "
         f"count, and took up to {shown(max(one[0] for one in waits_ms))} ms",
     )
@@ -172,7 +176,7 @@ def _first_rank(event: str, nodes: list[Node], plan: Plan) -> Iterator[Row]:
             ranks_ms.append(_time_ms(nodes[0], line, command))
         time.sleep(plan.ahead_s)
 
-    yield _others_wait(event, f"after a {event}", nodes, work)
+    yield others_wait(f"merging.wait_{event}", f"after a {event}", nodes, work)
     wait_idle(nodes)
     what = f"first ZRANK after a {event}, {plan.large} members"
     yield row(f"merging.first_{event}", what, ranks_ms[0], unit=" ms")
@@ -192,7 +196,9 @@ def _by_size(nodes: list[Node], plan: Plan) -> Iterator[Row]:
             at_most=TARGET if name != "hget" else None,
         )
     loads = [order(form, plan.large) for form in (READS | WRITES).values()]
-    yield _others_wait("load", "beside these", nodes, lambda: list(map(run, loads)))
+    yield others_wait(
+        "merging.wait_load", "beside these", nodes, lambda: list(map(run, loads))
+    )
 
 
 def _sent(nodes: list[Node], name: str, form: str, plan: Plan) -> Row:
