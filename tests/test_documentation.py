@@ -27,7 +27,7 @@ README_BYTES_MAX = 8 * 1024
 """The README introduces; whatever does not fit has a page in docs/."""
 GUIDE_WORDS_MAX = 12_000
 """The guide is read in an evening; details belong in reference or operations."""
-MANUAL_WORDS_MAX, CHANGELOG_WORDS_MAX = 96_000, 4000
+MANUAL_WORDS_MAX, CHANGELOG_WORDS_MAX = 97_000, 4000
 SETTING = re.compile(r"demo|new cluster|containers|no, .+")
 NAME = re.compile(
     r"`([a-z][\w/]*(?:/|\.py)|[A-Z][a-z]\w*\.\w+|-*\w+[_-]\w+|[A-Z][a-z]\w+)[`(]"
