@@ -10,7 +10,7 @@ The hidden version is still concurrent with the winner, because its past ends be
 winner's dot: a dotted version vector (Preguica et al., arXiv 1011.5808).  No actor is
 added to the version vector.
 
-Rules: R21, batches; R28, lost writes; R31, renewals; R32, join.
+Rules: R21, batches; R28, lost writes; R31, renewals; R32, join; R63, TTLs of fields.
 """
 
 from __future__ import annotations
@@ -19,7 +19,8 @@ from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
-from twisted_kvs.core.crdt.contents import kind_of
+from twisted_kvs.core.crdt.contents import has_field_ttls, kind_of
+from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.messages.requests import HIDDEN_MAX, Hidden
 from twisted_kvs.core.replica.outcomes import Minted
 from twisted_kvs.core.replica.replica import Replica
@@ -95,7 +96,12 @@ def put_hidden(
         losers = [loser for loser in hidden.get(key, ()) if _loses(loser, won.version)]
         for rank_offset, loser in enumerate(losers, start=1):
             ts = max(won.version.ts - rank_offset, 0)
-            version = writer.mint((key, loser.value, loser.expires), ts=ts, past=past)
+            value, expires = loser.value, loser.expires
+            if has_field_ttls(value):
+                # Such a hash stores the key's TTL, and its first expiry, itself (R63).
+                state = State.of(value, ts, expires)
+                value, expires = state.pack(), state.expires
+            version = writer.mint((key, value, expires), ts=ts, past=past)
             replica.add_concurrent(version)
             payload = won.payload._replace(vector=writer.upto)
             minted.append(replace(won, version=version, created=False, payload=payload))
