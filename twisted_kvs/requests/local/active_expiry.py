@@ -29,7 +29,6 @@ from twisted_kvs.core.causality import covers
 from twisted_kvs.core.crdt.state import DUE_BYTES, pack_due
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.keys.rows import head_of
-from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.metrics import Metric, counter
 from twisted_kvs.replication.primary import PrimaryOrder
@@ -55,7 +54,6 @@ class ActiveExpiry:
     _replica: Replica
     _storage: SqliteStorage
     _primary_order: PrimaryOrder
-    _linked_keys: LinkedKeys
     _drop: Callable[[list[list[str]]], Awaitable[list[Reply]]]
     """Runs ``KVS.DROPEXPIRED``, once for each list of arguments."""
 
@@ -140,8 +138,6 @@ class ActiveExpiry:
     def _can_drop(self, version: DueVersion) -> bool:
         """Return whether a write can drop something from a version now."""
         key, majority = head_of(version.key), self._replica.majority_writes
-        if key in self._linked_keys:
-            return False  # The link brings the write of the key's source.
         # A majority key would delay the other keys until the partition ends (R53).
         if majority and key in majority.keys and self._members.is_outvoted:
             return False
