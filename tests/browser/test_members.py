@@ -79,6 +79,18 @@ class TableTests(OneNodeCase):
         self.save("c")
         self.has_rows(["b", "mine"], ["c", "new"])
 
+    def test_ttls_of_fields(self) -> None:
+        """The table says when a field expires, and an edit keeps that time."""
+        kvs = self.open()
+        kvs.run(["HSET", "h", "a", "1", "b", "2"])
+        kvs.run(["HEXPIREAT", "h", 4_000_000_000, "FIELDS", 1, "a"])
+        self.open_key("h")
+        self.shows("#rows", "2096-10-0")
+        self.edit(0)
+        self.save("c", "3")
+        times = kvs.run(["HEXPIRETIME", "h", "FIELDS", 2, "b", "c"])
+        self.assertEqual(times, [[-1, 4_000_000_000]])
+
     def test_sets(self) -> None:
         """Members are sorted by score, found and renamed; the key keeps its TTL."""
         kvs = self.open()

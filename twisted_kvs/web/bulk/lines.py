@@ -22,7 +22,7 @@ from twisted_kvs.core.formats.functions import Library
 from twisted_kvs.core.messages.requests import HIDDEN_MAX, Hidden, Write
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.web.messages import parsing
-from twisted_kvs.web.messages.batches import KeyWrite, expiring, parse_value
+from twisted_kvs.web.messages.batches import KeyWrite, RawTimes, expiring, parse_value
 from twisted_kvs.web.messages.kinds import KindName
 from twisted_kvs.web.messages.names import key_of
 
@@ -65,6 +65,7 @@ class HiddenWrite(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     base64: bytes | msgspec.UnsetType = msgspec.UNSET
     content_type: str | msgspec.UnsetType = msgspec.UNSET
     expires: str | msgspec.UnsetType = msgspec.UNSET
+    field_expires: RawTimes | msgspec.UnsetType = msgspec.UNSET
     deleted: bool = False
 
 

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from typing import Annotated
+from typing import Annotated, TypeAlias
 
 import msgspec
 
-from twisted_kvs.commands.collection_chunks import CollectionChunk
+from twisted_kvs.commands.collection_chunks import CollectionChunk, is_collection_chunk
 from twisted_kvs.commands.list_chunks import (
     ELEMENTS_MAX,
     SequenceChunk,
     chunk_of,
-    needs_rows,
+    is_sequence,
 )
 from twisted_kvs.core.causality import COUNTER_MAX
 from twisted_kvs.core.crdt.contents import ValueKind
@@ -23,7 +23,14 @@ from twisted_kvs.core.messages.requests import ANY_VALUE, TTL_S_MAX, WRITES_MAX,
 from twisted_kvs.core.values import VALUE_BYTES_MAX, merges
 
 from . import parsing
-from .kinds import KindName, kind_named, parse_collection_chunk, parse_sequence_chunk
+from .kinds import (
+    KindName,
+    kind_named,
+    parse_collection_chunk,
+    parse_expiries,
+    parse_sequence_chunk,
+    parse_time,
+)
 from .names import Database, key_of
 
 BODY_BYTES_MAX = 22 * 2**20
@@ -34,8 +41,9 @@ DEPTH_MAX = parsing.JSON_DEPTH_MAX + 2
 _ELEMENT_ITEMS = ITEMS_MAX // ELEMENTS_MAX
 _ETAG = re.compile("[!#-~]+")
 _ERROR_INDEX = re.compile(r"\$\[([0-9]+)\]")
-TIME_PATTERN = r"[0-9]{1,13}(?:\.[0-9]{1,6})?"
-"""Pattern of a time in seconds since the epoch; it fits every time of a version."""
+_TIMES = {"type": "object", "additionalProperties": {"type": "string"}}
+RawTimes: TypeAlias = Annotated[msgspec.Raw, msgspec.Meta(extra_json_schema=_TIMES)]
+"""Times by name.  They are counted before they are decoded, which takes longer."""
 
 
 class KeyWrite(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -68,6 +76,8 @@ class KeyWrite(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """After how many seconds the value expires."""
     expires: str | msgspec.UnsetType = msgspec.UNSET
     """In place of ``ttl``: when it expires, in seconds since the epoch."""
+    field_expires: RawTimes | msgspec.UnsetType = msgspec.UNSET
+    """When single fields of a hash expire, by their names in ``value``."""
     deleted: bool = False
     """Delete the key; the write must have no value then."""
 
@@ -148,7 +158,8 @@ def count_items(value: bytes | None) -> int:
         groups = chunk.groups if isinstance(chunk, SequenceChunk) else ()
         rows = sum([len(one.consumers) + len(one.pending) for _, one in groups])
         count = chunk.end - chunk.before + 2 * rows
-        return count * (_ELEMENT_ITEMS if needs_rows(value) else 1)
+        is_slow = is_sequence(value) or is_collection_chunk(value)
+        return count * (_ELEMENT_ITEMS if is_slow else 1)
     return int(merges(value))
 
 
@@ -198,12 +209,8 @@ def expiring(write: Write, item: KeyWrite) -> Write:
         return msgspec.structs.replace(write, ttl_s=item.ttl)
     if item.ttl is not msgspec.UNSET:
         raise BadRequest("ttl and expires exclude each other")
-    if not re.fullmatch(TIME_PATTERN, item.expires):
-        raise BadRequest("expires must be a time such as 1900000000.5, as a string")
-    seconds, _, fraction = item.expires.partition(".")
-    expires = int(seconds) * 1_000_000 + int(fraction.ljust(6, "0"))
-    # Use at least 1: 0 would mean never.
-    return msgspec.structs.replace(write, expires=min(max(expires, 1), COUNTER_MAX))
+    expires = min(parse_time(item.expires, "expires"), COUNTER_MAX)
+    return msgspec.structs.replace(write, expires=expires)
 
 
 def parse_value(
@@ -225,6 +232,8 @@ def parse_value(
         raise BadRequest("only a hash, set, zset, list or stream has length or offset")
     if item.last_id is not msgspec.UNSET and value_kind is not ValueKind.STREAM:
         raise BadRequest("only a stream has a last_id")
+    if item.field_expires is not msgspec.UNSET and value_kind is not ValueKind.HASH:
+        raise BadRequest("only a hash has field_expires")
     if not isinstance(item.base64, msgspec.UnsetType):
         if item.deleted or value is not msgspec.UNSET:
             raise BadRequest("value, base64 and deleted: true exclude each other")
@@ -251,6 +260,9 @@ def parse_value(
         items = parse_collection_chunk(
             item.kind, bytes(value), value_bytes_max, offset=offset
         )
+        if not isinstance(times := item.field_expires, msgspec.UnsetType):
+            expiries = parse_expiries(item.kind, bytes(times), items.items)
+            items = items._replace(expiries=expiries)
         return _pack_if_complete(items, item)
     bytes_max = VALUE_BYTES_MAX if value_bytes_max is None else value_bytes_max
     return parsing.check_value(bytes(value), "value", bytes_max=bytes_max)

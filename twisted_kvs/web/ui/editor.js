@@ -31,7 +31,7 @@ const change = (fields) => act("entry", async () => {
   }));
   $("entry-title").focus();
 });
-const keep = ({ shownAs, expires }) => change({ ...shownAs.fields, expires });
+const keep = ({ shownAs, expires, field_expires }) => change({ ...shownAs.fields, expires, field_expires });
 
 const valueOf = ({ etag, current }) => (etag ? current : undefined);
 

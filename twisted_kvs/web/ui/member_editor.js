@@ -55,8 +55,11 @@ function editMember(row) {
     if (isNew && await readMember({ key, kind, name: next[0] }) !== null) {
       throw new Refusal(412, `This ${TABLES[kind].noun} exists already.`);
     }
+    // HSET ends the TTL of a field, so set it again.
+    const [ms] = row && kind === "hash" ? await readExpiries(key, [row]) : [];
+    const keepTtl = ms > 0 ? [["HPEXPIREAT", ms, "FIELDS", 1, next[0]]] : [];
     // The old name goes last: a key without members would lose its TTL.
-    await (row ? changeMember(seen, [...put(next), ...(isNew ? remove(row) : [])]) : runWrites(key, add(next)));
+    await (row ? changeMember(seen, [...put(next), ...keepTtl, ...(isNew ? remove(row) : [])]) : runWrites(key, add(next)));
     if (!row && !isNamed) position = { to: kind === "stream" ? "+" : Infinity };
   }
   openForm(columns.map((label, index) => ({

@@ -113,13 +113,23 @@ async function rowsThatFit(state) {
   return bytes ? Math.min(ROWS_SHOWN, Math.ceil((PAGE_BYTES * rows.length) / bytes)) : ROWS_SHOWN;
 }
 
+// Returns when the fields of some rows expire, in milliseconds; below 0 for a field without a TTL.
+async function readExpiries(key, rows) {
+  // A replica of an earlier release lacks the command, and so has no such TTLs.
+  const [times] = await runCommands(key, [["HPEXPIRETIME", "FIELDS", rows.length, ...rows.map(([name]) => name)]])
+    .catch((error) => (error.status === 400 && !/WRONGTYPE/.test(error.message) ? [[]] : Promise.reject(error)));
+  return times;
+}
+
 // Reads the wanted page of a key's table; null if its kind has none.
 async function readTable(state, size) {
   const [kind, at] = [valueOf(state)?.shownAs.kind, position];
   if (!TABLES[kind]) return null;
   size ??= await rowsThatFit(state);
   try {
-    return { kind, at, ...await TABLES[kind].read(state, at, size) };
+    const page = await TABLES[kind].read(state, at, size);
+    const mayExpire = kind === "hash" && page.rows.length && (state.current.field_expires || state.current.length);
+    return { kind, at, ...page, expiries: mayExpire ? await readExpiries(state.key, page.rows) : [] };
   } catch (error) {
     if (error.status === 413 && size > 1) return readTable(state, 1);
     // The key has just got another kind, or is gone.  After a status below 500 the page would not ask again.
@@ -154,11 +164,13 @@ function drawTable() {
   $("members").hidden = !opened?.table;
   $("add-member").hidden = !EDITS[opened?.table?.kind]?.add;
   if (!opened?.table) return show($("rows"));
-  const { kind, rows, total, pages, find = TABLES[kind].find } = opened.table;
-  const { noun, columns } = TABLES[kind];
+  const { kind, rows, total, pages, expiries, find = TABLES[kind].find } = opened.table;
+  const hasTtls = expiries.some((ms) => ms > 0);
+  const { noun } = TABLES[kind], columns = [...TABLES[kind].columns, ...(hasTtls ? ["Expires"] : [])];
+  const drawExpiry = (ms) => (hasTtls ? [html("td", { class: "quiet" }, ms > 0 ? timeOf(ms / 1000) : "never")] : []);
   const verb = EDITS[kind].put ? "Edit" : "Open";
   const drawCell = (raw) => html("td", {}, html("bdi", { class: raw ? "value" : "quiet" }, previewBytes(raw, CELL_BYTES) || "(empty)"));
-  const drawMember = (row, index) => html("tr", {}, ...row.map(drawCell), html("td", {}, html("button",
+  const drawMember = (row, index) => html("tr", {}, ...row.map(drawCell), ...drawExpiry(expiries[index]), html("td", {}, html("button",
     { value: index, "aria-label": `${verb} ${previewBytes(row[0], NAME_LETTERS)}`, onclick: () => editMember(row) }, verb)));
   say("add-member", `Add ${noun}`);
   say("find-label", find);
