@@ -158,6 +158,17 @@ class MirrorTests(_Carried):
         self.assertNotIn("1", self.mirror)
         self.assertEqual(list(self.mirror), [])
 
+    def test_expiry_of_fields(self) -> None:
+        """A field disappears when it expires, and a hash with its last field."""
+        times = {"x": "101.000000", "y": "102.000000"}
+        line = key("a/1", {"x": "1", "y": "2"}, kind="hash", field_expires=times)
+        content = lines(RESET, line, checkpoint("1", stale=True))
+        self.perform(self.mirror.update(), None, HEAD + content)
+        self.wall_s += 1
+        self.assertEqual(self.mirror["1"], {"y": "2"})
+        self.wall_s += 1
+        self.assertEqual(self.mirror.copy(), {})
+
     def test_another_cluster(self) -> None:
         """If a node refuses the checkpoint, the mirror begins again without one."""
         self.perform(

@@ -72,7 +72,8 @@ class Mirror(Mapping[str, Value]):
         """Return a snapshot of the mirror: the values of all its keys at one moment."""
         with self._lock:
             entries = list(self._entries.items())
-        return {key: one.value for key, one in entries if self._is_unexpired(one)}
+        shown = [(key, self._unexpired(one)) for key, one in entries]
+        return {key: one.value for key, one in shown if one}
 
     def close(self) -> None:
         """Stop following the change feed; the mirror keeps its last content."""
@@ -88,8 +89,8 @@ class Mirror(Mapping[str, Value]):
         # Take the lock, so that a reader sees all writes of a batch or none.
         with self._lock:
             found = self._entries[key]
-        if self._is_unexpired(found):
-            return found.value
+        if shown := self._unexpired(found):
+            return shown.value
         raise KeyError(key)
 
     def __iter__(self) -> Iterator[str]:
@@ -149,9 +150,15 @@ class Mirror(Mapping[str, Value]):
                     self._entries[key[start:]] = found
             self._confirmed_at = self._now()
 
-    def _is_unexpired(self, found: Found) -> bool:
+    def _unexpired(self, found: Found) -> Found | None:
         # Check the expiry here: the feed reports an expired value much later.
-        return found.expires is None or float(found.expires) > self._wall()
+        now = self._wall()
+        if found.expires is not None and float(found.expires) <= now:
+            return None
+        if expired := {n for n, at in found.field_expires.items() if float(at) <= now}:
+            fields = {n: one for n, one in found.value.items() if n not in expired}
+            return found._replace(value=fields) if fields else None
+        return found
 
     def _new_feed(self) -> ChangeFeed:
         return ChangeFeed(self._session, self._prefix, since=None, values=True)

@@ -119,6 +119,29 @@ class FollowTests(SynchronousTestCase):
         ]
         self.assertEqual(len(pushed), len(set(pushed)))
 
+    def test_ttls_of_fields(self) -> None:
+        """The TTLs of fields are copied, and so is a change of nothing but a TTL."""
+        for key, count in ("small", 6), ("large", 600):
+            self.source.run(f"HSET {key} {numbers(count)}")
+            self.source.run(f"HEXPIRE {key} 900 FIELDS 2 0 2")
+        self.follow()
+        for key in "small", "large":
+            self.source.run(
+                f"HPERSIST {key} FIELDS 1 0", f"HEXPIRE {key} 50 FIELDS 1 4"
+            )
+        self.finish(*[f"HPEXPIRETIME {x} FIELDS 3 0 2 4" for x in ("small", "large")])
+
+    def test_target_without_ttls_of_fields(self) -> None:
+        """A hash is left out, and counted, if its fields would live for ever."""
+        self.patch(self.target, "has_field_ttls", lambda: False)
+        for key, count in ("small", 6), ("large", 600):
+            self.source.run(f"HSET {key} {numbers(count)}")
+            self.source.run(f"HEXPIRE {key} 900 FIELDS 1 0")
+        self.follow()
+        self.follower.end()
+        self.assertEqual(self.follower.run(), ["keys left out: 2"])
+        self.assertIn("its fields have TTLs, which need Redis 7.4", self.said.text)
+
     def test_edits_inside_a_list(self) -> None:
         """Elements that are set, inserted and removed arrive without the others."""
         self.source.run(f"RPUSH q {numbers(300)}")

@@ -20,10 +20,15 @@ from twisted_kvs.cli.terminal import echo, warn
 from twisted_kvs.cli.values import ValueCommand, json_option, parse_value, raw_option
 from twisted_kvs.client import Client, Found, KVSError, Value, Written, backup
 from twisted_kvs.client.protocol.session import quote
-from twisted_kvs.client.results import decode_key, decode_names, encode_value
+from twisted_kvs.client.results import (
+    decode_key,
+    decode_names,
+    encode_field_expires,
+    encode_value,
+)
 from twisted_kvs.core.errors import BadRequest
 
-from .conflicts import ConflictFilter
+from .conflicts import ConflictFilter, expiry_lines
 
 BATCH_WRITES = 500
 
@@ -34,6 +39,7 @@ def key_fields(client: Client, key: str, found: Found) -> dict[str, Value]:
     del fields["value"], fields["kind"]
     if found.expires is None:
         del fields["expires"]
+    fields |= encode_field_expires(found.field_expires)
     if found.length is not None:
         fields["length"] = found.length
         if found.value is None:
@@ -61,6 +67,8 @@ def get(client: Client, key: str, raw: bool, as_json: bool) -> None:
         value = to_json(fields["value"])
         if not raw:
             warn(f"this is a {fields['kind']}")
+            for line in expiry_lines(fields):
+                warn(line)
     elif not isinstance(value, str | bytes):
         value = to_json(value)
     echo(value, nl=as_json or not (raw or is_bytes))

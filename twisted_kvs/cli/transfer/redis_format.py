@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from itertools import chain, groupby
 from tempfile import SpooledTemporaryFile
 
-from twisted_kvs.cli.transfer.live.comparison import addition_command
+from twisted_kvs.cli.transfer.live.comparison import addition_commands
 from twisted_kvs.client.backup import RESET
 from twisted_kvs.commands.collection_chunks import CollectionChunk
 from twisted_kvs.commands.list_chunks import SequenceChunk, chunk_of
@@ -93,8 +93,8 @@ def _additions(
         )
         return
     for part in parts:
-        items = part.contents if isinstance(part, SequenceChunk) else part.items
-        yield [addition_command(name, kind, items)]
+        items = part.contents if isinstance(part, SequenceChunk) else part
+        yield addition_commands(name, items)
 
 
 class _Stream:

@@ -76,7 +76,7 @@ class Store(Protocol):
         """Load libraries, and delete those without code."""
 
     def has_field_ttls(self) -> bool:
-        """Whether a field of some hash had a TTL at the last ``poll`` or ``scan``."""
+        """Whether the store has the commands for TTLs of fields."""
 
     def watch(self, *, is_source: bool = True) -> None:
         """

@@ -20,7 +20,7 @@ from twisted_kvs.client.results import (
     encode_fields,
     encode_key,
     kind_of,
-    with_length,
+    with_details,
 )
 from twisted_kvs.core.errors import BadRequest, KVSError, NotFound
 
@@ -35,9 +35,9 @@ def read(session: Session, key: Text) -> Actions[Found | None]:
     if found is None or not found.length or found.value is not None:
         return found
     pages = ElementPages(session, key, found.kind, db=session.db or 0, prefix=key)
-    value = yield from pages.all()
+    value, times = yield from pages.all()
     stale = found.stale or pages.stale
-    return with_length(found._replace(value=value, stale=stale), len(value))
+    return with_details(found._replace(value=value, stale=stale), len(value), times)
 
 
 def _read_state(session: Session, key: Text) -> Actions[Found | None]:

@@ -66,15 +66,15 @@ class ElementPages:
         self.has_ended, self.stale = self._cursor == "0", self.stale or answer.stale
         return list(page)
 
-    def all(self) -> Actions[Value]:
-        """Return the whole value, in the form in which a read shows a small value."""
+    def all(self) -> Actions[tuple[Value, dict[Value, str]]]:
+        """Return the whole value and its ``field_expires``, as for a small value."""
         elements: list[Value] = []
         while not self.has_ended:
             elements += yield from self.next()
         value, parse = to_value(elements, self._kind), self._session.parse_number
         if self._kind == "zset" and parse:
-            return {n: x if isinf(x) else parse(repr(x)) for n, x in value.items()}
-        return value
+            value = {n: x if isinf(x) else parse(repr(x)) for n, x in value.items()}
+        return value, to_field_expires(elements, self._kind, value)
 
 
 def to_value(elements: list[Value], kind: str) -> Value:
@@ -84,13 +84,26 @@ def to_value(elements: list[Value], kind: str) -> Value:
     """
     value: Value = elements
     if kind in {"hash", "zset"}:
-        value = {_decode_word(name): content for name, content in elements}
+        value = {_decode_word(name): content for name, content, *_ in elements}
     value = map_items(value, kind, _decode_word)
     if bytes in map(type, words_of(value, kind)):
         value = map_items(value, kind, _to_bytes)
     if kind == "zset":
         return by_score({name: float(score) for name, score in value.items()})
     return sorted(set(value)) if kind == "set" else value
+
+
+def to_field_expires(
+    elements: list[Value], kind: str, value: Value
+) -> dict[Value, str]:
+    """Return when fields expire, by their names in the result of ``to_value``."""
+    if kind != "hash":
+        return {}
+    times = {_decode_word(name): int(at) for name, _, *ttl in elements for at in ttl}
+    return {
+        name if name in value else _to_bytes(name): f"{at // 10**6}.{at % 10**6:06d}"
+        for name, at in times.items()
+    }
 
 
 def by_score(scores: dict[Value, float]) -> dict[Value, float]:

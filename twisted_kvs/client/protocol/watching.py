@@ -32,7 +32,7 @@ from twisted_kvs.client.results import (
     decode_found,
     decode_json,
     decode_key,
-    with_length,
+    with_details,
 )
 from twisted_kvs.core.errors import KVSError, Unanswered
 
@@ -237,7 +237,9 @@ class ChangeFeed:
         keys = self._keys
         if stale:
             keys = {
-                key: with_length(found._replace(stale=True), found.length)
+                key: with_details(
+                    found._replace(stale=True), found.length, found.field_expires
+                )
                 if isinstance(found, Found)
                 else found
                 for key, found in keys.items()

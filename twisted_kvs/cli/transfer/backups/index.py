@@ -33,7 +33,7 @@ numbers."""
 DISK_ERRORS = apsw.FullError, apsw.IOError, apsw.CantOpenError
 """Any use of an index raises these if its temporary file cannot be written."""
 _KEY_BYTES, _ITEM_BYTES = 200, 80
-"""Upper bounds for the stored overhead of a key, and of an item of a CRDT."""
+"""Upper bounds for the stored overhead of a key, and of an item or its TTL."""
 _STRING = re.compile(rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"')
 
 
@@ -55,6 +55,7 @@ class _IndexedLine(msgspec.Struct, gc=False):
     kind: str = ""
     offset: int = 0
     expires: str = ""
+    field_expires: dict[str, str] = {}
     deleted: bool = False
 
 
@@ -161,7 +162,7 @@ class BackupIndex:
 def _rows(
     pieces: Iterable[bytes],
 ) -> Iterator[tuple[int, bytes, int, int, float | None, int]]:
-    first, size, key = 0, 0, None
+    first, size, key, last_expiry = 0, 0, None, 0.0
     for number, text in enumerate(chain.from_iterable(map(BytesIO, pieces)), 1):
         try:
             list(check_line_nesting(text))
@@ -179,10 +180,14 @@ def _rows(
         name = line.key_base64 if line.key is None else line.key.encode()
         if not line.offset:
             first, size, key = number, _KEY_BYTES + len(name), (line.db, name)
+            last_expiry = 0.0
         elif key != (line.db, name):
             return
         size += len(entry.write.value or b"")
         size += sum(len(sibling.value or b"") for sibling in entry.hidden)
-        if line.kind:
-            size += _ITEM_BYTES * (_STRING.sub(b"", bytes(line.value)).count(b",") + 1)
-        yield line.db, name, first, number, expires, size
+        count = _STRING.sub(b"", bytes(line.value)).count(b",") + 1 if line.kind else 0
+        times = [*map(float, line.field_expires.values())]
+        size += _ITEM_BYTES * (count + len(times))
+        # A hash also ends with its last field.
+        last_expiry = max(last_expiry, *times) if 0 < count == len(times) else math.inf
+        yield line.db, name, first, number, min(expires, last_expiry), size

@@ -17,10 +17,16 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Any, NamedTuple, TypeAlias, cast
 
-from twisted_kvs.cli.transfer.redis.collections import SourceCollection, items_of
+from twisted_kvs.cli.transfer.redis.collections import (
+    SourceCollection,
+    expiry_query,
+    items_of,
+    with_expiries,
+)
 from twisted_kvs.cli.transfer.redis.source import TYPES
 from twisted_kvs.cli.transfer.redis_connection import Refusal, Words
 from twisted_kvs.cli.transfer.stores import Key, Store
+from twisted_kvs.commands.collection_chunks import CollectionChunk
 from twisted_kvs.commands.families.expiry import EXPIRES_MAX_US
 from twisted_kvs.core.crdt.contents import Items, ValueKind
 from twisted_kvs.core.errors import TooLarge
@@ -48,6 +54,7 @@ comparison, up to this limit."""
 SLICE_S = 0.25
 """After this much time on large values, small values are compared again."""
 _NONE, _STREAM = b"none", b"stream"
+_NO_FIELD_TTLS = "its fields have TTLs, which need Redis 7.4, Valkey 9 or kvs 0.8.0"
 _HYPERLOGLOGS = b"HYLL\0\0\0\0", b"HYLL\1\0\0\0"
 _ITEM_COMMANDS = {
     ValueKind.HASH: (b"HMGET", b"HDEL"),
@@ -153,28 +160,19 @@ class Comparison:
         comparable_reads = {
             n: x for n, x in reads.items() if self._same_metadata(metas[n], old[n])
         }
-        target_replies = _ask_each(self.target, db, comparable_reads)
-        hashes = {
-            name: reply[::2]
-            for name, reply in target_replies.items()
-            if metas[name].type == b"hash" and isinstance(reply, list)
-        }
-        for name in _with_field_ttls(self.target, db, hashes):
-            del target_replies[name]
+        copies = _contents(self.target, db, comparable_reads, metas)
         verdicts: dict[bytes, Verdict] = {}
-        for name, reply in _ask_each(self.source, db, reads).items():
-            meta = metas[name]
-            if isinstance(reply, Refusal | TooLarge):
+        for name, content in _contents(self.source, db, reads, metas).items():
+            if isinstance(content, Refusal | TooLarge):
                 verdicts[name] = Large()
-            elif _same(
-                _content(meta, target_replies.get(name)),
-                content := _content(meta, reply),
-            ):
+            elif _same(copies.get(name), content):
                 verdicts[name] = [] if content is not None else KeyChanged()
+            elif _cannot_store(self.target, content):
+                verdicts[name] = KeyRefused(_NO_FIELD_TTLS)
             else:
                 # Replace value and TTL together: the old value may expire at any
                 # moment.
-                verdicts[name] = _replacement(name, meta, content)
+                verdicts[name] = _replacement(name, metas[name], content)
         return verdicts
 
     def _same_metadata(self, new: _Metadata, old: _Metadata) -> bool:
@@ -334,17 +332,37 @@ def _metadata_of(reader: KeyReader) -> _Metadata:
     return cast(_Metadata, checked(_read_metadata(reader.store, db, [name])[name]))
 
 
-def _with_field_ttls(
-    store: Store, db: int, hashes: Mapping[bytes, list[bytes]]
-) -> list[bytes]:
-    """Return the hashes in which one of the given fields has a TTL."""
-    reads = {
-        name: [b"HPTTL", name, b"FIELDS", b"%d" % len(fields), *fields]
-        for name, fields in hashes.items()
-        if fields and store.has_field_ttls()
-    }
-    ttls = _ask_each(store, db, reads).items()
-    return [name for name, x in ttls if not isinstance(x, list) or set(x) != {-1}]
+def _contents(
+    store: Store,
+    db: int,
+    reads: Mapping[bytes, Words],
+    metas: Mapping[bytes, _Metadata],
+) -> dict[bytes, Any]:
+    """
+    Return each small value in a form that is equal in all stores, or None if it is
+    empty, or an error reply.
+    """
+    contents, hashes = dict[bytes, Any](), dict[bytes, Items]()
+    for name, reply in _ask_each(store, db, reads).items():
+        kind = TYPES[metas[name].type].kind
+        contents[name] = None if reply == [] else reply
+        if kind.is_collection and isinstance(contents[name], list):
+            contents[name] = CollectionChunk(kind, items := items_of(kind, reply))
+            hashes |= {name: items} if kind is ValueKind.HASH else {}
+    if hashes and store.has_field_ttls():
+        queries = {name: expiry_query(name, items) for name, items in hashes.items()}
+        for name, reply in _ask_each(store, db, queries).items():
+            if isinstance(reply, list):
+                chunk = with_expiries(hashes[name], reply)
+                contents[name] = chunk if chunk.items else None
+            else:
+                contents[name] = reply
+    return contents
+
+
+def _cannot_store(target: Store, content: object) -> bool:
+    has_ttls = isinstance(content, CollectionChunk) and bool(content.expiries)
+    return has_ttls and not target.has_field_ttls()
 
 
 def _state(reader: KeyReader, kind: ValueKind) -> Iterator[object]:
@@ -357,8 +375,8 @@ def _state(reader: KeyReader, kind: ValueKind) -> Iterator[object]:
     elif kind is ValueKind.STREAM:
         yield from stream_state(reader)
     else:
-        for items in _chunks(reader, kind):
-            yield from items.items()
+        for part in _chunks(reader, kind):
+            yield from _states(part)
 
 
 def _check_type(meta: _Metadata) -> _Metadata:
@@ -370,14 +388,6 @@ def _check_type(meta: _Metadata) -> _Metadata:
 def _read(name: bytes, type_name: bytes) -> Words:
     of = TYPES[type_name]
     return [of.read, name, *([b"0", b"-1"] if of.kind.is_sequence else of.arguments)]
-
-
-def _content(meta: _Metadata, reply: Any) -> Any:
-    """Return a small value in a form that is equal in all stores; None if empty."""
-    if reply in (None, []) or isinstance(reply, Refusal | TooLarge):
-        return None
-    kind = TYPES[meta.type].kind
-    return items_of(kind, reply) if kind.is_collection else reply
 
 
 def _same(a: Any, b: Any) -> bool:
@@ -399,41 +409,67 @@ def _replacement(name: bytes, meta: _Metadata, content: Any) -> list[Words]:
     if kind is ValueKind.STRING:
         expiry = [b"PXAT", b"%d" % meta.expires_ms] if meta.expires_ms else []
         return [[b"SET", name, content, *expiry]]
-    write = addition_command(name, kind, content)
-    return [[b"DEL", name], write, *([_expire(name, meta)] if meta.expires_ms else [])]
+    writes = addition_commands(name, content)
+    return [
+        [b"DEL", name],
+        *writes,
+        *([_expire(name, meta)] if meta.expires_ms else []),
+    ]
 
 
-def addition_command(name: bytes, kind: ValueKind, items: Any) -> Words:
-    """Return the command that adds elements to a list, or items to a collection."""
-    if kind is ValueKind.LIST:
-        return [b"RPUSH", name, *items]
-    if kind is ValueKind.SET:
-        return [b"SADD", name, *items]
-    if kind is ValueKind.HASH:
-        return [b"HSET", name, *chain(*items.items())]
-    return [b"ZADD", name, *chain(*map(reversed, items.items()))]
+def addition_commands(name: bytes, part: list[bytes] | CollectionChunk) -> list[Words]:
+    """Return the commands that add elements to a list, or items to a collection."""
+    if isinstance(part, list):
+        return [[b"RPUSH", name, *part]]
+    if part.kind is ValueKind.SET:
+        return [[b"SADD", name, *part.items]]
+    if part.kind is ValueKind.ZSET:
+        return [[b"ZADD", name, *chain(*[(x, n) for n, x in part.items.items()])]]
+    by_time: dict[int, list[bytes]] = {}
+    for field, expires in part.expiries.items():
+        by_time.setdefault(-(-expires // 1000), []).append(field)
+    # HSET ends the earlier TTL of a field.
+    return [[b"HSET", name, *chain(*part.items.items())]] + [
+        [b"HPEXPIREAT", name, b"%d" % ms, b"FIELDS", b"%d" % len(fields), *fields]
+        for ms, fields in by_time.items()
+    ]
 
 
 def _collection_repairs(source: KeyReader, target: KeyReader, type_: bytes) -> Repairs:
     name, kind, measure = source.name, TYPES[type_].kind, TYPES[type_].measure
-    for items in _chunks(source, kind):
-        existing = _look_up(target, kind, list(items))
-        hashes = {name: list(existing)} if kind is ValueKind.HASH else {}
-        if _with_field_ttls(target.store, target.key[0], hashes):
-            existing = {}  # HSET ends the TTL of a field.
-        different = {item: x for item, x in items.items() if existing.get(item) != x}
-        yield [addition_command(name, kind, different)] if different else []
-    if source.ask(measure, name) == target.ask(measure, name):
+    count = 0
+    for part in _chunks(source, kind):
+        if _cannot_store(target.store, part):
+            raise KeyRefused(_NO_FIELD_TTLS)
+        count, items = part.end, _look_up(target, kind, list(part.items))
+        old = CollectionChunk(kind, items)
+        if items and kind is ValueKind.HASH and target.store.has_field_ttls():
+            old = with_expiries(items, target.ask(*expiry_query(name, items)))
+        different = sorted(_states(part) - _states(old))
+        items = {item: content for item, content, _ in different}
+        expiries = {item: at for item, _, at in different if at}
+        repair = CollectionChunk(kind, items, expiries=expiries)
+        yield addition_commands(name, repair) if items else []
+    # Compare with the scan, too: the length in Redis may include expired fields.
+    if source.ask(measure, name) == target.ask(measure, name) == count:
         return
-    for items in _chunks(target, kind):
-        existing = _look_up(source, kind, list(items))
-        surplus = [item for item in items if item not in existing]
+    for part in _chunks(target, kind):
+        existing = _look_up(source, kind, list(part.items))
+        surplus = [item for item in part.items if item not in existing]
         yield [[_ITEM_COMMANDS[kind][1], name, *surplus]] if surplus else []
 
 
-def _chunks(reader: KeyReader, kind: ValueKind) -> Iterator[Items]:
-    collection = SourceCollection(reader.pipeline, reader.name, kind)
-    yield from (part.items for part in collection.parts())
+def _states(part: CollectionChunk) -> set[tuple[bytes, bytes, int]]:
+    """Return the name, content and expiry time, or 0, of each item."""
+    return {(name, x, part.expiries.get(name, 0)) for name, x in part.items.items()}
+
+
+def _chunks(reader: KeyReader, kind: ValueKind) -> Iterator[CollectionChunk]:
+    field_ttls = kind is ValueKind.HASH and reader.store.has_field_ttls()
+    collection = SourceCollection(
+        reader.pipeline, reader.name, kind, field_ttls=field_ttls
+    )
+    yield from collection.parts()
     for why in collection.flaws:
         checked(Refusal(why))
 

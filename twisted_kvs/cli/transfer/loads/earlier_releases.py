@@ -14,7 +14,7 @@ import msgspec
 
 from twisted_kvs.core.crdt.draft import ITEMS_MAX
 from twisted_kvs.core.errors import KVSError
-from twisted_kvs.core.formats.functions import Library
+from twisted_kvs.core.formats.functions import FUNCTIONS_PROTOCOL, Library
 from twisted_kvs.core.keys.databases import is_encoded
 from twisted_kvs.core.keys.validation import stored_key
 from twisted_kvs.core.values import OCTETS
@@ -36,6 +36,7 @@ _COLLECTIONS = "hash", "set", "zset"
 _SKIPPED = b'{"type":"checkpoint"}\n'
 """A line that nodes skip; 0.1.0 refuses an empty one."""
 _decode = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+_decode_list = msgspec.json.Decoder(list[msgspec.Raw]).decode
 
 
 class _Line(NamedTuple):
@@ -70,10 +71,11 @@ class Downgrade:
         yield b"".join(map(self._convert, splitter.end())) + self._flush(None)
 
     def _convert(self, text: bytes) -> bytes:
-        if name := _library_in(text):
+        name = _library_in(text) if self._protocol < FUNCTIONS_PROTOCOL else None
+        if name:
             why = "releases before 0.7.0 have no functions"
             self._leave_out(LeftOut(f"the library {name}", why, 0))
-        text = text if name is None else _SKIPPED[:-1]
+        text = self._without_field_ttls(text) if name is None else _SKIPPED[:-1]
         line = _parse(text) if self._protocol <= max(RELEASES) else None
         before = self._flush(line)
         if line is None:
@@ -84,6 +86,21 @@ class Downgrade:
             self._buffered = None if line.offset else line
             return before + _SKIPPED * bool(line.offset)
         return before + self._encode(line)
+
+    def _without_field_ttls(self, text: bytes) -> bytes:
+        line = _parse(text) if b'"field_expires"' in text else None
+        if line is None:
+            return text
+        fields = line.fields
+        hidden = [*map(_decode, _decode_list(fields.get("hidden", b"[]")))]
+        if not [
+            x.pop("field_expires") for x in (fields, *hidden) if "field_expires" in x
+        ]:
+            return text
+        key = LeftOut.key(line.db, line.name, "").what
+        why = "before 0.8.0 fields do not expire"
+        self._leave_out(LeftOut(f"the TTLs of fields of {key}", why, 0))
+        return msgspec.json.encode(fields | ({"hidden": hidden} if hidden else {}))
 
     def _flush(self, next_line: _Line | None) -> bytes:
         buffered, self._buffered = self._buffered, None
@@ -139,7 +156,7 @@ class Downgrade:
             fields.pop("omitted", None)
             fields.pop("db", None)
         if "hidden" in fields:
-            hidden = msgspec.json.decode(fields.pop("hidden"), type=list[msgspec.Raw])
+            hidden = _decode_list(fields.pop("hidden"))
             supported = [x for x in hidden if self._has_kind(_kind(_decode(x)))]
             if supported and self._protocol >= _CRDTS:
                 fields["hidden"] = supported
@@ -167,8 +184,7 @@ def _parse(text: bytes) -> _Line | None:
             name = msgspec.json.decode(fields["key_base64"], type=bytes)
         db, offset = (int(bytes(fields.get(one, b"0"))) for one in ("db", "offset"))
         stored_key(db, name)
-        hidden = fields.get("hidden", b"[]")
-        for raw in msgspec.json.decode(hidden, type=list[msgspec.Raw]):
+        for raw in _decode_list(fields.get("hidden", b"[]")):
             _kind(_decode(raw))
         return _Line(fields, db, name, _kind(fields), offset, len(text))
     except (msgspec.MsgspecError, KVSError, KeyError, ValueError, RecursionError):

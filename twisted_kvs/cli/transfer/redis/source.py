@@ -29,7 +29,7 @@ from twisted_kvs.cli.transfer.redis_connection import (
 )
 from twisted_kvs.commands.families.expiry import EXPIRES_MAX_US
 from twisted_kvs.commands.list_chunks import SequenceChunk
-from twisted_kvs.core.crdt.contents import Content, ValueKind, pack_content
+from twisted_kvs.core.crdt.contents import Content, ValueKind, content_of, pack_content
 from twisted_kvs.core.crdt.draft import BYTES_MAX, ITEMS_MAX
 from twisted_kvs.core.errors import BadRequest, TooLarge, Unanswered
 from twisted_kvs.core.keys.databases import DATABASES
@@ -37,17 +37,24 @@ from twisted_kvs.core.values import VALUE_BYTES_MAX, to_stored
 from twisted_kvs.slots import SLOTS
 from twisted_kvs.web.bulk.group_lines import GroupPart
 
-from .collections import SourceCollection, items_of
+from .collections import (
+    EXPIRY_PROBE,
+    GONE,
+    SourceCollection,
+    expiry_query,
+    items_of,
+    with_expiries,
+)
 from .sequences import SourceSequence
 
 SCAN_COUNT = b"500"
 PIPELINE_BYTES = 2**20
 """About how many bytes one pipeline reads; the source Redis buffers its replies."""
-_GONE = -2
-"""The reply of ``PTTL`` for a key without a value."""
+_HELD_BYTES = 8 * PIPELINE_BYTES
+"""How many bytes of hashes may wait until the TTLs of their fields are read."""
 _ITEM_BYTES = 100
 """The assumed size of a field or member, to estimate a value's size from its count."""
-_DATABASE = re.compile(r"^db([0-9]+):keys=([0-9]+)(.*)", re.MULTILINE)
+_DATABASE = re.compile(r"^db([0-9]+):keys=([0-9]+)", re.MULTILINE)
 _LOADING = re.compile("^(loading|master(_[0-9]+)?_sync_in_progress):1", re.MULTILINE)
 """
 Matches an ``INFO`` of a server that is loading its data or syncing from a master.
@@ -68,8 +75,8 @@ _KEY_ERRORS = {
 }
 """The Redis errors that concern only one key, each with the reason to report.  The
 import skips that key."""
-FIELD_TTLS = re.compile("(?:subexpiry|keys_with_volatile_items)=([1-9][0-9]*)")
-"""Matches the number of hashes whose fields have TTLs, in an ``INFO``."""
+_FIELD_TTLS = re.compile("(?:subexpiry|keys_with_volatile_items)=[1-9]")
+"""Matches the ``INFO`` of a server in which some field has a TTL."""
 
 
 class RedisType(NamedTuple):
@@ -105,13 +112,14 @@ def read_redis(url: RedisUrl, tls: RedisTls) -> Iterator[Outcome]:
     libraries: list[Outcome] = []
     for redis, info in masters(url, tls):
         with translate_bad_replies(redis.url):
+            field_ttls = has_field_ttls(redis, info)
             for db in databases_in(redis.url, info):
                 if isinstance(db, LeftOut):
                     yield db
                     continue
                 if db:
                     redis.ask(b"SELECT", b"%d" % db)
-                yield from _scan(redis, db)
+                yield from _scan(_Database(redis, db, field_ttls))
             # Skip duplicates: each master of a cluster has all libraries.
             new = [x for x in read_libraries(redis, info) if x not in libraries]
             libraries += new
@@ -204,8 +212,8 @@ def databases_in(url: RedisUrl, info: str) -> Iterator[int | LeftOut]:
     db_lines = _DATABASE.findall(info)
     if "server_name:twisted-kvs" in info:
         # Read all databases: a node counts keys in the background, so INFO may lag.
-        db_lines = [(number, 0, "") for number in range(DATABASES)]
-    for number, key_count, rest_of_line in db_lines:
+        db_lines = [(number, 0) for number in range(DATABASES)]
+    for number, key_count in db_lines:
         database = int(number)
         if url.database not in {None, database}:
             continue
@@ -213,18 +221,34 @@ def databases_in(url: RedisUrl, info: str) -> Iterator[int | LeftOut]:
             why = f"there are only databases 0 to {DATABASES - 1}"
             yield LeftOut(f"database {database}", why, int(key_count))
             continue
-        if match := FIELD_TTLS.search(rest_of_line):
-            subject = f"the times to live of single fields in database {database}"
-            yield LeftOut(subject, f"they do not expire here (hashes: {match[1]})", 0)
         yield database
 
 
-def _scan(redis: RedisSocket, database: int) -> Iterator[Outcome]:
+def has_field_ttls(redis: RedisSocket, info: str) -> bool:
+    """
+    Return whether the TTLs of fields must be read.  A user who may not read them is
+    refused later, unless there are none.
+    """
+    [reply] = redis.pipeline([EXPIRY_PROBE])
+    if isinstance(reply, Refusal) and not _key_error(reply):
+        return bool(_FIELD_TTLS.search(info))
+    return True
+
+
+class _Database(NamedTuple):
+    """The database that a connection has selected."""
+
+    redis: RedisSocket
+    number: int
+    has_field_ttls: bool
+
+
+def _scan(db: _Database) -> Iterator[Outcome]:
     cursor = b"0"
     while True:
-        page: Any = redis.ask(b"SCAN", cursor, b"COUNT", SCAN_COUNT)
+        page: Any = db.redis.ask(b"SCAN", cursor, b"COUNT", SCAN_COUNT)
         cursor, names = page
-        yield from _read_keys(redis, database, names)
+        yield from _read_keys(db, names)
         if cursor == b"0":
             return
 
@@ -237,32 +261,37 @@ def ask_about_keys(redis: RedisSocket, commands: Sequence[Words]) -> Iterator[An
     """
     for words, reply in zip(commands, redis.pipeline(commands), strict=True):
         if isinstance(reply, Refusal):
-            patterns = [one for one in _KEY_ERRORS if re.match(one, reply.message)]
-            if not patterns:
+            if not (why := _key_error(reply)):
                 raise redis.refused(words[0], reply)
-            yield Refusal(_KEY_ERRORS[patterns[0]])
+            yield Refusal(why)
         else:
             yield reply
 
 
-def _read_keys(
-    redis: RedisSocket, database: int, names: list[bytes]
-) -> Iterator[Outcome]:
+def _key_error(refusal: Refusal) -> str:
+    reasons = (
+        why for one, why in _KEY_ERRORS.items() if re.match(one, refusal.message)
+    )
+    return next(reasons, "")
+
+
+def _read_keys(db: _Database, names: list[bytes]) -> Iterator[Outcome]:
     """Yield the named keys; read a key again if its type changes before the read."""
     for _ in range(_REREADS):
         changed = set()
-        for item in _fetch(redis, database, names):
+        for item in _fetch(db, names):
             if isinstance(item, LeftOut) and item.key_count and item.why == _OTHER_TYPE:
                 changed.add(item)
             else:
                 yield item
         if not changed:
             return
-        names = [n for n in names if LeftOut.key(database, n, _OTHER_TYPE) in changed]
-    yield from _fetch(redis, database, names)
+        names = [n for n in names if LeftOut.key(db.number, n, _OTHER_TYPE) in changed]
+    yield from _fetch(db, names)
 
 
-def _fetch(redis: RedisSocket, database: int, names: list[bytes]) -> Iterator[Outcome]:
+def _fetch(db: _Database, names: list[bytes]) -> Iterator[Outcome]:
+    redis, database, _ = db
     typed = []
     types = list(ask_about_keys(redis, [[b"TYPE", name] for name in names]))
     for name, type_name in zip(names, types, strict=True):
@@ -280,7 +309,7 @@ def _fetch(redis: RedisSocket, database: int, names: list[bytes]) -> Iterator[Ou
         # report the error.
         length = 0 if isinstance(count, Refusal) else count
         if type_.kind.is_sequence or (type_.kind.is_collection and length > ITEMS_MAX):
-            yield from _in_parts(redis, database, name, type_)
+            yield from _in_parts(db, name, type_)
             continue
         if length > VALUE_BYTES_MAX:
             why = f"the value has {length} bytes; the limit is {VALUE_BYTES_MAX}"
@@ -289,23 +318,22 @@ def _fetch(redis: RedisSocket, database: int, names: list[bytes]) -> Iterator[Ou
         size += length if type_ is _STRING else length * _ITEM_BYTES
         batch.append((name, type_))
         if size >= PIPELINE_BYTES:
-            yield from _values(redis, database, batch)
+            yield from _values(db, batch)
             batch, size = [], 0
-    yield from _values(redis, database, batch)
+    yield from _values(db, batch)
 
 
-def _in_parts(
-    redis: RedisSocket, database: int, name: bytes, type_: RedisType
-) -> Iterator[Outcome]:
+def _in_parts(db: _Database, name: bytes, type_: RedisType) -> Iterator[Outcome]:
     """Yield the parts of a value, then a ``LeftOut`` for each flaw of the copy."""
+    redis, database, field_ttls = db
     ask, now_us = partial(ask_about_keys, redis), time.time_ns() // 1000
     length, ttl_ms = ask([[type_.measure, name], [b"PTTL", name]])
     if refusals := [one for one in (length, ttl_ms) if isinstance(one, Refusal)]:
         yield LeftOut.key(database, name, refusals[0].message)
-    elif ttl_ms != _GONE:
+    elif ttl_ms != GONE:
         source: SourceSequence | SourceCollection
         if type_.kind.is_collection:
-            source = SourceCollection(ask, name, type_.kind)
+            source = SourceCollection(ask, name, type_.kind, field_ttls=field_ttls)
         else:
             source = SourceSequence(ask, name, type_.kind, length)
             if type_.kind is ValueKind.STREAM:
@@ -326,9 +354,8 @@ def _expiry(now_us: int, ttl_ms: int) -> int:
     return min(now_us + ttl_ms * 1000, EXPIRES_MAX_US) if ttl_ms >= 0 else 0
 
 
-def _values(
-    redis: RedisSocket, database: int, batch: list[tuple[bytes, RedisType]]
-) -> Iterator[Outcome]:
+def _values(db: _Database, batch: list[tuple[bytes, RedisType]]) -> Iterator[Outcome]:
+    redis, database, field_ttls = db
     commands: list[Words] = []
     for name, type_ in batch:
         # Read the TTL last, so that a key that expires in between is not kept for ever.
@@ -336,22 +363,42 @@ def _values(
     # Take the time before the server answers, so that no TTL becomes longer here.
     now_us = time.time_ns() // 1000
     replies, large = ask_about_keys(redis, commands), []
+    hashes, held_bytes = list[ImportedKey](), 0
     for (name, type_), reply, ttl_ms in zip(batch, replies, replies, strict=True):
         if refusals := [one for one in (reply, ttl_ms) if isinstance(one, Refusal)]:
             yield LeftOut.key(database, name, refusals[0].message)
-        elif reply not in (None, []) and ttl_ms != _GONE:
+        elif reply not in (None, []) and ttl_ms != GONE:
             try:
-                yield ImportedKey(
-                    database, name, _to_value(type_, reply), _expiry(now_us, ttl_ms)
-                )
+                value = _to_value(type_, reply)
             except TooLarge as error:
                 if type_ is _STRING:
                     yield LeftOut.key(database, name, str(error))
                 else:
                     large.append((name, type_))
-    # Read large values last: only now is the connection free for other commands.
+                continue
+            key = ImportedKey(database, name, value, _expiry(now_us, ttl_ms))
+            if not (field_ttls and type_.kind is ValueKind.HASH):
+                yield key
+            elif (held_bytes := held_bytes + len(value)) <= _HELD_BYTES:
+                hashes.append(key)
+            else:
+                large.append((name, type_))
+    # Only now is the connection free for other commands.
+    yield from _with_field_ttls(redis, hashes)
     for name, type_ in large:
-        yield from _in_parts(redis, database, name, type_)
+        yield from _in_parts(db, name, type_)
+
+
+def _with_field_ttls(
+    redis: RedisSocket, hashes: list[ImportedKey]
+) -> Iterator[Outcome]:
+    fields = {key: content_of(key.value).items for key in hashes}
+    queries = [expiry_query(key.name, items) for key, items in fields.items()]
+    for key, reply in zip(fields, ask_about_keys(redis, queries), strict=True):
+        if isinstance(reply, Refusal):
+            yield LeftOut.key(key.database, key.name, reply.message)
+        elif (chunk := with_expiries(fields[key], reply)).items:
+            yield key._replace(value=chunk.pack())
 
 
 def _to_value(type_: RedisType, reply: Any) -> bytes:

@@ -28,7 +28,7 @@ from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge, Unanswered
 from twisted_kvs.core.formats.functions import Library
 from twisted_kvs.core.keys.databases import DATABASES
 
-from .source import FIELD_TTLS, SCAN_COUNT, databases_in, fields_of, logged_in
+from .source import SCAN_COUNT, databases_in, fields_of, has_field_ttls, logged_in
 
 ASK_BYTES_MAX = 32 * 2**20
 """Once the replies of one pipeline have this many bytes, later replies are
@@ -191,6 +191,7 @@ class RedisStore:
     def _connect(self) -> RedisSocket:
         redis, info = self._log_in()
         self._connection, self._db = redis, 0
+        self._has_field_ttls = has_field_ttls(redis, info)
         run_id = fields_of(info).get("run_id", "")
         if self._run_id not in ("", run_id):
             self._why_reset = f"{self} has restarted, or another server has its address"
@@ -249,10 +250,7 @@ class RedisStore:
         with self._connected() as redis:
             # Ask for each section alone: before 7.0, INFO takes only one.
             texts = [_ask(redis, b"INFO", one) for one in sections]
-            info = b"".join(texts).decode(errors="replace")
-        if "# Keyspace" in info:
-            self._has_field_ttls = bool(FIELD_TTLS.search(info))
-        return info
+            return b"".join(texts).decode(errors="replace")
 
 
 def _ask(redis: RedisSocket, *words: bytes) -> Any:
