@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import socket
+import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -39,17 +39,17 @@ class FieldTests(FollowingCase):
         if "hexpire" not in self.theirs.command():
             self.skipTest("needs Valkey 9 or Redis 7.4 as KVS_REDIS_SERVER")
         self.begin()
-        self.node = connect(*self.ours)
-        self.addCleanup(self.node.close)
+        self.here = connect(*self.ours)
+        self.addCleanup(self.here.close)
 
     def test_import(self) -> None:
         """An import and a dump file bring the TTLs; ``--verify`` compares them."""
         fill(self.theirs)
         self.theirs.save()
         for source in url(self.at), str(Path(self.directory, "dump.rdb")):
-            self.node.flushall()
+            self.here.flushall()
             self.kvs("import", source)
-            self.assertEqual(expiries(self.node), expiries(self.theirs))
+            self.assertEqual(expiries(self.here), expiries(self.theirs))
         for size in SIZES[:2]:
             self.theirs.hpersist(size, "0")
         said = self.kvs("import", "--verify", url(self.at), status=5)
@@ -59,30 +59,24 @@ class FieldTests(FollowingCase):
 
     def test_commands(self) -> None:
         """An export as commands sets the TTLs."""
-        fill(self.node)
-        with socket.create_connection(self.at) as connection:
-            connection.sendall(self.kvs("export", "--format", "resp"))
-            self.await_copy()
-
-    def await_copy(self) -> None:
-        wait_until(
-            "the TTLs are equal",
-            lambda: expiries(self.node) == expiries(self.theirs),
-            REPLY_S,
-        )
+        fill(self.here)
+        commands = self.kvs("export", "--format", "resp")
+        pipe = "redis-cli", "-u", url(self.at), "--pipe"
+        subprocess.run(pipe, input=commands, capture_output=True, check=True)
+        self.assertEqual(expiries(self.here), expiries(self.theirs))
 
     def follow(self, verb: str, source: Any) -> None:
         fill(source)
         self.spawn(verb, "--follow", url(self.at))
         self.wait_for(READY)
-        self.assertEqual(expiries(self.node), expiries(self.theirs))
+        self.assertEqual(expiries(self.here), expiries(self.theirs))
         for size in SIZES[:2]:
             source.hpersist(size, "0")
             source.hpexpireat(size, LATE_MS + 1, "1")
             source.hpexpire(size, 300, "2")
         wait_until("a field expires", lambda: not source.hexists(300, "2"), REPLY_S)
-        self.await_copy()
         self.ended(0)
+        self.assertEqual(expiries(self.here), expiries(self.theirs))
 
     def test_follow(self) -> None:
         """Changes of nothing but TTLs follow from the server."""
@@ -90,4 +84,4 @@ class FieldTests(FollowingCase):
 
     def test_follow_back(self) -> None:
         """Changes of nothing but TTLs follow to the server."""
-        self.follow("export", self.node)
+        self.follow("export", self.here)

@@ -91,7 +91,7 @@ class FieldTests(FieldCase):
 
     def test_refusals(self) -> None:
         """An error says what is wrong with ``field_expires``."""
-        for fields, message in [
+        cases: list[tuple[dict[str, object], str]] = [
             ({"field_expires": {"b": LATE}}, "['b'] names no field of value"),
             ({"field_expires": {"a": LATE, "b": LATE}}, "more fields than value"),
             ({"field_expires": {"a": 5}}, "an object whose values are strings"),
@@ -99,7 +99,8 @@ class FieldTests(FieldCase):
             ({"field_expires": {"a": "soon"}}, "must be a time such as"),
             ({"field_expires": {"a": "70368744177.664"}}, "limit is 70368744177.663"),
             ({"field_expires": {}, "kind": "zset"}, "only a hash has field_expires"),
-        ]:
+        ]
+        for fields, message in cases:
             write = {"key": "h", "kind": "hash", "value": {"a": "1"}, **fields}
             self.assertIn(message, self.batch(write)["msg"])
 

@@ -428,11 +428,12 @@ def addition_commands(name: bytes, part: list[bytes] | CollectionChunk) -> list[
     by_time: dict[int, list[bytes]] = {}
     for field, expires in part.expiries.items():
         by_time.setdefault(-(-expires // 1000), []).append(field)
-    # HSET ends the earlier TTL of a field.
-    return [[b"HSET", name, *chain(*part.items.items())]] + [
+    expirations = [
         [b"HPEXPIREAT", name, b"%d" % ms, b"FIELDS", b"%d" % len(fields), *fields]
         for ms, fields in by_time.items()
     ]
+    # HSET ends the earlier TTL of a field.
+    return [[b"HSET", name, *chain(*part.items.items())], *expirations]
 
 
 def _collection_repairs(source: KeyReader, target: KeyReader, type_: bytes) -> Repairs:
