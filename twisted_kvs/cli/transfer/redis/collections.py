@@ -75,10 +75,10 @@ class SourceCollection:
     ) -> None:
         """
         :param ask: pipelines commands, and yields their replies.
-        :param field_ttls: whether the server has TTLs of fields.
+        :param field_ttls: whether to read the TTLs of a hash's fields.
         """
         self._ask, self._name, self._kind = ask, name, kind
-        self._reads_ttls = field_ttls and kind is ValueKind.HASH
+        self._reads_ttls = field_ttls
         self.flaws: dict[str, None] = {}
         """Why the copy is not exact; final when ``parts`` is exhausted."""
 

@@ -13,9 +13,9 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
-from functools import partial
+from functools import cache, partial
 from typing import Any, NamedTuple
 
 from twisted_kvs.cli.transfer.libraries import read_libraries
@@ -112,7 +112,7 @@ def read_redis(url: RedisUrl, tls: RedisTls) -> Iterator[Outcome]:
     libraries: list[Outcome] = []
     for redis, info in masters(url, tls):
         with translate_bad_replies(redis.url):
-            field_ttls = has_field_ttls(redis, info)
+            field_ttls = cache(partial(has_field_ttls, redis, info))
             for db in databases_in(redis.url, info):
                 if isinstance(db, LeftOut):
                     yield db
@@ -230,8 +230,8 @@ def has_field_ttls(redis: RedisSocket, info: str) -> bool:
     refused later, unless there are none.
     """
     [reply] = redis.pipeline([EXPIRY_PROBE])
-    if isinstance(reply, Refusal) and not _key_error(reply):
-        return bool(_FIELD_TTLS.search(info))
+    if isinstance(reply, Refusal) and re.match("ERR|NOPERM", reply.message):
+        return bool(_key_error(reply) or _FIELD_TTLS.search(info))
     return True
 
 
@@ -240,7 +240,8 @@ class _Database(NamedTuple):
 
     redis: RedisSocket
     number: int
-    has_field_ttls: bool
+    has_field_ttls: Callable[[], bool]
+    """May send a command, so call it only while no replies are pending."""
 
 
 def _scan(db: _Database) -> Iterator[Outcome]:
@@ -325,7 +326,7 @@ def _fetch(db: _Database, names: list[bytes]) -> Iterator[Outcome]:
 
 def _in_parts(db: _Database, name: bytes, type_: RedisType) -> Iterator[Outcome]:
     """Yield the parts of a value, then a ``LeftOut`` for each flaw of the copy."""
-    redis, database, field_ttls = db
+    redis, database, _ = db
     ask, now_us = partial(ask_about_keys, redis), time.time_ns() // 1000
     length, ttl_ms = ask([[type_.measure, name], [b"PTTL", name]])
     if refusals := [one for one in (length, ttl_ms) if isinstance(one, Refusal)]:
@@ -333,6 +334,7 @@ def _in_parts(db: _Database, name: bytes, type_: RedisType) -> Iterator[Outcome]
     elif ttl_ms != GONE:
         source: SourceSequence | SourceCollection
         if type_.kind.is_collection:
+            field_ttls = type_.kind is ValueKind.HASH and db.has_field_ttls()
             source = SourceCollection(ask, name, type_.kind, field_ttls=field_ttls)
         else:
             source = SourceSequence(ask, name, type_.kind, length)
@@ -355,7 +357,8 @@ def _expiry(now_us: int, ttl_ms: int) -> int:
 
 
 def _values(db: _Database, batch: list[tuple[bytes, RedisType]]) -> Iterator[Outcome]:
-    redis, database, field_ttls = db
+    redis, database, _ = db
+    field_ttls = any(x.kind is ValueKind.HASH for _, x in batch) and db.has_field_ttls()
     commands: list[Words] = []
     for name, type_ in batch:
         # Read the TTL last, so that a key that expires in between is not kept for ever.
