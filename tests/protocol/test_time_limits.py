@@ -10,10 +10,12 @@ from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.protocol.written import LOCAL, play_at_sites
+from tests.resp.early_case import EarlyCase
 from tests.resp.order_case import FailoverCase
 from tests.resp.sites_case import SitesCase
 from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
+from twisted_kvs.commands import meter
 from twisted_kvs.core.messages.peer import Refused
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.requests.routing.forwarding import Forwarder
@@ -78,6 +80,52 @@ class ReplyTimeTests(FailoverCase):
         self.assertTrue(self.cluster.advance(1, until=lambda: bool(deadlines)))
         self.assertTrue(late.called)
         self.assertLess(deadlines[0] - began, 1)
+
+
+@slow
+class SentBackTests(FailoverCase):
+    """Node 0, the primary, refuses all requests, and node 1 finds each read long."""
+
+    def setUp(self) -> None:
+        super().setUp()
+
+        async def refuse(*_: object) -> Refused:
+            return Refused(421, "not serving")
+
+        self.patch(self.node(0).forwarded, "answer", refuse)
+        self.patch(meter, "SHORT_US_MAX", 1)
+
+    def assert_shared_reads_in_time(self) -> None:
+        """Check that new clients of node 1 get their replies within a second."""
+        lines = [self.connect(1) for _ in range(4)]
+        for line in lines:
+            line.send("MGET", "a", "b")
+        self.cluster.advance(1)
+        self.assertEqual([line.received() for line in lines], [[[None, None]]] * 4)
+
+    def test_one_wait_for_a_primary(self) -> None:
+        """Reads that are sent again alone do not wait for a primary a second time."""
+        self.assert_shared_reads_in_time()
+
+    def test_one_pull(self) -> None:
+        """Nor do they wait a second time for a member that does not answer a pull."""
+        self.cluster.network.faults.jams.add((self.names[2], self.names[1]))
+        self.assert_shared_reads_in_time()
+
+
+@slow
+class DeafPrimaryTests(EarlyCase):
+    """The primary still sends, but hears nothing (R55)."""
+
+    def test_held_commands(self) -> None:
+        """A client that has seen the window is disconnected within four seconds."""
+        self.begin(nodes=2)
+        self.patch(self.node(0).pushes, "_send_next", lambda *_: None)
+        self.write_early(1)
+        self.cluster.network.faults.jams.add((self.names[1], self.names[0]))
+        self.lines[1].send("GET", "k")
+        self.cluster.advance(4)
+        self.assertTrue(self.lines[1].closed)
 
 
 class RefusalTests(SitesCase):

@@ -92,6 +92,7 @@ class RedisSession(SessionPast):
             postpone=self._postpone,
             send=self._send,
             is_eager=is_early,
+            again=steps.again,
         )
         self.sets: SharedRequests[None, Write] = SharedRequests(
             runtime.now,

@@ -77,6 +77,9 @@ class SharedRequests(Generic[_Route, _Item]):
     their order, at least the first."""
     _is_eager: bool = False
     """Whether parts may be sent alone while few clients are active."""
+    _again: Callable[[_Route, float], _Route] = lambda route, _: route
+    """Returns the route for the parts that a request has left over, given the time at
+    which that request began."""
 
     def __attrs_post_init__(self) -> None:
         self._unshared_left = 0
@@ -153,7 +156,8 @@ class SharedRequests(Generic[_Route, _Item]):
             # Resend the remaining parts in requests that fit into a turn, so that all
             # are queued at the primary before the next commands of the answered
             # clients.
-            self._resend(route, parts[len(finished) :], len(finished))
+            if remaining := parts[len(finished) :]:
+                self._resend(self._again(route, began), remaining, len(finished))
             for done, replies in finished:
                 done(replies)
 
@@ -166,5 +170,6 @@ class SharedRequests(Generic[_Route, _Item]):
                 part.done(failure)
 
         items = [item for part in parts for item in part.items]
+        began = self._now()
         sending = maybeDeferred(self._send, route, items, any_has_left)
         sending.addCallbacks(answered, failed)
