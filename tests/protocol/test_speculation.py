@@ -178,6 +178,47 @@ class FullDiskTests(SpeculationCase):
         self.cluster.advance(1)
         self.assertEqual(len(self.lines[0].received()), 1)
 
+    def test_no_answer_after_a_pull(self) -> None:
+        """The first write of a client has waited for peers, and keeps its second."""
+        jams = self.cluster.network.faults.jams
+        jams.update((name, self.names[0]) for name in self.names[1:])
+        lines = self.connect(0), self.connect(0)
+        for line in lines:
+            line.send("MSET", "k", "new")
+            self.cluster.advance(0.001)
+        self.cluster.advance(0.99)
+        self.assertEqual([len(line.received()) for line in lines], [1, 1])
+
+    def test_no_answer_delays_no_recovery(self) -> None:
+        """The last replica takes a write 1.5 s after its disk has room again."""
+        self.hold_back()
+        self.lines[0].send("INCR", "n")
+        self.cluster.advance(0.02)
+        self.simulation.injector.full(0, False)
+        for at in 1, 2, 3:
+            self.simulation.injector.kill(at)
+        self.cluster.advance(1.5)
+        self.assertEqual(self.connect(0).ask("SETNX", "mutex", "one"), 1)
+
+    def increment_and_step_down(self) -> object:
+        """Return the reply to an increment whose primary steps down meanwhile."""
+        self.lines[3].send("INCR", "n")
+        self.cluster.advance(0.02)
+        self.node(0).primary_order.go_last()
+        return self.lines[3].answer()
+
+    def test_all_successors_have_the_write(self) -> None:
+        """A primary that has just stepped down acknowledges it."""
+        self.slow_down(1, 2)
+        self.assertEqual(self.increment_and_step_down(), 1)
+        self.assertEqual(self.everywhere("INCR", "n"), [2, 3, 4, 5])
+
+    def test_a_successor_lacks_the_write(self) -> None:
+        """It may have asked the others already, so the result is unknown."""
+        self.slow_down(1, seconds=0.5)
+        self.slow_down(2)
+        self.assert_refused(self.increment_and_step_down(), "UNKNOWN")
+
     def test_one_slow_replica(self) -> None:
         """It holds up neither the client nor the rollback."""
         self.slow_down(2, seconds=2)

@@ -85,8 +85,8 @@ class Speculation:
     sent: set[Name] = field(default_factory=set)
     lacking: set[Name] = field(default_factory=set)
     """The replicas in ``sent`` that have certainly not stored the writes."""
-    is_stored: bool = False
-    """Whether another replica has the writes on disk."""
+    holders: set[Name] = field(default_factory=set)
+    """The other replicas that have the writes on disk."""
 
     @property
     def is_under_way(self) -> bool:
@@ -104,7 +104,7 @@ class Speculation:
             # Ignore errors: the transport may have tried twice, and succeeded once.
             if isinstance(outcome, PushAnswer):
                 if covers(outcome.vv, self.commit.minted[-1].dot):
-                    self.is_stored = True
+                    self.holders.add(peer)
                 else:
                     self.lacking.add(peer)
         elif not isinstance(outcome, PushAnswer):

@@ -71,7 +71,7 @@ MUTATIONS = (
     Mutation(
         "R8",
         "a write that no disk has is acknowledged",
-        "if speculation and speculation.is_stored:",
+        "if speculation and speculation.holders:",
         "if speculation:",
         "tests.protocol.test_speculation.FullDiskTests.test_no_disk_has_room",
     ),
@@ -85,8 +85,8 @@ MUTATIONS = (
     Mutation(
         "R8",
         "a plain write waits two seconds for a rollback",
-        "if is_urgent():",
-        "if False:",
+        "until = min(until, due_at(began))",
+        "pass",
         "tests.protocol.test_speculation.FullDiskTests."
         "test_no_answer_holds_up_no_plain_write",
     ),
