@@ -5,6 +5,8 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.protocol.names import A, B, C, D
+from tests.resp.order_case import FailoverCase
+from tests.selection import slow
 from twisted_kvs.core.messages.forwards import Forward
 from twisted_kvs.core.messages.peer import Refused
 from twisted_kvs.core.messages.requests import Operation, Write
@@ -42,3 +44,17 @@ class SeedJoinTests(SynchronousTestCase):
         cluster.advance(1)
         numbers = [self.successResultOf(added).number for added in adding]
         self.assertEqual(numbers, [3, 2])
+
+
+@slow
+class ClosingTests(FailoverCase):
+    """A removed node closes its Redis connections."""
+
+    def test_slow_command(self) -> None:
+        """The reply comes with the close, so the client sends nothing in vain."""
+        line = self.lines[3]
+        self.process(0).disk.delay_s = 2.5, 2.5
+        line.send("INCR", "n")
+        self.simulation.injector.view(1, 3)
+        self.assertEqual(line.answer(limit_s=4), 1)
+        self.assertTrue(line.closed)

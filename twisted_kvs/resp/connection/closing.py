@@ -44,11 +44,18 @@ class Closing:
         self._until = self._clock.seconds() + FINISH_S
         self._timer = Timer(self._clock)
         self.ignores_input = False
+        self._sent_at = -math.inf
+        """When the client has last sent something."""
         self.refusal: KVSError | None = None
         """The error for all commands that have not begun; None while commands still
         run."""
         self.unsent_errors = 0
         """How many of these errors are not sent yet."""
+
+    def takes_input(self) -> bool:
+        """Note that input has arrived; return False if it is ignored."""
+        self._sent_at = self._clock.seconds()
+        return not self.ignores_input
 
     def send_errors(self, limit: float = math.inf) -> None:
         """Send the errors of refused commands, as far as the client reads them."""
@@ -73,7 +80,8 @@ class Closing:
         if not is_busy:
             self.send_errors(_ERRORS_AT_ONCE)
         is_refusing = self.refusal and (is_busy or has_input or self.unsent_errors)
-        self.ignores_input |= now > self._until and not is_refusing
+        # A client that only waits for a slow command has stopped sending.
+        self.ignores_input |= self._sent_at > self._until and not is_refusing
         if not (is_busy or outbox.full):
             # Wait for silence even while input is ignored: input after the close would
             # reset the connection, and destroy the replies that the client has not
