@@ -1,0 +1,82 @@
+"""Mutations that let waits add up, or end them with a needless error."""
+
+from __future__ import annotations
+
+from tests.simulation.mutations.mutation import Mutation
+
+MUTATIONS = (
+    Mutation(
+        "R58",
+        "a step that is sent again waits for a primary again",
+        " - routing.waited_s,",
+        ",",
+        "tests.protocol.test_time_limits.SentBackTests.test_one_wait_for_a_primary",
+    ),
+    Mutation(
+        "R58",
+        "a step that is sent again pulls again",
+        "recent=False, waited_s=waited_s",
+        "waited_s=waited_s",
+        "tests.protocol.test_time_limits.SentBackTests.test_one_pull",
+    ),
+    Mutation(
+        "R59",
+        "the rest of a shared request waits again",
+        "self._again(route, began)",
+        "route",
+        "tests.protocol.test_time_limits.SentBackTests.test_one_wait_for_a_primary",
+    ),
+    Mutation(
+        "R55",
+        "commands wait for a primary that only sends",
+        "and unanswered_s < self.runtime.settings.dead_after_s",
+        "",
+        "tests.protocol.test_time_limits.DeafPrimaryTests.test_held_commands",
+    ),
+    Mutation(
+        "R8",
+        "a rollback ignores how long a plain write has waited",
+        "due_at = min(due_at, one.deadline - try_s)",
+        "pass",
+        "tests.protocol.test_speculation.FullDiskTests.test_no_answer_after_a_pull",
+    ),
+    Mutation(
+        "R8",
+        "the wait for peers delays the next try of a full disk",
+        "max(retry_at - self.clock.seconds(), 0)",
+        "self.settings.full_disk_retry_s",
+        "tests.protocol.test_speculation.FullDiskTests."
+        "test_no_answer_delays_no_recovery",
+    ),
+    Mutation(
+        "R8",
+        "a write gets an outdated error of the disk",
+        " and self.committer.is_error_old:",
+        " and False:",
+        "tests.protocol.test_speculation.FullDiskTests."
+        "test_no_answer_delays_no_recovery",
+    ),
+    Mutation(
+        "R8",
+        "a former primary acknowledges no failed commit",
+        "bool(others) and others <= holders",
+        "False",
+        "tests.protocol.test_speculation.FullDiskTests."
+        "test_all_successors_have_the_write",
+    ),
+    Mutation(
+        "R8",
+        "a former primary acknowledges a write that its successor lacks",
+        "bool(others) and others <= holders",
+        "True",
+        "tests.protocol.test_speculation.FullDiskTests."
+        "test_a_successor_lacks_the_write",
+    ),
+    Mutation(
+        "R16",
+        "a slow command lets a closing connection drop the next one",
+        "self._sent_at > self._until",
+        "now > self._until",
+        "tests.protocol.test_views.ClosingTests.test_slow_command",
+    ),
+)
