@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from twisted_kvs.core.messages.peer import AskVote, PushAnswer, Vote
 from twisted_kvs.core.settings import Settings
+from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.violation import Violation
 
@@ -43,3 +45,42 @@ class PromiseTests(SynchronousTestCase):
         asked = AskVote(header=header, base={}, upto=self.written)
         self.cluster.network.sends(self.primary.boot_id, Vote(granted=True), asked)
         self.assert_broken("votes")
+
+
+@slow
+class KeptPrimaryTests(SynchronousTestCase):
+    """A partition has left two primaries, and only the second has written."""
+
+    def setUp(self) -> None:
+        self.simulation = simulation = Simulation(Settings(), nodes=2, k=2)
+        self.cluster = simulation.cluster
+        self.cluster.advance(2)
+        simulation.injector.partition(1)
+        self.cluster.advance(6)
+        self.lines = [simulation.testbed.connect(p) for p in self.cluster.processes]
+        self.lines[0].ask("GET", "a")  # A client's first command pulls from peers.
+        self.lines[1].ask("SETNX", "a", "1")
+
+    def decide_late(self, after_s: float) -> None:
+        """Heal the partition, and let both primaries decide some time later."""
+        self.simulation.injector.heal()
+        self.cluster.advance(after_s)
+        for process in self.cluster.processes:
+            self.assertTrue(process.node.primary_order.is_primary)
+            self.patch(process.node.pushes, "_send_next", lambda *_: None)
+        for at, line in enumerate(self.lines):
+            line.send("SETNX", f"b{at}", "1")
+        self.cluster.advance(1)
+        self.simulation.testbed.monitor.promises.conclude()
+
+    def test_writes_are_missing(self) -> None:
+        """The second keeps its role while the first cannot store its writes."""
+        receiver = self.cluster.processes[0].node.delta_receiver
+        self.patch(receiver, "may_take", lambda *_: False)
+        self.decide_late(12)
+
+    def test_writes_have_arrived(self) -> None:
+        """It has no excuse once the first has them."""
+        self.patch(PrimaryOrder, "_lags", lambda *_: True)
+        with self.assertRaisesRegex(Violation, "decides without"):
+            self.decide_late(12)
