@@ -363,7 +363,7 @@ EARLY = Mode(
         form("overlap_steps", DRAW, weight=4),
     ),
     counts=range(3),
-    checkers=("journal",),
+    checkers=("early answers",),
 )
 
 MODES: Mapping[str, Mode] = MappingProxyType(

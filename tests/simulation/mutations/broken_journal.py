@@ -68,20 +68,20 @@ MUTATIONS = (
         "commands go on without early writes that cannot be committed",
         "            raise result.error\n        if leq(self.vector, seen):",
         "            return\n        if leq(self.vector, seen):",
-        "tests.protocol.test_journal.FullDiskTests.test_reads_that_settle",
+        "tests.protocol.test_early_answers.FullDiskTests.test_reads_that_settle",
     ),
     Mutation(
         "R55",
         "at a full disk, a long read misses early writes",
         "if early.is_stranded(request.options.site):",
         "if False:",
-        "tests.protocol.test_journal.FullDiskTests.test_long_read",
+        "tests.protocol.test_early_answers.FullDiskTests.test_long_read",
     ),
     Mutation(
         "R55",
         "the last record of a log may have any length",
         "if crc32(data[header:end]) == checksum:",
         "if crc32(data[header:end]) == checksum or end > len(data):",
-        "tests.protocol.test_journal.PowerCutTests.test_wrong_length",
+        "tests.protocol.test_early_answers.PowerCutTests.test_wrong_length",
     ),
 )

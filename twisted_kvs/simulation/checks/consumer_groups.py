@@ -43,7 +43,7 @@ class ConsumerGroupChecks(QueueChecks):
         what: str,
         excuse: Cause | None = None,
     ) -> None:
-        excuse = excuse or self._log.journal.loss(self._calls[-1].key, entry)
+        excuse = excuse or self._log.early_answers.loss(self._calls[-1].key, entry)
         self._demand(f"groups, {part}", holds, excuse, f"{entry} {what}", *self._calls)
 
     def _check_ids(self, listing: QueueCall) -> None:
@@ -56,7 +56,7 @@ class ConsumerGroupChecks(QueueChecks):
             self._expect("ids", is_unique, entry, "is the id of two entries")
 
     def _check_deliveries(self, entries: list[str], pending: set[str]) -> None:
-        no_group = self._log.journal.loss(self._calls[-1].key, "CREATE")
+        no_group = self._log.early_answers.loss(self._calls[-1].key, "CREATE")
         for entry in entries:
             reads, claims, acks = (
                 [call for call in self._of(act) if entry in ids_in(call)]

@@ -18,14 +18,14 @@ from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.model.jobs import STREAM, jobs_in
 from twisted_kvs.simulation.world.cluster import Process
 
-from .journal import JournalChecks
+from .early_answers import EarlyAnswerChecks
 
 
 class JobLog:
     """The executed pushes, pops and undone pops, by the number of each job."""
 
-    def __init__(self, journal: JournalChecks) -> None:
-        self.journal = journal
+    def __init__(self, early_answers: EarlyAnswerChecks) -> None:
+        self.early_answers = early_answers
         self._vectors: dict[int, list[VersionVector]] = {}
         """For each job: the node's version vector at each push, pop or removal."""
         self.pushed: Counter[int] = Counter()
@@ -71,8 +71,8 @@ class JobLog:
 
     def why_lost(self, number: int) -> Cause | None:
         """
-        Return ``LOST_JOURNAL`` if a write of a job was answered before its commit and
+        Return ``LOST_LOG`` if a write of a job was answered before its commit and
         then lost; else None.
         """
-        is_lost = any(map(self.journal.has_lost, self._vectors.get(number, ())))
-        return Cause.LOST_JOURNAL if is_lost else None
+        is_lost = any(map(self.early_answers.has_lost, self._vectors.get(number, ())))
+        return Cause.LOST_LOG if is_lost else None

@@ -66,7 +66,7 @@ class QueueChecks:
         self._queued_s = QUEUED_S + QUEUED_TRIPS * round_trip_s
         self._served_s = SERVED_S + SERVED_TRIPS * round_trip_s
         self._confirmed_s = CONFIRMED_S + SERVED_TRIPS * round_trip_s
-        self._confirmed_s += log.journal.window_s
+        self._confirmed_s += log.early_answers.window_s
         self._handover_s = REQUEUED_S + 2 * SERVED_TRIPS * round_trip_s
         self._pushes = {n: call for call in self._of(Act.PUSH) for n in call.jobs}
         self._pops: dict[int, list[QueueCall]] = {}
@@ -323,7 +323,7 @@ class QueueChecks:
             # The commit takes a push from its site to the primary of the cluster (R55).
             nodes = filter(None, [push.node, *self._log.primaries.get(number, ())])
             is_remote = len(set(map(self._sites.get, nodes))) > 1
-            window_s = self._log.journal.window_s if is_remote else 0
+            window_s = self._log.early_answers.window_s if is_remote else 0
             start = max(
                 call.sent, push.ended + window_s, *self._log.put_back.get(number, ())
             )

@@ -199,4 +199,4 @@ class Ambushes:
             disk.interrupt_commit()
         self._injector.end(node)
         self._testbed.events["power cut"] += 1
-        monitor.journal.lose(name, disk.cut_power(rng))
+        monitor.early_answers.lose(name, disk.cut_power(rng))

@@ -81,7 +81,7 @@ class FunctionClients(ScriptedClients):
         nodes = [one.node for one in (call, *changes) if one.node]
         excuse = self._testbed.timeline.find(
             NO_ORDER, since=max(call.sent - CONVERGE_S, converged_at), clients=nodes
-        ) or self._testbed.monitor.journal.loss(CATALOG, call.key)
+        ) or self._testbed.monitor.early_answers.loss(CATALOG, call.key)
         if self._testbed.verdicts.judges("functions", excuse) and missed:
             raise Violation("functions", f"{call} shows {shown} after {missed[-1]}")
 

@@ -86,5 +86,5 @@ class Witnesses(ScriptedClients):
         )
 
     def _demand(self, holds: bool, problem: str) -> None:
-        if self._testbed.verdicts.judges("journal: witnesses") and not holds:
-            raise Violation("journal", problem)
+        if self._testbed.verdicts.judges("early answers: witnesses") and not holds:
+            raise Violation("early answers", problem)

@@ -45,7 +45,7 @@ class PowerCutTests(EarlyCase):
             file.seek(size + 28)  # The highest byte of the record's length.
             file.write(b"\xff")
         self.disk.log._progress.logged_early(0)  # The machine has restarted.
-        self.simulation.monitor.journal.lose(self.names[0], size)
+        self.simulation.monitor.early_answers.lose(self.names[0], size)
         self.injector.start(0)
         self.assertEqual(self.disk.log.size, size)
         self.assert_everywhere(b"kept")
