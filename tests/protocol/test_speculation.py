@@ -7,6 +7,7 @@ from tests.resp.early_case import EarlyCase
 from tests.selection import slow
 from twisted_kvs.core.messages.peer import Refused, SpeculativePush
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.replication.pushes import receiver
 from twisted_kvs.simulation.world import disk
 from twisted_kvs.web.answers import Answers
 
@@ -218,6 +219,12 @@ class FullDiskTests(SpeculationCase):
         self.slow_down(1, seconds=0.5)
         self.slow_down(2)
         self.assert_refused(self.increment_and_step_down(), "UNKNOWN")
+
+    def test_a_replica_has_just_stopped(self) -> None:
+        """It gets no push, so the node knows that the write may run elsewhere."""
+        self.patch(receiver, "may_take", lambda *_: False)
+        self.simulation.injector.stop(2)
+        self.assertEqual(self.lines[3].ask("INCR", "n"), 1)
 
     def test_one_slow_replica(self) -> None:
         """It holds up neither the client nor the rollback."""

@@ -73,6 +73,13 @@ MUTATIONS = (
         "test_a_successor_lacks_the_write",
     ),
     Mutation(
+        "R8",
+        "a replica that stops gets speculative pushes",
+        "if has_place and peer not in",
+        "if peer not in",
+        "tests.protocol.test_speculation.FullDiskTests.test_a_replica_has_just_stopped",
+    ),
+    Mutation(
         "R16",
         "a slow command lets a closing connection drop the next one",
         "self._sent_at > self._until",
