@@ -451,6 +451,7 @@ class Evictor:
                 chosen.append(victim)
                 size -= len(victim.key) + victim.length
         antichains.prepare({victim.key: None for victim in chosen})
+        chosen = self.victims.without_spared(chosen)
         for count, victim in enumerate(chosen, 1):
             if any(map(_has_rows, antichains.applied(victim.key))):
                 self.compactor.rows.changed(victim.key)

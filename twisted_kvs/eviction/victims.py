@@ -4,7 +4,7 @@ The order in which a node evicts keys, for each policy (R45).
 No policy has an index of its own.  The store lists the versions of each actor in the
 order of their writing, all values by key, and those with a TTL by their expiry.
 
-Rules: R45, eviction; R53, majority keys.
+Rules: R45, eviction; R53, majority keys; R63, TTLs of fields.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from attrs import define
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Actor
+from twisted_kvs.core.crdt.field_ttls import key_expiry
 from twisted_kvs.core.keys.rows import RECEIPTS, ROWS, head_of, is_internal, outside
 from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.core.replica.records.recent_reads import RecentReads
@@ -94,6 +95,20 @@ class Victims:
         # Spare majority keys: an eviction asks for no votes, and this node may be
         # partitioned without knowing it (R53).
         return key not in self._majority_keys and key not in self._linked_keys
+
+    def without_spared(self, proposed: list[VersionSummary]) -> list[VersionSummary]:
+        """Skip the hashes that were proposed only because their fields expire (R63)."""
+        if not self._is_volatile:
+            return proposed
+        applied = self._replica.antichains.applied
+        kept = [
+            version
+            for version in proposed
+            if not (shown := visible(applied(version.key)))
+            or key_expiry(shown.value, shown.expires)
+        ]
+        self._skipped += 2 * (len(proposed) - len(kept))
+        return kept
 
     def disk_bytes(self) -> Iterator[int]:
         """Yield about how much disk all candidates take, a query at a time."""
