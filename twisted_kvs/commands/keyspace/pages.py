@@ -3,7 +3,8 @@ Reads and changes a large hash, set or sorted set.  Its key holds only a small r
 the head.  Its items are in pages: internal keys that form a tree.  A summary in memory
 has its size and order (R47).
 
-Rules: R36, pub/sub and keyspace notifications; R47, pages; R63, TTLs of fields.
+Rules: R31, renewals; R36, pub/sub and keyspace notifications; R47, pages;
+R63, TTLs of fields.
 """
 
 from __future__ import annotations
@@ -292,8 +293,9 @@ class PagedDraft(PagedItems):
             lambda page, names: page.expire_fields({n: expiries[n] for n in names}),
         )
 
-    def drop_expired(self, row: str) -> bool:
+    def drop_expired(self, row: str, wall_us: int) -> bool:
         """Write a page without its expired fields; return whether it is in use."""
+        self._wall_us = wall_us
         tree, path = parse_page_name(row[len(rows_of(self.key)) :])
         if is_used := tree in self.trees and bool(self.at(path)):
             self._store_root()
@@ -317,6 +319,7 @@ class PagedDraft(PagedItems):
         """Write or remove some items."""
         self._change_pages(self._by_path(names), change)
         self._record_in_head(adds=adds)
+        self.draft.only_renewed = False
 
     def _change_pages(self, by_path: dict[str, list[bytes]], change: _Change) -> None:
         """
@@ -349,8 +352,11 @@ class PagedDraft(PagedItems):
         Write a new timestamp into the head.  This tells a change of items from a change
         of only the TTL (R36).
         """
+        only_renewed = self.draft.only_renewed
         tree = {self.trees[0]: self.draft.new_tag()[:8]}
         self.draft.put(tree | {ADDED: b""} if adds else tree)
+        # A renewal that also moves pages keeps the timestamp of its version (R31).
+        self.draft.only_renewed = only_renewed
 
     def _set_pages(self, path: str, pages: list[State]) -> None:
         if path not in self._changed:
@@ -476,7 +482,7 @@ class PagedDraft(PagedItems):
         Move a few pages into the oldest tree.  Forget a tree without pages, but not
         while any member may still have items only in that tree.
         """
-        if len(self.trees) == 1 or self.draft.only_renewed:
+        if len(self.trees) == 1 or not self._changed:
             return
         prefix, paging = self._prefixes[-1], self.paging
         editor = self._context.writes.editor

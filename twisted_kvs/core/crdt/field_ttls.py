@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from msgspec.msgpack import Decoder
 
-from .cells import TAG_BYTES, Cell, make_tag
+from .cells import PRUNED, TAG_BYTES, Cell, make_tag
 from .contents import Expiries, Items, has_field_ttls, unpack_content
 from .state import History, State
 
@@ -71,6 +71,17 @@ def _shares_left(cell: Cell) -> set[tuple[bytes, int]]:
     return {(w, s.began) for w, s in cell.shares.items() if s.last > s.spent_at}
 
 
+def stays_expired(name: bytes, joined: Cell, siblings: tuple[State, State]) -> bool:
+    """
+    Return whether a sibling has a field among its tombstones, and the join has not
+    renewed it.  As an item again, it might wait for a write that no index asks for.
+    """
+    return any(
+        one.has_expired(name) and one.cell(name).expires() >= joined.expires()
+        for one in siblings
+    )
+
+
 def remove_overtaken(cells: tuple[Cell, Cell], one: History, other: History) -> None:
     """
     Before a join, remove a field from a sibling if the other sibling has incremented it
@@ -107,7 +118,8 @@ def join_ttls(joined: Cell, one: Side, other: Side) -> list[bytes]:
         # Only increments are left, so a sibling that has none of them has no say.
         left = _shares_left(joined)
         counting = [side for side in (one, other) if side.shares & left]
-        if len(counting) == 1:
+        # Every sibling has the pruned increments, if under the names of their writers.
+        if len(counting) == 1 and PRUNED not in dict(left):
             return counting[0].holding
     kept = {
         ttl

@@ -8,7 +8,7 @@ Invariant: the value of an item is the join (R32) of the root and of all pages o
 item's path, in all trees of the head.  Pages of different depths may overlap, so a
 split needs no agreement.  A leaf is a path below which there is no page.
 
-Rules: R32, join; R46, absent members; R47, pages.
+Rules: R32, join; R46, absent members; R47, pages; R63, TTLs of fields.
 """
 
 from __future__ import annotations
@@ -112,6 +112,9 @@ class PageTree:
             values = [v for one in self._prefixes for v in self._values(one + path)]
             if DAMAGED in values:
                 raise ValueDamaged("a value is damaged on the disk of this node")
+            # The join of three TTLs of a field depends on their order (R63), and nodes
+            # receive siblings in any order.
+            values.sort()
             pages = self._pages[path] = [State.of(value[1:]) for value in values]
         return pages
 

@@ -13,10 +13,10 @@ Rules: R34, garbage collection in CRDTs; R53, majority keys; R63, TTLs of fields
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextlib import suppress
 from itertools import chain
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 from attrs import define
 from twisted.internet.defer import ensureDeferred
@@ -58,7 +58,7 @@ class ActiveExpiry:
     """Runs ``KVS.DROPEXPIRED``, once for each list of arguments."""
 
     def __attrs_post_init__(self) -> None:
-        self._is_running = False
+        self._is_running = self._awaits_majority = False
         self._written = 0
         self._until_us = 0
         """The fields that expire up to this time are left to ``_backlog``."""
@@ -71,9 +71,12 @@ class ActiveExpiry:
         """Write what is due; call this in every round of gossip."""
         if not self._is_running and self._primary_order.is_primary:
             self._is_running = True
-            ensureDeferred(self._run()).addErrback(
-                lambda failure: self._log.failure("internal error in expiry", failure)
-            )
+            self._start(self._run())
+
+    def _start(self, work: Coroutine[Any, Any, None]) -> None:
+        ensureDeferred(work).addErrback(
+            lambda failure: self._log.failure("internal error in expiry", failure)
+        )
 
     def metrics(self) -> Iterator[Metric]:
         yield counter(
@@ -115,9 +118,11 @@ class ActiveExpiry:
         Otherwise one wrong clock would make all fields expire for good.
         """
         peers = self._members.alive() & self._members.peers
-        ahead_s = [self._replica_set.of(name).clock_ahead_s for name in peers]
-        error_s = min(max(ahead_s) + CLOCK_SLACK_S, 0) if len(peers) > 1 else 0
-        return max(self._runtime.wall_us() + int(error_s * 1e6), 0)
+        if len(peers) < 2:
+            return self._runtime.wall_us()
+        # Not ``clock_ahead_s``: it misses a jump of this clock until the next message.
+        reported_us = max([self._replica_set.of(name).wall_us for name in peers])
+        return min(self._runtime.wall_us(), reported_us + int(CLOCK_SLACK_S * 1e6))
 
     def _slices(self, after: tuple[bytes, Cursor], last: bytes) -> Iterator[_Slice]:
         while found := self._storage.by_due(after, last):
@@ -127,20 +132,32 @@ class ActiveExpiry:
     async def _write(self, found: _Slice) -> bool:
         """Write the hashes and pages of a slice; return whether any has changed."""
         keys = {version.key: None for version in found if self._can_drop(version)}
-        calls, before = [[key] for key in keys], self._written
+        majority, before = self._replica.majority_writes, self._written
+        voted = {k: None for k in keys if majority and head_of(k) in majority.keys}
+        if voted and not self._awaits_majority:
+            self._start(self._write_voted(voted))
+        await self._write_keys(key for key in keys if key not in voted)
+        await self._runtime.turn.wait_for_time()
+        return self._written > before
+
+    async def _write_voted(self, keys: Iterable[str]) -> None:
+        """Write majority keys apart: they may wait until a partition ends (R53)."""
+        self._awaits_majority = True
+        try:
+            with suppress(KVSError):
+                await self._write_keys(keys)
+        finally:
+            self._awaits_majority = False
+
+    async def _write_keys(self, keys: Iterable[str]) -> None:
+        calls = [[key, str(self._until_us)] for key in keys]
         while calls:
             outcomes = await self._drop(calls)
             self._written += outcomes.count([1])
             del calls[: len(outcomes)]
-        await self._runtime.turn.wait_for_time()
-        return self._written > before
 
     def _can_drop(self, version: DueVersion) -> bool:
         """Return whether a write can drop something from a version now."""
-        key, majority = head_of(version.key), self._replica.majority_writes
-        # A majority key would delay the other keys until the partition ends (R53).
-        if majority and key in majority.keys and self._members.is_outvoted:
-            return False
         due, dot, editor = version.due, version.dot, self._replica.editor
         if due == UNKNOWN:
             siblings = self._replica.antichains.durable(version.key)
