@@ -21,12 +21,14 @@ from .knobs import LOOK, SHORT, draw_knobs
 from .modes import (
     EARLY,
     EVICTIONS,
+    FIELD_TTLS,
     MAJORITY,
     MERGING,
     MODES,
     PLAIN,
     QUEUES,
     QUIET_PERIOD,
+    RACE_FIELD_TTLS,
     SITES,
     Block,
     Mode,
@@ -40,6 +42,7 @@ DESTRUCTIVE = "destructive"
 write."""
 DESTRUCTIVE_SHARE = 0.2
 SHIFTING_SHARE, MAJORITY_SHARE = 0.2, 0.15
+FIELD_TTLS_SHARE = 0.4
 EARLY_SHARE, COMMITS_MS = 1 / 3, (5, 50, 50, 500, 500)
 _OVERLAPPING = "race", "script", "change_crdt", "work_queue", "work_stream", "produce"
 """Redis clients of these operations may still be active during the next one."""
@@ -85,7 +88,19 @@ def draw(
     if (rng.random() < EARLY_SHARE and not modes) or EARLY.name in modes:
         plan = _with_mode(rng, plan, EARLY, allowed)
         plan = replace(plan, commit_ms=rng.choice(COMMITS_MS))
-    return plan
+    return with_field_ttls(plan, may_partition="partition" in allowed)
+
+
+def with_field_ttls(plan: Plan, *, may_partition: bool = False) -> Plan:
+    """Return a plan in which, if it changes CRDTs, hash fields may get TTLs."""
+    rng = Random(f"field TTLs {plan.seed}")
+    has_crdts = any(str(op[0]).startswith("change_crdt") for op in plan.history)
+    if not has_crdts or rng.random() >= FIELD_TTLS_SHARE:
+        return plan
+    history = [FIELD_TTLS.draw(rng), *plan.history]
+    if may_partition and rng.random() < 0.5:
+        history.insert(rng.randint(2, len(history)), RACE_FIELD_TTLS.draw(rng))
+    return replace(plan, history=tuple(history))
 
 
 def _with_mode(rng: Random, plan: Plan, mode: Mode, allowed: Collection[str]) -> Plan:

@@ -152,6 +152,8 @@ PLAIN = Mode(
 )
 
 _CHANGE_AT_ALL = form("change_crdts_at_all", DRAW, weight=2)
+FIELD_TTLS = form("use_field_ttls", DRAW)
+RACE_FIELD_TTLS = form("race_field_ttls", NODE, DRAW, needs="partition")
 _IDS_APART = partial(form, "take_ids_apart", NODE, DRAW, weight=4)
 MERGING = Mode(
     name="merging",

@@ -13,7 +13,14 @@ from dataclasses import replace
 from random import Random
 from typing import NamedTuple
 
-from .drawing import COMMITS_MS, EARLY_SHARE, PAGE_ITEMS, POLICIES, with_knobs
+from .drawing import (
+    COMMITS_MS,
+    EARLY_SHARE,
+    PAGE_ITEMS,
+    POLICIES,
+    with_field_ttls,
+    with_knobs,
+)
 from .fault_kinds import CLIENT, DRAW, FAULTS, KEY, NODE, Form, Op, form
 from .histories import SMALL_HISTORY, Plan
 from .knobs import LARGE_VALUES, Knobs
@@ -171,7 +178,7 @@ def draw_small(
         commit_ms=rng.choice(COMMITS_MS) if is_early else 0,
         history=(*history, ("delete_all",)),
     )
-    plan = with_knobs(rng, plan)
+    plan = with_field_ttls(with_knobs(rng, plan))
     return replace(plan, knobs=tuple(dict(plan.knobs + feature.knobs).items()))
 
 

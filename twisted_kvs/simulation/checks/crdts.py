@@ -13,11 +13,12 @@ pages in its docstring.
 Each stored version has a ``ModelVersion``, with each ``Effect`` that it has seen.
 
 Rules: R5, winner; R32, join; R34, garbage collection in CRDTs; R45, eviction;
-R47, pages.
+R47, pages; R63, TTLs of fields.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Sequence
 
 from twisted_kvs.core.causality import (
@@ -27,7 +28,8 @@ from twisted_kvs.core.causality import (
     actor_name,
     both_actors,
 )
-from twisted_kvs.core.crdt.contents import is_paged
+from twisted_kvs.core.crdt.contents import has_field_ttls, is_paged
+from twisted_kvs.core.crdt.field_ttls import expiries_of, read_only
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.values import EMPTIED
 from twisted_kvs.core.versions import (
@@ -36,6 +38,7 @@ from twisted_kvs.core.versions import (
     has_crdt,
     lost_to_eviction,
     visible,
+    winner,
 )
 from twisted_kvs.simulation.excuses.events import Event
 from twisted_kvs.simulation.model.collection_replies import demand_replies
@@ -44,6 +47,7 @@ from twisted_kvs.simulation.model.crdt_spec import (
     TIE_US,
     Bounds,
     Effect,
+    FieldTtl,
     ModelVersion,
     Ttl,
     demand_left_out,
@@ -61,6 +65,13 @@ from twisted_kvs.simulation.model.crdt_ttl import (
     plain_ttl,
     ttls_after,
 )
+from twisted_kvs.simulation.model.field_ttls import (
+    SETS_TTL,
+    FieldExpiries,
+    after_late_increments,
+    set_ttl,
+    simplified,
+)
 from twisted_kvs.simulation.model.linearizability import Words
 from twisted_kvs.simulation.model.oracle import (
     Write,
@@ -75,7 +86,14 @@ from twisted_kvs.simulation.world.redis_calls import renews
 
 from .applied_batch import AppliedBatch
 from .facts import Facts
-from .pages import PageChecks, is_in_pages, paging_of, trees_in, versions_of
+from .pages import (
+    PageChecks,
+    is_in_pages,
+    paging_of,
+    trees_in,
+    versions_of,
+    without_expired,
+)
 
 KEYS = COUNTER, HASH, SET, ZSET = "m.counter", "m.hash", "m.set", "m.zset"
 """The keys that are compared with the model, one for each type of CRDT."""
@@ -85,6 +103,24 @@ RACED_SETS = "m.s0", "m.s1"
 """The sets that clients change concurrently, to test linearizability."""
 HLL = "m.distinct"
 """The key of a HyperLogLog; ``workloads/crdt_clients.py`` checks its count."""
+
+
+def _key_expiry(version: Version | Write) -> int:
+    """Return the end of a key's own TTL, even if all its fields have expired."""
+    if version.value and has_field_ttls(version.value):
+        return read_only(version.value).history.lifetime.expires
+    return version.expires
+
+
+def _is_emptied_head(siblings: Antichain) -> bool:
+    """Whether a key has the head of a hash whose fields have all expired."""
+    return not visible(siblings) and paging_of(winner(siblings)) is not None
+
+
+def _expiries(whole: bytes | None) -> dict[str, float]:
+    """Return when each item of a whole value expires; inf: never."""
+    times = {name.decode(): at for name, at in expiries_of(whole or b"").items()}
+    return {item: times.get(item, math.inf) for item in numbers_of(whole)}
 
 
 class CrdtChecks:
@@ -106,9 +142,17 @@ class CrdtChecks:
         """The actors whose timestamps may have been raised to another node's clock,
         because they wrote to a CRDT with many writers (R34)."""
         self._judged_states: set[tuple[object, ...]] = set()
+        self._field_ttls: list[FieldTtl] = []
         self.executions: dict[Words, list[tuple[Process, Write]]] = {}
         """The versions that each command has made, to check that an increment counted
         as often as its reply allows."""
+
+    def simplified(
+        self, applied: AppliedBatch, replies: Sequence[tuple[Words, object]]
+    ) -> list[Words]:
+        """Return the writes of the hash as commands of the model."""
+        timed = {ttl.item for ttl in self._field_ttls}
+        return list(simplified(replies, timed, applied.wall_us))
 
     def on_version(
         self, applied: AppliedBatch, dot: Dot, commands: list[Words], *, by_redis: bool
@@ -120,14 +164,14 @@ class CrdtChecks:
         :param by_redis: False if the commands stand for an HTTP write.
         """
         write = self._oracle.writes[dot]
-        process, siblings, ts = applied.process, applied.before[write.key], applied.ts
-        now, old_ts = applied.wall_us, [old.ts for old in siblings]
+        process, siblings, now = (
+            applied.process,
+            applied.before[write.key],
+            applied.wall_us,
+        )
+        self._check_timestamp(applied, write, commands)
         # Ignore KVS.KEEP: it only protects a recently read key from eviction (R45).
-        sent, commands = commands, [c for c in commands if c[0] != "KVS.KEEP"]
-        is_old = (sent != commands or any(map(renews, commands))) and write.ts in old_ts
-        is_old = is_old or dot in self._oracle.evictions
-        is_raised = is_plain(write) and write.ts - 1 in old_ts
-        assert is_old or is_raised or write.ts == ts, f"{write} was made at {ts}"
+        commands = [words for words in commands if words[0] != "KVS.KEEP"]
         if self._has_many_writers(self._oracle.by_key[write.key]):
             self._raised_actors.update(both_actors(write.actor))
         if write.key not in KEYS:
@@ -145,18 +189,24 @@ class CrdtChecks:
         model.unsure |= {
             e for e in lacked if e.item in replaced_items(commands)
         } & model.live
-        bounds = Bounds(bounds.must - lacked, bounds.may | lacked)
+        bounds = self._unexpired(
+            known, Bounds(bounds.must - lacked, bounds.may | lacked)
+        )
         ttls = self._check_ttl(siblings, known, bounds)
         if has_expired(ttls, now):
             model.remove()
             model.uncounted |= model.added if paging else set()
             bounds, paging = Bounds(set(), set()), None
+        shown = visible(siblings) if model.field_ttls and bounds.may else None
+        expiries = _expiries(self._pages.whole(shown, applied.siblings_before))
+        # A delete reads no pages if all fields have expired.
+        reads_pages = by_redis and visible(siblings, wall_us=now)
         for words in commands:
-            if paging and words[0] == "DEL":
-                model.uncounted |= lacked if by_redis else model.added
+            if words[0] == "DEL" and (paging or _is_emptied_head(siblings)):
+                model.uncounted |= lacked if reads_pages else model.added
             for old in model.evicted if words[0] == "DEL" else ():
                 model.uncounted |= old.added if is_paged(old.write.value) else set()
-            model.run(words)
+            self._run(model, words, expiries)
             self.executions.setdefault(words, []).append((process, write))
         if replaces_whole_value(commands):
             # SET and DEL also replace what the client knows and the node lacks.
@@ -170,10 +220,61 @@ class CrdtChecks:
             ttls = {ttl if ttl.expires else NO_TTL for ttl in ttls}
         model.ttls_seen = model.ttls_seen.union(*[one.ttls_seen for one in joined])
         keeps_head = not applied.had_all or bool(paging and paging.is_partial)
-        before = BeforeCommands(ttls, bounds, keeps_head and is_paged(write.value))
+        before = BeforeCommands(
+            ttls, bounds, keeps_head and is_paged(write.value), bool(model.field_ttls)
+        )
         self._check_new_ttl(model, ttls_after(commands, before, write, now))
         self._add(model)
         self._events["merged"] += len(siblings) > 1
+
+    def _check_timestamp(
+        self, applied: AppliedBatch, write: Write, commands: Sequence[Words]
+    ) -> None:
+        old_ts = [old.ts for old in applied.before[write.key]]
+        names = {words[0] for words in commands}
+        if write.key == HASH and names <= {SETS_TTL}:
+            assert write.ts in old_ts, f"the renewal {write} has a new timestamp"
+            return
+        may_renew = names & {"KVS.KEEP", SETS_TTL} or any(map(renews, commands))
+        is_old = (
+            may_renew and write.ts in old_ts
+        ) or write.dot in self._oracle.evictions
+        is_raised = is_plain(write) and write.ts - 1 in old_ts
+        assert is_old or is_raised or write.ts == applied.ts, (
+            f"{write} was made at {applied.ts}"
+        )
+
+    def _run(
+        self, model: ModelVersion, words: Words, expiries: dict[str, float]
+    ) -> None:
+        """:param expiries: those of the fields; this keeps them up to date."""
+        if words[0] == SETS_TTL:
+            set_ttl(model, words[2], float(words[3]))
+            expiries[words[2]] = float(words[3])
+            self._field_ttls += model.field_ttls.difference(self._field_ttls)
+            self._events["field TTL set"] += 1
+            return
+        had = set(model.added)
+        model.run(words)
+        if words[0] == "HINCRBY":
+            for ttl in model.field_ttls:
+                if ttl.item == words[2] and ttl.expires == expiries.get(ttl.item):
+                    ttl.heirs.update(model.added - had)
+        elif words[0] == "DEL":
+            expiries.clear()
+        elif words[0] in {"HSET", "HDEL"}:
+            expiries.pop(words[2], None)
+
+    def _fields(self, known: Sequence[ModelVersion], bounds: Bounds) -> FieldExpiries:
+        ttls = {ttl for model in known for ttl in model.field_ttls}
+        is_hash = known and known[0].write.key == HASH
+        effects = {effect for model in known for effect in model.added}
+        bounds = after_late_increments(known, bounds)
+        return FieldExpiries(ttls, self._field_ttls if is_hash else (), effects, bounds)
+
+    def _unexpired(self, known: Sequence[ModelVersion], bounds: Bounds) -> Bounds:
+        """Return bounds in which a field is optional if any clock may expire it."""
+        return self._fields(known, bounds).unexpired(self._oracle.latest_us())
 
     def _new_model(self, process: Process, write: Write, now: int) -> ModelVersion:
         model = ModelVersion(write, latest_us=self._cluster.latest_us[process.name])
@@ -194,7 +295,9 @@ class CrdtChecks:
             applied.vv,
         )
         shown = visible(siblings, wall_us=applied.wall_us)
-        before = numbers_of(self._pages.whole(shown, read))
+        before = numbers_of(
+            without_expired(self._pages.whole(shown, read), applied.wall_us)
+        )
         # Excuse the replies if the key exists, but the node may lack the pages with its
         # items.
         is_unsure = not before and self._lacked(self._known(key, vv), siblings)
@@ -225,9 +328,9 @@ class CrdtChecks:
     def _check_new_ttl(self, model: ModelVersion, allowed: set[Ttl]) -> None:
         """Check that a new version has an allowed TTL, and record those that match."""
         write = model.write
-        if write.value is None or write.expires == EMPTIED:
+        if write.value is None or (expires := _key_expiry(write)) == EMPTIED:
             return
-        model.ttls = {ttl for ttl in allowed if ttl.expires == write.expires}
+        model.ttls = {ttl for ttl in allowed if ttl.expires == expires}
         assert model.ttls, f"{write} must have a TTL of {allowed}"
         if is_plain(write):
             model.ttls, model.ttls_seen = {plain_ttl(write)}, set()
@@ -238,14 +341,16 @@ class CrdtChecks:
         self, siblings: Antichain, known: Sequence[ModelVersion], bounds: Bounds
     ) -> set[Ttl]:
         """Check the TTL that a node shows; return the allowed TTLs that match it."""
-        shown, allowed = visible(siblings), self._allowed_ttls(siblings, known, bounds)
-        if shown is None:
+        shown, allowed = winner(siblings), self._allowed_ttls(siblings, known, bounds)
+        if shown is None or not (visible(siblings) or has_field_ttls(shown.value)):
             return {NO_TTL}
+        if len(siblings) > 1 and not visible(siblings):
+            allowed |= {NO_TTL}  # Only expired fields are left.
         if any(one.expires > EMPTIED for one in siblings if one.value is not None):
             excuse = self._excuse_of(bounds) or Event.PARTITION
             is_unsure = len({ttl.expires for ttl in allowed}) > 1
             self._verdicts.judges("merging: TTL", excuse if is_unsure else None)
-        matching = {ttl for ttl in allowed if ttl.expires == shown.expires}
+        matching = {ttl for ttl in allowed if ttl.expires == _key_expiry(shown)}
         assert matching, (
             f"{shown.key} expires at {shown.expires}, but {[v.dot for v in siblings]} "
             f"must have a TTL of {allowed}"
@@ -290,9 +395,8 @@ class CrdtChecks:
         return effects
 
     def _excuse_of(self, bounds: Bounds) -> Event | None:
-        return min(
-            map(self._excuses.__getitem__, bounds.may - bounds.must), default=None
-        )
+        excuses = map(self._excuses.get, bounds.may - bounds.must)
+        return min(filter(None, excuses), default=None)
 
     def _has_many_writers(self, writes: Iterable[Write]) -> bool:
         """Return whether a CRDT may have dropped the history of some writers."""
@@ -337,8 +441,9 @@ class CrdtChecks:
         now_us = self._oracle.latest_us()
         known = self._known(seal.key, earlier_than(seal))
         live = self._oracle.live(seal.key, earlier_than(seal))
-        ttls = self._allowed_ttls(live, known, self.bounds(known, live))
-        return {
+        bounds = self._unexpired(known, all_bounds := self.bounds(known, live))
+        ttls = self._allowed_ttls(live, known, bounds)
+        return (all_bounds.must - bounds.must) | {
             effect
             for model in [self._model_of(one.dot) for one in live]
             if has_expired(ttls | model.ttls, now_us)
@@ -426,6 +531,7 @@ class CrdtChecks:
                     tree in trees for tree, _ in self._pages.written_with(old.write)
                 ):
                     gone, added = gone | old.removed | old.unsure, added | old.added
+                    gone = gone.union(*[ttl.effects for ttl in old.field_ttls])
         return gone, added
 
     def _lacked(
@@ -509,6 +615,8 @@ class CrdtChecks:
         for model in known:
             if self._may_be_ignored(model, heard):
                 lost |= {e for e in model.added if e.origin is model.write}
+                ttls = [ttl for ttl in model.field_ttls if ttl.origin is model.write]
+                lost = lost.union(*[ttl.effects for ttl in ttls])
                 missed = model.missed.intersection(known)
                 back |= {e for o in missed for e in o.live & model.removed}
         return lost, back
@@ -566,23 +674,42 @@ class CrdtChecks:
         # some effects are optional.
         self._verdicts.judges("merging", self._excuse_of(bounds))
         try:
-            bounds.demand(numbers := numbers_of(self._pages.whole(shown, read)))
+            numbers = numbers_of(whole := self._pages.whole(shown, read))
+            fields = self._fields(known, bounds)
+            now_us = self._oracle.latest_us()
+            fields.unexpired(now_us, numbers).demand(numbers)
+            if shown and fields.everywhere and not lacked:
+                self._check_expiries(shown, fields, _expiries(whole))
             if (paging := paging_of(shown)) and not lacked:
                 assert numbers or paging.may_be_empty, "it exists without items"
                 assert paging.is_rough or paging.count == len(numbers), (
                     f"its head counts {paging.count} of {numbers}"
                 )
-            self._check_ttl(siblings, known, bounds)
+            self._check_ttl(siblings, known, fields.unexpired(now_us))
         except AssertionError as error:
             raise AssertionError(f"{key} at {replica.name}: {error}") from None
         self._events["joins judged"] += len(siblings) > 1
+
+    def _check_expiries(
+        self, shown: Version, fields: FieldExpiries, expiries: dict[str, float]
+    ) -> None:
+        """Check when each field expires, and that the version does not end earlier."""
+        for item, expires in expiries.items():
+            allowed = fields.allowed(item)
+            assert expires in allowed, f"{item!r} expires at {expires}, not {allowed}"
+            if any(ttl.item == item for ttl in fields.known):
+                excuse = Event.PARTITION if len(allowed) > 1 else None
+                self._verdicts.judges("merging: field TTLs", excuse)
+            must_stay = any(effect.item == item for effect in fields.bounds.must)
+            if must_stay and shown.expires != _key_expiry(shown):
+                assert expires <= shown.expires, f"it expires before {item!r}"
 
     def hidden_by(self, seal: Version, live: list[Write], passed_us: int) -> list[Dot]:
         """Return the writes that must still show, and that a seal would hide."""
         if seal.key not in KEYS:
             return []
         known = self._known(seal.key, earlier_than(seal))
-        bounds = self.bounds(known, live)
+        bounds = self._unexpired(known, self.bounds(known, live))
         if has_expired(self._allowed_ttls(live, known, bounds), passed_us):
             return []
         return sorted(effect.origin.dot for effect in bounds.must)

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from attrs import define
 
 from twisted_kvs.commands.replies import unpack_reply
+from twisted_kvs.commands.table import DROP_EXPIRED
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.keys.rows import is_internal
 from twisted_kvs.core.versions import Version
@@ -66,6 +67,9 @@ class Executions:
             self._renewals.executed(write, commands, siblings, wall_us=applied.wall_us)
         if key in KEYS or key in RACED_KEYS:
             with checking("merging"):
+                if key == HASH:
+                    writes = [one for one in with_replies if one[0][0] not in READS]
+                    commands = self._crdts.simplified(applied, writes)
                 self._crdts.on_version(applied, write.dot, commands, by_redis=by_redis)
         if key in {HASH, SET, ZSET} and by_redis:
             with checking("merging"):
@@ -89,4 +93,6 @@ def commands_of(accepted: Accepted, key: str) -> list[tuple[Words, object]]:
         if isinstance(outcome, list)
         for (name, words, *_), reply in zip(step.commands, outcome, strict=False)
         if key.encode() in words and not isinstance(reply, KVSError)
+        # The primary's own write changes nothing that a client sees.
+        if name.decode().lower() != DROP_EXPIRED.name
     ]

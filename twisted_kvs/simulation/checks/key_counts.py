@@ -1,13 +1,14 @@
 """
 Checks that a store's counts of keys agree with a listing (R24).
 
-Rule: R24, lists.
+Rules: R24, lists; R63, TTLs of fields.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 
+from twisted_kvs.core.crdt.contents import has_field_ttls
 from twisted_kvs.core.keys.databases import BEFORE_ENCODED, database_and_name
 from twisted_kvs.core.versions import visible
 from twisted_kvs.node import Node
@@ -25,7 +26,12 @@ def check_key_counts(node: Node) -> None:
         return
     listed = Counter[tuple[int, str]]()
     for key, siblings in node.replica.antichains.lister()(BEFORE_ENCODED):
-        if winner := visible(siblings, wall_us=wall_us):
+        passed_us = wall_us
+        if any(has_field_ttls(one.value) for one in siblings):
+            # A join may end at a time that no sibling has, and then counts until the
+            # primary writes it (R63).
+            passed_us = max([v.expires for v in siblings if v.expires <= wall_us] + [0])
+        if winner := visible(siblings, wall_us=passed_us):
             database, _ = database_and_name(key)
             listed[database, "keys"] += 1
             listed[database, "expiring"] += bool(winner.expires)

@@ -8,13 +8,14 @@ summary is its size and order, derived in memory.
   of decoded values (``OpenValues``).
 * A summary has the size and the order of its pages, in the applied and durable state.
 * A healed cluster sweeps (deletes) the pages that show nothing, and the heads without
-  items.
+  items.  It also drops the expired fields of all hashes.
 
-Rule: R47, pages.
+Rules: R47, pages; R63, TTLs of fields.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
 from copy import deepcopy
 from math import inf
@@ -22,7 +23,17 @@ from typing import TypeAlias
 
 from twisted_kvs.commands.node_state.open_values import OpenValues
 from twisted_kvs.core.causality import VersionVector
-from twisted_kvs.core.crdt.contents import Content, Items, is_paged, pack_content
+from twisted_kvs.core.crdt.contents import (
+    Content,
+    Expiries,
+    Items,
+    ValueKind,
+    content_of,
+    has_field_ttls,
+    is_paged,
+    pack_whole,
+)
+from twisted_kvs.core.crdt.field_ttls import expiries_of
 from twisted_kvs.core.crdt.heads import trees_of
 from twisted_kvs.core.crdt.ranking import Ranking
 from twisted_kvs.core.crdt.state import Paging, State
@@ -41,6 +52,8 @@ from .invariants import ReadKey
 _CHECKED_PREFIXES = "m.", SCORED
 """The prefixes of the keys that are read after each time step; in other tests,
 values are too large for that."""
+DROPPED_US = 2_000_000
+"""A healthy primary has dropped a field by this time after its expiry (R63)."""
 PageAddress: TypeAlias = tuple[bytes, str]
 """The tree and the path of a page."""
 
@@ -73,6 +86,19 @@ def is_in_pages(name: str, addresses: Iterable[PageAddress]) -> bool:
 
 def _items(pages: PageTree) -> Items:
     return {n: one for _, page in pages.leaves() for n, one in page.items.items()}
+
+
+def _expiries(pages: PageTree) -> Expiries:
+    return {n: at for _, page in pages.leaves() for n, at in page.expiries().items()}
+
+
+def without_expired(whole: bytes | None, wall_us: int) -> bytes | None:
+    """Return what a result of ``PageChecks.whole`` shows at a time."""
+    if not (whole and has_field_ttls(whole)):
+        return whole
+    expiries, items = expiries_of(whole), content_of(whole).items
+    items = {n: one for n, one in items.items() if expiries.get(n, inf) > wall_us}
+    return pack_whole(Content(ValueKind.HASH, items), {}) if items else None
 
 
 class PageChecks:
@@ -128,7 +154,8 @@ class PageChecks:
             return None if shown is None else shown.value
         pages = self._tree(shown, read)
         items = dict(sorted(_items(pages).items()))
-        return pack_content(Content(pages.head.kind, items)) if items else None
+        content = Content(pages.head.kind, items)
+        return pack_whole(content, _expiries(pages)) if items else None
 
     def dots(self, key: str, read: ReadKey) -> tuple[object, ...]:
         """Return the dots of all pages of a key, which tell one state from another."""
@@ -183,7 +210,13 @@ class PageChecks:
             assert summary.count == len(items), (
                 f"{process.name} counts {summary.count} of {key}: {items}"
             )
-            if summary.ranking is not None:
+            if pages.head.kind is ValueKind.HASH:
+                times = sorted(_expiries(pages).values())
+                for at in times:
+                    assert summary.count_expired(at) == bisect_right(times, at), (
+                        f"{process.name} has other expiry times of {key} than {times}"
+                    )
+            elif summary.ranking is not None:
                 expected = Ranking.of(items, items.values())
                 assert list(summary.ranking.entries) == list(expected.entries), (
                     f"{process.name} has another order of {key} than {items}"
@@ -194,7 +227,13 @@ class PageChecks:
         Describe a page or head that a replica should sweep; None if there is none.
         """
         replicas = [p for p in self._cluster.processes if p.node.members.is_replica]
+        wall_us = min(self._cluster.wall_us(process.name) for process in replicas)
         for process in replicas:
+            read = process.disk.versions
+            for key in self._oracle.crdt_keys - set(process.foreign):
+                whole = self.whole(visible(read(key), wall_us=wall_us), read) or b""
+                if min(expiries_of(whole).values(), default=inf) < wall_us - DROPPED_US:
+                    return f"{process.name} keeps an expired field of {key}"
             for key in self.rows.keys() - process.foreign:
                 if found := self._unswept(key, process.disk.versions):
                     return f"{process.name} keeps {found} of {key}"

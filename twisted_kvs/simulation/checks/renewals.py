@@ -20,6 +20,8 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 
 from twisted_kvs.core.causality import Dot, VersionVector
+from twisted_kvs.core.crdt.contents import has_field_ttls
+from twisted_kvs.core.crdt.field_ttls import key_expiry
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.values import EMPTIED
 from twisted_kvs.core.versions import Antichain, visible
@@ -91,7 +93,7 @@ class RenewalChecks:
             if self._verdicts.judges(
                 "renewals", Event.CLOCK_ERROR if has_ended else None
             ):
-                assert shown and shown.expires == expiry, (
+                assert shown and key_expiry(shown.value, shown.expires) == expiry, (
                     f"after {changes[-1]} the node shows {shown}, not expiry {expiry}"
                 )
         if is_plain(write):
@@ -137,6 +139,8 @@ class RenewalChecks:
             assert covered(old, vv) or not covered(old, write.past), (
                 f"the renewal {write} replaces {old}, which its node lacks"
             )
+        if has_field_ttls(write.value):
+            return  # It may be a join that equals one sibling; ``crdts.py`` checks it.
         pasts = [joined(write.past, oracle.upto([old.dot])) for old in copies]
         shown = [oracle.winner(write.key, past) for past in pasts]
         assert any(old and is_same_value(old, renewal) for old in shown), (

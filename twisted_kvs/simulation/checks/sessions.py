@@ -16,6 +16,7 @@ from typing import TypeAlias
 import msgspec
 
 from twisted_kvs.core.causality import Dot, VersionVector, actor_name, leq, meet
+from twisted_kvs.core.crdt.field_ttls import expiries_of
 from twisted_kvs.core.keys.rows import is_internal
 from twisted_kvs.core.messages.requests import Operation, RequestOptions
 from twisted_kvs.core.messages.requests import Write as RequestedWrite
@@ -31,7 +32,7 @@ from twisted_kvs.web.api import Answer
 from twisted_kvs.web.messages.kinds import show
 
 from .facts import Facts
-from .pages import PageChecks, versions_of
+from .pages import PageChecks, versions_of, without_expired
 
 _json = msgspec.json.decode
 Fields: TypeAlias = dict[str, msgspec.Raw]
@@ -298,22 +299,38 @@ class ReadChecks:
         if stale:
             return {}
         live = self._oracle.live(key, vector)
-        if not self._is_join(fields, live, vector):
+        if not self._is_join(fields, live, vector, request.sent):
             shown = bytes(fields["value"]).decode() if fields else "no value"
             raise Violation("sessions", f"{key} shows {shown}, not that of {live}")
         self._events["join listed"] += len(live) > 1
         return self._oracle.upto(write.dot for write in live) if fields else {}
 
     def _is_join(
-        self, fields: Fields, live: Sequence[Write], vector: VersionVector
+        self, fields: Fields, live: Sequence[Write], vector: VersionVector, sent: float
     ) -> bool:
         """
         Return whether ``fields`` show the join of ``live``.  No value also fits if the
-        CRDT has expired by any node's clock.
+        CRDT has expired by any node's clock.  A hash must lack the fields that had
+        expired by all clocks when the request was ``sent``.
         """
         wall_us = 0 if fields else self._oracle.latest_us()
         winner = visible(versions_of(live), wall_us=wall_us)
         value = self._pages.whole(winner, self._pages.at(vector))
+        first, last = self._cluster_time(sent), self._oracle.latest_us()
+        times = [at for at in expiries_of(value or b"").values() if first < at <= last]
+        return any(
+            self._shows(fields, without_expired(value, at)) for at in (first, *times)
+        )
+
+    def _cluster_time(self, since: float) -> int:
+        """Return a time that no wall clock has been behind since a moment."""
+        cluster = self._cluster
+        passed_s = cluster.clock.seconds() - since + 0.002
+        wall_us = min(cluster.wall_us(process.name) for process in cluster.processes)
+        is_wrong = self._timeline.find((Cause.WRONG_CLOCK,), since=0.0)
+        return 0 if is_wrong else wall_us - int(passed_s * 1e6)
+
+    def _shows(self, fields: Fields, value: bytes | None) -> bool:
         if not (fields and value):
             return not (fields or value)
         if is_binary(shown := show(value).value):

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from twisted_kvs.commands.replies import Shaped
 
 from .crdt_spec import Numbers, item_of, number_in, only_removes
+from .field_ttls import TTL_COMMANDS
 from .linearizability import Words
 
 _SCANS = frozenset({"HSCAN", "SSCAN", "ZSCAN"})
@@ -46,6 +47,12 @@ def demand_replies(before: Numbers, replies: Iterable[tuple[Words, object]]) -> 
             members: list[object] = [name.encode() for name in numbers]
             assert reply in (members or [None]), f"{words} got {reply!r} of {members}"
             continue
+        if words[0] in TTL_COMMANDS - {"HSETEX"}:
+            exists = words[-1] in numbers
+            assert exists != (reply == [-2]), f"{words} got {reply!r} from {numbers}"
+            if reply == [2]:
+                del numbers[words[-1]]
+            continue
         if words[0] in _LISTINGS:
             items = items_in(words[0], reply)
             found = items if words[0] in _RANGES else _ranked(items)
@@ -65,6 +72,9 @@ def _run(numbers: dict[str, int], words: Words) -> object:
         return _ranked(numbers.items())
     if name in _SIZES:
         return len(numbers)
+    if name == "HSETEX":
+        numbers[words[-2]] = number_in(words)
+        return 1
     item = item_of(words)
     exists = item in numbers if item else bool(numbers)
     if name in {"HGET", "ZSCORE"}:

@@ -55,6 +55,23 @@ class Effect:
     origin: Write
     latest_us: int
     """The latest timestamp that it may have; the earliest is ``origin.ts``."""
+    removed: frozenset[Effect] = frozenset()
+    """The effects that its version had removed."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class FieldTtl:
+    """One change of a field's TTL; ``field_ttls.py`` says which change holds."""
+
+    item: str
+    expires: float
+    origin: Write
+    seen: set[Effect]
+    effects: set[Effect]
+    """Those of ``seen`` that were live."""
+    replaced: set[FieldTtl]
+    heirs: set[Effect] = field(default_factory=set)
+    """The increments that were made while it held."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,6 +125,7 @@ class ModelVersion:
     ttls: set[Ttl] = field(default_factory=lambda: {NO_TTL})
     """The real version must have one of these TTLs."""
     ttls_seen: set[Ttl] = field(default_factory=set)
+    field_ttls: set[FieldTtl] = field(default_factory=set)
 
     @property
     def live(self) -> set[Effect]:
@@ -122,6 +140,7 @@ class ModelVersion:
         self.uncounted |= other.uncounted
         self.sources |= {other, *other.sources}
         self.evicted |= other.evicted
+        self.field_ttls |= other.field_ttls
 
     def include_evicted(self) -> None:
         """Add what the evicted versions had seen, for a command that removes it."""
@@ -143,7 +162,10 @@ class ModelVersion:
             self.remove(None if name in _REPLACES else item)
         if name not in _REMOVES:
             number, is_incr = number_in(words), name in _INCREMENTS
-            self.added.add(Effect(item, number, is_incr, self.write, self.latest_us))
+            gone = frozenset(self.removed if self.field_ttls else ())
+            self.added.add(
+                Effect(item, number, is_incr, self.write, self.latest_us, gone)
+            )
 
 
 def not_evicted(

@@ -29,6 +29,7 @@ from .crdt_spec import (
     item_of,
     only_removes,
 )
+from .field_ttls import SETS_TTL
 from .linearizability import Words
 from .oracle import Write, covered, shown_of
 
@@ -171,6 +172,8 @@ class BeforeCommands(NamedTuple):
     keeps_head: bool = False
     """Whether the node may lack pages of the collection.  It then keeps the head, the
     version under the key itself, even if it sees no items (R47)."""
+    has_field_ttls: bool = False
+    """Whether the hash may be left with only expired fields, and so without a TTL."""
 
 
 def ttls_after(
@@ -187,7 +190,8 @@ def ttls_after(
             must, may, lingers = set(), set(), False
         elif only_removes(words):
             must, may = must - {item}, may - {item}
-        else:
+            ttls = ttls | {NO_TTL} if before.has_field_ttls and not must else ttls
+        elif name != SETS_TTL:
             if name == "SET":
                 ttls = {Ttl(0, write.dot, write)}
             elif not must:

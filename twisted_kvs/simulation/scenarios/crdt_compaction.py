@@ -10,7 +10,7 @@ from random import Random
 
 from attrs import define
 
-from twisted_kvs.simulation.checks.crdts import COUNTER, SET
+from twisted_kvs.simulation.checks.crdts import COUNTER, HASH, SET
 from twisted_kvs.simulation.faults.injector import FaultInjector
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.workloads.crdt_clients import NAMES, CrdtClients
@@ -66,6 +66,30 @@ class CrdtScenarios:
             for form in forms:
                 ask(side, form, COUNTER)
             self._advance(0.01)  # The model lets either of two close writes win.
+        self._injector.heal()
+        self._advance(PULLED_S)
+
+    @operation
+    def race_field_ttls(self, node: int, draw: int) -> None:
+        """Both sides of a partition change fields, before and after they expire."""
+        rng, crdts = Random(draw), self._crdt_clients
+        names = NAMES[:4]
+
+        def change(side: int, *forms: str) -> None:
+            for name in names:
+                if form := rng.choice(forms):
+                    span = str(rng.choice((1000, 10**6, 10**7)) + draw)
+                    crdts.ask(side, form.replace("span", span), HASH, name)
+
+        renew, count = "HPEXPIRE key span FIELDS 1 name", "HINCRBY key name power"
+        change(node, count, "HSET key name number")
+        change(node, renew, *["HPEXPIRE key 5000 FIELDS 1 name"] * 2, "")
+        self._advance(REPLICATED_S)
+        self._injector.cut_off(node)
+        for side in rng.sample((node, node + 1), 2):
+            change(side, renew, renew, count, "", "")
+        self._advance(4)
+        change(node + rng.randrange(2), count, count, "HDEL key name", "", "", "")
         self._injector.heal()
         self._advance(PULLED_S)
 
