@@ -143,6 +143,17 @@ class FullDiskTests(SpeculationCase):
         self.assertEqual(self.lines[1].ask("SETNX", "mutex", "two"), 0)
         self.assertEqual(self.lines[0].answer(), 1)
 
+    def test_room_before_the_rollback(self) -> None:
+        """The primary loses its role, although its very next commit succeeds."""
+        self.slow_down(1, 2, seconds=1.2)
+        self.lines[0].send("SETNX", "mutex", "one")
+        self.cluster.advance(0.02)
+        self.simulation.injector.full(0, False)
+        self.slow_down(1, 2, seconds=0.001)
+        self.assertEqual(self.lines[0].answer(limit_s=2), 1)
+        self.cluster.advance(0.01)
+        self.assertEqual(self.lines[3].ask("SETNX", "mutex", "two"), 0)
+
     def test_no_disk_has_room(self) -> None:
         """The write is refused, and exists nowhere."""
         for at in 1, 2:

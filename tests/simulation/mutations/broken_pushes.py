@@ -121,7 +121,8 @@ MUTATIONS = (
     Mutation(
         "R38",
         "a primary keeps its role after a rollback",
-        "self.primary_order.reconsider()\n        self.members.follow_view()",
+        "self.primary_order.go_last()\n        self.primary_order.reconsider()\n"
+        "        self.members.follow_view()",
         "self.members.follow_view()",
         "tests.protocol.test_sick_disks.FailingTests.test_no_read_misses_the_write",
     ),
