@@ -242,8 +242,8 @@ class FullDiskTests(SpeculationCase):
         self.slow_down(2, seconds=2)
         self.assertEqual(self.lines[1].ask("INCR", "n", limit_s=0.1), 1)
 
-    def test_an_unanswered_trim(self) -> None:
-        """The next primary shows it, or the next trim would remove unread jobs."""
+    def assert_trim_is_shown(self, *, full_s: float) -> None:
+        """Trim a list while the other disks are slow, and read it after the error."""
         line, injector = self.lines[3], self.simulation.injector
         injector.full(0, False)
         line.ask("RPUSH", "q", *"abcd")
@@ -251,8 +251,17 @@ class FullDiskTests(SpeculationCase):
         injector.full(0, True)
         self.slow_down(1, 2, seconds=2.3)
         self.assertEqual(line.ask("LRANGE", "q", 0, 1), [b"a", b"b"])
+        self.cluster.clock.callLater(full_s, injector.full, 0, False)
         self.assert_refused(line.ask("LTRIM", "q", 2, -1, limit_s=3), "UNKNOWN")
         self.assertEqual(line.ask("LRANGE", "q", 0, 1, limit_s=9), [b"c", b"d"])
+
+    def test_an_unanswered_trim(self) -> None:
+        """The next primary shows it, or the next trim would remove unread jobs."""
+        self.assert_trim_is_shown(full_s=20)
+
+    def test_an_unanswered_trim_and_room_again(self) -> None:
+        """It also does if the sender is back in the failover order at once."""
+        self.assert_trim_is_shown(full_s=0.1)
 
 
 class EarlyAnswerTests(EarlyCase):

@@ -72,6 +72,8 @@ class AppliedPush(NamedTuple):
     after: VersionVector
     last_dot: Dot
     applied_at: float
+    place: int
+    """The sender's place in the failover order at that time."""
 
 
 @dataclass(slots=True, eq=False)
@@ -140,7 +142,9 @@ class SpeculativeWrites:
         if push is None or push.commit <= self._replica.durable_commit:
             return None
         is_recent = self._runtime.now() < push.applied_at + limit_s
-        has_left = not self._replica_set.of(push.sender).place
+        # A sender whose disk has room again is back at once, at another place.
+        place = self._replica_set.of(push.sender).place
+        has_left = not place or place != push.place
         return push.last_dot if is_recent and has_left else None
 
     def note_shown(self, vector: VersionVector) -> None:
