@@ -28,6 +28,16 @@ class HealthyTests(SpeculationCase):
             self.cluster.advance(0.15)
         self.assertEqual(len(self.pushes), 4)
 
+    def test_the_fastest_replica_drains(self) -> None:
+        """Another one gets the push, so the client still waits only once."""
+        self.node(2).primary_order.resign(may_return=True)
+        self.cluster.advance(1.5)
+        self.node(0).pushes._fastest = self.names[2]
+        self.slow_down(0, 1, 2)
+        self.lines[0].send("SET", "k", "new")
+        self.cluster.advance(0.06)
+        self.assertEqual(self.lines[0].received(), ["OK"])
+
     def test_declined(self) -> None:
         """A replica with other writes gets the write again, before the answer."""
         self.hold_pushes(1)

@@ -93,7 +93,7 @@ MUTATIONS = (
     Mutation(
         "R8",
         "a write has one copy after its failed commit",
-        "self._offer(speculation, self._peers())",
+        "self._offer(speculation, self._placed())",
         "pass",
         "tests.protocol.test_speculation.FullDiskTests.test_the_write_counts_once",
     ),
