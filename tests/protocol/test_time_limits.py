@@ -127,6 +127,25 @@ class DeafPrimaryTests(EarlyCase):
         self.cluster.advance(4)
         self.assertTrue(self.lines[1].closed)
 
+    def test_one_lost_message(self) -> None:
+        """A message that was lost seconds ago does not shorten the wait."""
+        self.begin()
+        # In a large cluster, a node may send nothing to the primary for this long.
+        self.patch(self.node(1).exchanges, "start", lambda *_: None)
+        jams = self.cluster.network.faults.jams
+        jams.add((self.names[1], self.names[0]))
+        self.node(1).probes.start(self.names[0])
+        self.cluster.advance(0.05)
+        jams.clear()
+        self.cluster.advance(3)
+        self.hold_gossip()
+        self.write_early(3)
+        self.injector.pause(0, 1200)
+        self.lines[3].send("GET", "k")
+        self.cluster.advance(2)
+        self.assertFalse(self.lines[3].closed)
+        self.assertEqual(self.lines[3].received(), [b"new"])
+
 
 class RefusalTests(SitesCase):
     """A command leaves a far primary early enough to run elsewhere (R40)."""
