@@ -75,9 +75,31 @@ MUTATIONS = (
     Mutation(
         "R8",
         "a replica that stops gets speculative pushes",
-        "if has_place and peer not in",
-        "if peer not in",
+        "in self._peers() if self._replica_set.of(peer).place]",
+        "in self._peers()]",
         "tests.protocol.test_speculation.FullDiskTests.test_a_replica_has_just_stopped",
+    ),
+    Mutation(
+        "R8",
+        "a primary whose next commit succeeds keeps its role after a rollback",
+        "have.\n        self.primary_order.go_last()",
+        "have.",
+        "tests.protocol.test_speculation.FullDiskTests.test_room_before_the_rollback",
+    ),
+    Mutation(
+        "R8",
+        "a takeover waits for no write whose sender is back in the order",
+        "not place or place != push.place",
+        "not place",
+        "tests.protocol.test_speculation.FullDiskTests."
+        "test_an_unanswered_trim_and_room_again",
+    ),
+    Mutation(
+        "R55",
+        "a message that was lost long ago ends the wait for a primary",
+        "self._lacks_since - settings.write_try_s[0]",
+        "-math.inf",
+        "tests.protocol.test_time_limits.DeafPrimaryTests.test_one_lost_message",
     ),
     Mutation(
         "R16",
