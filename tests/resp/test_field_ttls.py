@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
+from msgspec.structs import replace
+
 from tests.resp.pages_case import TINY, WHOLE, PagesCase
 from twisted_kvs.core.keys.rows import ROWS
 from twisted_kvs.core.settings import LARGE_BYTES, PageSize
+from twisted_kvs.core.values import DAMAGED
+from twisted_kvs.core.versions import Antichain
 from twisted_kvs.requests.local.active_expiry import ActiveExpiry
 
 NAMES = [f"f{n}" for n in range(12)]
@@ -167,3 +171,23 @@ class PagedTests(WholeTests):
     """The same with a hash in pages."""
 
     size = TINY
+
+    def test_a_damaged_page(self) -> None:
+        """A page that no replica can read does not keep other hashes from expiring."""
+        self.patch(self.simulation.monitor, "on_time_step", lambda: None)
+        self.on("HEXPIRE h 1", "f0")
+        self.ask("HSETEX", "later", "PX", 1001, "FIELDS", 1, "f", "<later>")
+        self.ask("HSET", "later", "kept", 1)
+        self.cluster.advance(0.5)
+        disk = self.cluster.disks[self.names[0]]
+        read = disk.versions
+
+        def damaged(key: str) -> Antichain:
+            found = read(key)
+            is_hit = any(b"<f0>" in (one.value or b"") for one in found)
+            return tuple(replace(v, value=DAMAGED) for v in found) if is_hit else found
+
+        self.patch(disk, "versions", damaged)
+        self.node(0).replica.antichains.clear()
+        self.cluster.advance(10)
+        self.assertNotIn(b"<later>", self.stored())

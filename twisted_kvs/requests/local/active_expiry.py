@@ -27,7 +27,7 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.replies import Reply
 from twisted_kvs.core.causality import covers
 from twisted_kvs.core.crdt.state import DUE_BYTES, pack_due
-from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.errors import KVSError, ValueDamaged
 from twisted_kvs.core.keys.rows import head_of
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.metrics import Metric, counter
@@ -152,7 +152,10 @@ class ActiveExpiry:
     async def _write_keys(self, keys: Iterable[str]) -> None:
         calls = [[key, str(self._until_us)] for key in keys]
         while calls:
-            outcomes = await self._drop(calls)
+            try:
+                outcomes = await self._drop(calls)
+            except ValueDamaged:
+                outcomes = [None]  # Only the first call fails so; go on with the next.
             self._written += outcomes.count([1])
             del calls[: len(outcomes)]
 
