@@ -214,8 +214,8 @@ class Evictor:
             raise Overloaded("a replica with a full disk is still deleting; try again")
         lacks_candidates = self._cap and self._is_exhausted and self._settings.evicts
         if lacks_candidates and any(
-            expires > EMPTIED and self.victims.allows(key, expires)
-            for key, _, expires in writes
+            expires > EMPTIED and self.victims.allows(key, key_expiry(value, expires))
+            for key, value, expires in writes
         ):
             # A key gets a TTL, so a volatile policy has a candidate again.
             self._is_exhausted, self._owed_bytes = False, 0
@@ -342,8 +342,7 @@ class Evictor:
             version
             for key, ts in keys.items()
             if (version := visible(replica.antichains.applied(key)))
-            if version.ts <= ts
-            and self.victims.allows(key, key_expiry(version.value, version.expires))
+            if version.ts <= ts and self.victims.may_take(version)
         ]
         stable = self.compactor.stable if replica.holds_all else EMPTY
         evictions = evict(replica, shown, stable)

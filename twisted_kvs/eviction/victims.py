@@ -22,7 +22,7 @@ from twisted_kvs.core.keys.rows import RECEIPTS, ROWS, head_of, is_internal, out
 from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.core.replica.records.recent_reads import RecentReads
 from twisted_kvs.core.replica.replica import Replica
-from twisted_kvs.core.versions import visible
+from twisted_kvs.core.versions import Version, visible
 from twisted_kvs.storage.api import (
     END,
     OUTLINES_MAX,
@@ -88,6 +88,15 @@ class Victims:
         if self._pool is not None:
             self._pool.add(unused)
 
+    def may_take(self, version: Version) -> bool:
+        """
+        Whether the policy may evict a stored value.  A scan cannot tell the expiry of a
+        hash's last field from a TTL of its key (R63), so count a refusal as a skip.
+        """
+        is_allowed = self.allows(version.key, _key_expiry(version))
+        self._skipped += 0 if is_allowed else 3
+        return is_allowed
+
     def allows(self, key: str, expires: int) -> bool:
         """Whether the policy may evict a key whose value has this expiry."""
         if is_internal(key) or (self._is_volatile and not expires):
@@ -121,7 +130,7 @@ class Victims:
             first = found[-1].key + "\0"
             heads = {head_of(one.key) for one in rows}
             shown = filter(None, map(visible, map(applied, sorted(heads))))
-            evictable = {one.key for one in shown if self.allows(one.key, one.expires)}
+            evictable = {v.key for v in shown if self.allows(v.key, _key_expiry(v))}
             yield _disk_bytes([one for one in rows if head_of(one.key) in evictable])
 
     def _scan_once(self) -> Iterator[list[VersionSummary]]:
@@ -203,6 +212,10 @@ class Victims:
                 if not (pool or (oldest and found)):
                     pool.add(next(self._scan))
                 yield None
+
+
+def _key_expiry(version: Version) -> int:
+    return key_expiry(version.value, version.expires)
 
 
 def _disk_bytes(found: list[VersionSummary]) -> int:
