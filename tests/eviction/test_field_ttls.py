@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from tests.selection import slow
 from twisted_kvs.eviction import evictor
 from twisted_kvs.storage.api import OUTLINES_MAX
@@ -15,7 +17,7 @@ COUNT = 4 * OUTLINES_MAX
 class FieldTests(CappedCase):
     """Hashes whose versions expire with their only field."""
 
-    def begin(self, policy: str, **tuned: object) -> None:
+    def begin(self, policy: str, **tuned: Any) -> None:
         """Write more hashes than one slice of eviction examines."""
         self.patch(evictor, "SLICE_QUERIES", 1)
         self.patch(evictor, "TURN_SLICES", 1)
