@@ -89,13 +89,8 @@ class Victims:
             self._pool.add(unused)
 
     def may_take(self, version: Version) -> bool:
-        """
-        Whether the policy may evict a stored value.  A scan cannot tell the expiry of a
-        hash's last field from a TTL of its key (R63), so count a refusal as a skip.
-        """
-        is_allowed = self.allows(version.key, _key_expiry(version))
-        self._skipped += 0 if is_allowed else 3
-        return is_allowed
+        """Whether the policy may evict a stored value, by the TTL of its key."""
+        return self.allows(version.key, key_expiry(version.value, version.expires))
 
     def allows(self, key: str, expires: int) -> bool:
         """Whether the policy may evict a key whose value has this expiry."""
@@ -116,7 +111,8 @@ class Victims:
             if not (shown := visible(applied(version.key)))
             or key_expiry(shown.value, shown.expires)
         ]
-        self._skipped += 2 * (len(proposed) - len(kept))
+        # The scan has counted each as a proposal; count it as skipped instead.
+        self._skipped += 3 * (len(proposed) - len(kept))
         return kept
 
     def disk_bytes(self) -> Iterator[int]:
@@ -130,7 +126,7 @@ class Victims:
             first = found[-1].key + "\0"
             heads = {head_of(one.key) for one in rows}
             shown = filter(None, map(visible, map(applied, sorted(heads))))
-            evictable = {v.key for v in shown if self.allows(v.key, _key_expiry(v))}
+            evictable = {v.key for v in shown if self.may_take(v)}
             yield _disk_bytes([one for one in rows if head_of(one.key) in evictable])
 
     def _scan_once(self) -> Iterator[list[VersionSummary]]:
@@ -212,10 +208,6 @@ class Victims:
                 if not (pool or (oldest and found)):
                     pool.add(next(self._scan))
                 yield None
-
-
-def _key_expiry(version: Version) -> int:
-    return key_expiry(version.value, version.expires)
 
 
 def _disk_bytes(found: list[VersionSummary]) -> int:
