@@ -115,6 +115,7 @@ class SplitTests(SplitCase):
         early = [version(B, number, f"early {number}") for number in range(1, 9)]
         record = encode_early(EarlyRecord(1, early))
         [(store,)] = run_sql(self.root, "SELECT value FROM meta WHERE name = 'store'")
+        assert isinstance(store, bytes)
         checksum = crc32(record, crc32(store))
         (self.root / LOG_FILE).unlink(missing_ok=True)
         head = struct.pack("<II", len(record), checksum)
