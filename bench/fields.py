@@ -36,8 +36,8 @@ class Plan:
     seconds: float = 0.7
     small: int = 1000
     large: int = 100_000
-    expire_after_s: int = 20
-    """Long enough to give all fields their TTL."""
+    expire_after_s: int = 30
+    """Long enough to give all fields their TTL, and later to drop them."""
 
 
 QUICK = Plan(turns=1, seconds=0.2, large=5000, expire_after_s=3)

@@ -20,6 +20,7 @@ from typing import Any, TypeAlias
 
 from attrs import define
 from twisted.internet.defer import ensureDeferred
+from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
@@ -37,6 +38,9 @@ from twisted_kvs.storage.api import END, START, Cursor
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.storage.sqlite.tables.due_index import UNKNOWN, DueVersion
 
+PAUSE_FACTOR, PAUSE_MAX_S = 2, 0.2
+"""After each request, the node pauses twice as long as it took.  So a mass expiry
+leaves most of each replica's time to clients."""
 CLOCK_SLACK_S = 1.0
 """The primary trusts its wall clock unless it is this far ahead of all its peers."""
 _Slice: TypeAlias = list[DueVersion]
@@ -152,12 +156,15 @@ class ActiveExpiry:
     async def _write_keys(self, keys: Iterable[str]) -> None:
         calls = [[key, str(self._until_us)] for key in keys]
         while calls:
+            began = self._runtime.now()
             try:
                 outcomes = await self._drop(calls)
             except ValueDamaged:
                 outcomes = [None]  # Only the first call fails so; go on with the next.
             self._written += outcomes.count([1])
             del calls[: len(outcomes)]
+            pause_s = min(PAUSE_FACTOR * (self._runtime.now() - began), PAUSE_MAX_S)
+            await deferLater(self._runtime.clock, pause_s)
 
     def _can_drop(self, version: DueVersion) -> bool:
         """Return whether a write can drop something from a version now."""

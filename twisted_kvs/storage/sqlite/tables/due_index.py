@@ -25,7 +25,8 @@ from .memtable import select_stored
 from .pieces import FIELD_TTLS_BIT
 
 UNKNOWN = b"\xff"
-SLICE_VERSIONS = 50
+SLICE_VERSIONS = 20
+"""The primary writes a slice in one commit, for which its clients wait."""
 _IS_IN_PIECES = "typeof(value) = 'integer'"
 _DUE = (
     f"CASE WHEN {_IS_IN_PIECES} THEN x'{UNKNOWN.hex()}'"
