@@ -41,10 +41,6 @@ class BadRequest(KVSError):
     status = 400
 
 
-class NeedsUpdate(BadRequest):
-    """The request needs a newer protocol version than the cluster uses."""
-
-
 class BadPayload(BadRequest):
     """The causal payload was not issued by this cluster (R18)."""
 
