@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from tests.protocol.written import play
 from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
@@ -13,6 +15,7 @@ from twisted_kvs.core.gc import compaction
 from twisted_kvs.core.replica import replica
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.requests.door import Door
 from twisted_kvs.simulation.checks.crdts import COUNTER, HASH
 from twisted_kvs.simulation.checks.stability import StabilityChecks
 from twisted_kvs.simulation.excuses.events import Cause
@@ -82,6 +85,29 @@ class ListedCounterTests(ExcuseCase):
         self.patch(Replica, "lacks", lambda *_: False)
         with self.caught("sessions", f"{COUNTER} shows 1,"):
             self.count_and_list()
+
+
+class DeadMemberTests(ExcuseCase):
+    """A dead member excuses a stale answer only if the read needs its writes."""
+
+    def setUp(self) -> None:
+        """Kill a replica that is not the primary, and wait."""
+        self.clients = self.start(3).clients
+        self.cluster.advance(12)
+        self.simulation.injector.kill(2)
+        self.cluster.advance(5)
+
+    def test_a_limit_on_staleness_needs_all_members(self) -> None:
+        """The node cannot know that the member has taken no writes."""
+        self.clients.get_with_max_staleness(0, 0, 2)
+        self.cluster.advance(1)
+        self.assertEqual(self.simulation.events["read stale"], 1)
+
+    def test_another_read_does_not(self) -> None:
+        """Here the replica flags every answer."""
+        self.patch(Door, "mark_if_stale", lambda _, read: replace(read, fresh=False))
+        with self.caught("staleness", "flagged an answer"):
+            self.clients.get(0, 0, 0)
 
 
 class PausedMachineTests(ExcuseCase):

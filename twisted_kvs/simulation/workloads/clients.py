@@ -432,6 +432,8 @@ class Clients:
         if not isinstance(result, Failure):
             needed = request.given.vector.items()
             new = [actor_name(dot[0]) for dot in needed if not covers(request.had, dot)]
+            if request.options.max_staleness_s is not None:
+                new += request.node.members.peers  # Any of them may have taken writes.
             request.may_be_stale = self.may_be_stale(request.sent, request.process, new)
             self.monitor.answered(request, result)
 
