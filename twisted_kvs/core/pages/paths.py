@@ -32,10 +32,9 @@ def is_full(state: State, size: PageSize, times: int = 1) -> bool:
     """Return whether a state is larger than ``times`` pages."""
     history = state.history
     count = len(state.items) + len(history.removed) + len(history.leaving)
-    # Expired fields keep their contents.
-    size_bytes = history.size + sum(
-        [len(history.removed.get(name, b"")) for name in state.expired_names()]
-    )
+    size_bytes = history.size
+    for name in state.expired_names() if history.removed else ():
+        size_bytes += len(history.removed.get(name, b""))  # They keep their contents.
     # Keep a few long items together; otherwise each would need a row of its own.
     return (
         count > times * size.items
