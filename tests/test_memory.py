@@ -92,6 +92,8 @@ class SteadyLoad:
             line.hang_up()
         # Until the last keys have expired and are compacted.
         self.cluster.advance(20)
+        for store in self.stores.values():
+            store.flush_memtable()  # Its size goes up and down.
         stored_key.cache_clear()  # Its limit cannot be lowered, and is not reached yet.
         gc.collect()
         # Python keeps up to 4,096 names of attributes there.
@@ -116,7 +118,8 @@ class MemoryTests(SynchronousTestCase):
         self.patch(WriteAges, "INTERVAL_S", math.inf)
         load = SteadyLoad(Path(self.mktemp()))
         self.addCleanup(load.close)
-        before, rounds = load.run(100), 200
+        before, rounds = load.run(100), 500
+        # The caches go up and down by about 700 blocks, with the sizes of entries.
         # One object for each round at each node would be three blocks a round.
         self.assertLess(load.run(rounds) - before, 2 * rounds)
 

@@ -39,6 +39,7 @@ from twisted_kvs.resp.subscriptions import tracking
 from twisted_kvs.simulation.world.clocks import ProcessClock
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
 from twisted_kvs.simulation.world.disk import SimulatedDisk
+from twisted_kvs.simulation.world.log import SimulatedLog
 from twisted_kvs.simulation.world.redis_client import encode_command
 
 from .largest_inputs import FORMS, LARGE, expand
@@ -132,6 +133,7 @@ class StallTests(RedisCase):
         self.patch(geo, "_AT_ONCE", 10)
         self.patch(row_sweeper, "SLICE_ROWS", 10)
         self.patch(SimulatedDisk, "_write", _unprofiled(SimulatedDisk._write))
+        self.patch(SimulatedLog, "_write", _unprofiled(SimulatedLog._write))
         # No ``Simulation``: its checkers would count as work, and so would compaction.
         settings = Settings(page_size=PageSize(summarized=2), compacts=False)
         self.cluster = SimulatedCluster(0, k=1, settings=settings)
