@@ -64,6 +64,8 @@ def map_case(_context: HookContext, case: Any) -> Any:
                 case.query.pop(name, None)
         if case.path == "/v1/bulk":
             case.body = {"key": "a", "value": 1}
+        if case.path == "/kvs/links/resume":
+            case.body = {"holds": {}, "choice": "fill"}  # The cluster has no links.
         if case.path == "/v1/commands":
             case.body = {
                 "commands": [["ZADD", "a zset", "inf", "m"], ["INCR", "a sum"]]
@@ -93,7 +95,7 @@ def make_valid(write: dict[str, Any]) -> dict[str, Any]:
     write["key"] = write["key"][:1000]  # The limit is in bytes.
     if not (0 < len(write["key"]) <= 200 and write["key"].isprintable()):
         write.setdefault("db", 0)
-    for name in ("length", "last_id", "offset"):
+    for name in ("length", "last_id", "offset", "field_expires"):
         write.pop(name, None)
     if "kind" in write and "value" in write:
         write["value"] = OF_KIND[write["kind"].partition("+")[0]]
