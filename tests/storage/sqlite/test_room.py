@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import weakref
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
@@ -172,6 +173,28 @@ class GiveBackTests(_Room):
         ).fetchall()
         connection.close()
         self.assertIn("(stage=? AND rowid>? AND rowid<?)", plan[3])
+
+    def test_long_values_on_a_full_btrfs(self) -> None:
+        """Compaction leaves them until there is room: a rewrite takes new blocks."""
+        values = {"short": b"1", "long": b"1" * 2000, "deleted": None}
+        self.put(
+            *[
+                Version(A, n, key, value, n, {A: n - 1})
+                for n, (key, value) in enumerate(values.items(), 2)
+            ]
+        )
+        reserve = self.storage._reserve
+        reserve._is_cow, reserve.missing_bytes = True, 1
+        self.assertEqual(uncompacted(self.storage, {A: 4}), [["short", "deleted"]])
+        reserve.missing_bytes = 0
+        self.assertEqual(uncompacted(self.storage, {A: 4}), [[*values]])
+
+    def test_forgotten_connection(self) -> None:
+        """Its files are closed; the simulator drops thousands of stores."""
+        connection = connect(self.path / "kvs.sqlite")
+        reference = weakref.ref(connection)
+        del connection
+        self.assertIsNone(reference())
 
     def test_values_that_expire_together(self) -> None:
         """Those that were read before are not passed over again."""

@@ -80,7 +80,7 @@ WAL_PINNED_S = 2.0
 
 
 class Reserve:
-    """The reserve of one store; all methods run on the thread that writes."""
+    """The reserve of one store; its methods run on the thread that writes."""
 
     _log = Logger()
 
@@ -123,6 +123,14 @@ class Reserve:
         return min(
             self._peak_usable, self._usable + max(0, self._used - self._least_used)
         )
+
+    def avoids_rewrites(self) -> bool:
+        """
+        Return whether a value must not be written again just to drop its past; any
+        thread may call this.  On btrfs the old copy may keep its blocks, so compaction
+        would use up the reserve.
+        """
+        return self._is_cow and bool(self.missing_bytes)
 
     def tend(self) -> MaintenanceTask:
         """Measure the usable space, restore the ballast, and return the next task."""
