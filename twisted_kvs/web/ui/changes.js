@@ -4,7 +4,8 @@ const CHANGES_SHOWN = 50;
 const LISTED_MAX = 1000;
 // Links write their own keys all the time.  The list has these only if the prefix names them.
 const LINK_RECORDS = "~link:";
-const isWanted = (key) => !key.startsWith(LINK_RECORDS) || place.prefix.startsWith(LINK_RECORDS);
+// A name of other bytes than text comes without `key`.
+const isWanted = (key = "") => !key.startsWith(LINK_RECORDS) || place.prefix.startsWith(LINK_RECORDS);
 
 // Kept for this tab: a reload shows the changes again, and continues at the checkpoints.
 const feed = { prefix: "", db: "0", checkpoints: {}, changes: [], ...JSON.parse(sessionStorage.getItem("feed")) };
@@ -38,7 +39,7 @@ async function readFeed(node) {
     const lines = (await (await ask(`/v1/watch?${query}`, { node })).text()).trimEnd().split("\n");
     const { checkpoint } = JSON.parse(lines.pop());
     // Of many changes only the last are shown; without a pattern the others need not be parsed.
-    const changes = lines.filter((line) => line.startsWith('{"type":"key"') && isWanted(line.split('"key":"')[1] ?? ""))
+    const changes = lines.filter((line) => line.startsWith('{"type":"key"') && isWanted(line.split('"key":"')[1]))
       .slice(place.match ? 0 : -CHANGES_SHOWN);
     const news = since === undefined ? await listNewest(node)
       : matching(changes.map((line) => JSON.parse(line))).slice(-CHANGES_SHOWN);
