@@ -176,7 +176,7 @@ class WholeTests(FieldCase):
         self.cut_off()
         for at, names in (0, "a b c"), (2, "x y z"):
             self.send(at, f"HSETEX h EX 5 FIELDS 3 {names.replace(' ', ' 1 ')} 1")
-        self.cluster.advance(8)
+        self.cluster.advance(10)
         self.injector.heal()
         self.cluster.advance(25)
         self.assertEqual([self.stored(at) for at in range(3)], [b""] * 3)
