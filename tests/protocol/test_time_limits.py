@@ -107,6 +107,14 @@ class SentBackTests(FailoverCase):
         """Reads that are sent again alone do not wait for a primary a second time."""
         self.assert_shared_reads_in_time()
 
+    def test_a_later_wait(self) -> None:
+        """The wait of another client does not make the node forget the earlier one."""
+        began, policy = self.cluster.clock.seconds(), self.node(1).policy
+        self.assert_shared_reads_in_time()
+        self.connect(1).send("GET", "a")
+        self.cluster.advance(0.1)
+        self.assertGreater(policy.waited_s("", began), 0.6)
+
     def test_one_pull(self) -> None:
         """Nor do they wait a second time for a member that does not answer a pull."""
         self.cluster.network.faults.jams.add((self.names[2], self.names[1]))
