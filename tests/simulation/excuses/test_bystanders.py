@@ -6,7 +6,12 @@ from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.excuses.fault_log import FaultLog
 from twisted_kvs.simulation.excuses.promises import NO_ANSWER, NO_ORDER
-from twisted_kvs.simulation.excuses.reply_limits import BUSY_S, REPLY_S, reply_limit_s
+from twisted_kvs.simulation.excuses.reply_limits import (
+    BUSY_S,
+    LONG_STEP_S,
+    REPLY_S,
+    reply_limit_s,
+)
 from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world.sites import Sites
 
@@ -32,6 +37,18 @@ class BystanderTests(ClusterCase):
         now = self.timeline.now
         limits = [reply_limit_s(self.timeline, n, now, plain=False) for n in self.names]
         self.assertEqual(limits, [REPLY_S, REPLY_S, BUSY_S])
+
+    def test_a_large_command(self) -> None:
+        """It gets more time only in a failover, and only at the node that sent it."""
+
+        def limits() -> list[float]:
+            return [reply_limit_s(self.timeline, n, now, plain=True) for n in others]
+
+        now, others = self.timeline.now, self.names[1:]
+        self.timeline.long_step_at[others[0]] = now
+        self.assertEqual(limits(), [REPLY_S, REPLY_S])
+        self.injector.kill(0)
+        self.assertEqual(limits(), [REPLY_S + LONG_STEP_S, REPLY_S])
 
     def test_a_commit_that_outlasts_the_fault(self) -> None:
         """The disk counts as slow until that commit ends."""
