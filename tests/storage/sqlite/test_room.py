@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import gc
 import weakref
 from collections.abc import Sequence
 from contextlib import closing
@@ -192,8 +193,11 @@ class GiveBackTests(_Room):
     def test_forgotten_connection(self) -> None:
         """Its files are closed; the simulator drops thousands of stores."""
         connection = connect(self.path / "kvs.sqlite")
-        reference = weakref.ref(connection)
-        del connection
+        connection.execute("BEGIN IMMEDIATE")  # So closing it calls the rollback hook.
+        reference, cycle = weakref.ref(connection), [connection]
+        cycle.append(cycle)
+        del connection, cycle
+        gc.collect()
         self.assertIsNone(reference())
 
     def test_values_that_expire_together(self) -> None:
