@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import shutil
 import gc
+import shutil
 import weakref
 from collections.abc import Sequence
 from contextlib import closing
