@@ -194,7 +194,7 @@ class GiveBackTests(_Room):
         """Its files are closed; the simulator drops thousands of stores."""
         connection = connect(self.path / "kvs.sqlite")
         connection.execute("BEGIN IMMEDIATE")  # So closing it calls the rollback hook.
-        reference, cycle = weakref.ref(connection), [connection]
+        reference, cycle = weakref.ref(connection), list[object]([connection])
         cycle.append(cycle)
         del connection, cycle
         gc.collect()
