@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import gc
 import shutil
-import weakref
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
@@ -194,11 +193,14 @@ class GiveBackTests(_Room):
         """Its files are closed; the simulator drops thousands of stores."""
         connection = connect(self.path / "kvs.sqlite")
         connection.execute("BEGIN IMMEDIATE")  # So closing it calls the rollback hook.
-        reference, cycle = weakref.ref(connection), list[object]([connection])
+        cycle = list[object]([connection])
         cycle.append(cycle)
         del connection, cycle
         gc.collect()
-        self.assertIsNone(reference())
+        # Ask the file: a weak reference also ends if the connection is not freed.
+        with closing(apsw.Connection(str(self.path / "kvs.sqlite"))) as other:
+            other.execute("BEGIN IMMEDIATE")
+            self.assertTrue(other.in_transaction)
 
     def test_values_that_expire_together(self) -> None:
         """Those that were read before are not passed over again."""

@@ -39,8 +39,8 @@ from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.storage.sqlite.tables.due_index import UNKNOWN, DueVersion
 
 PAUSE_FACTOR, PAUSE_MAX_S = 2, 0.2
-"""After each request, the node pauses twice as long as it took.  So a mass expiry
-leaves most of each replica's time to clients."""
+"""After each request, the node pauses twice as long as it took, up to this limit.  So
+a mass expiry leaves most of each replica's time to clients."""
 CLOCK_SLACK_S = 1.0
 """The primary trusts its wall clock unless it is this far ahead of all its peers."""
 _Slice: TypeAlias = list[DueVersion]
