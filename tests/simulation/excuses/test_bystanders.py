@@ -39,16 +39,20 @@ class BystanderTests(ClusterCase):
         self.assertEqual(limits, [REPLY_S, REPLY_S, BUSY_S])
 
     def test_a_large_command(self) -> None:
-        """It gets more time only in a failover, and only at the node that sent it."""
+        """It gets more time only in a failover; other nodes and keys get none."""
 
-        def limits() -> list[float]:
-            return [reply_limit_s(self.timeline, n, now, plain=True) for n in others]
+        def limits(key: str) -> list[float]:
+            return [
+                reply_limit_s(self.timeline, name, now, plain=True, words=["GET", key])
+                for name in others
+            ]
 
         now, others = self.timeline.now, self.names[1:]
-        self.timeline.long_step_at[others[0]] = now
-        self.assertEqual(limits(), [REPLY_S, REPLY_S])
+        self.timeline.long_step_at[others[0], "large"] = now
+        self.assertEqual(limits("large"), [REPLY_S, REPLY_S])
         self.injector.kill(0)
-        self.assertEqual(limits(), [REPLY_S + LONG_STEP_S, REPLY_S])
+        self.assertEqual(limits("large"), [REPLY_S + LONG_STEP_S, REPLY_S])
+        self.assertEqual(limits("small"), [REPLY_S, REPLY_S])
 
     def test_a_commit_that_outlasts_the_fault(self) -> None:
         """The disk counts as slow until that commit ends."""

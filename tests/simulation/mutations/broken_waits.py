@@ -14,6 +14,13 @@ MUTATIONS = (
     ),
     Mutation(
         "R58",
+        "a new wait for a primary replaces the last one",
+        "while waits and waits[0][1] < now - self.runtime.settings.request_s:",
+        "while waits:",
+        "tests.protocol.test_time_limits.SentBackTests.test_a_later_wait",
+    ),
+    Mutation(
+        "R58",
         "a step that is sent again pulls again",
         "recent=False, waited_s=waited_s",
         "waited_s=waited_s",
