@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from twisted.internet.defer import Deferred
 
+from tests.protocol.merging_case import MergingCase
 from tests.resp.long_steps import KEYS, PAIRS, LongStepCase, send_together
 from tests.resp.order_case import FailoverCase
 from tests.resp.sites_case import SitesCase
@@ -166,6 +167,63 @@ class ShortTests(FailoverCase):
         self.simulation.injector.heal()
         self.cluster.advance(10)
         self.assertEqual(self.lines[1].ask("DBSIZE"), 5)
+
+
+@slow
+class RewriteTests(MergingCase):
+    """On a full btrfs, each rewrite of a long value would use up some reserve."""
+
+    LONG = "x" * 2000
+
+    def fill(self, *, is_full: bool = True) -> None:
+        for disk in self.cluster.disks.values():
+            disk.is_low = is_full
+
+    def long_pasts(self, key: str) -> list[bool]:
+        """Return for each long version on all disks whether it has its past."""
+        found = [v for disk in self.cluster.disks.values() for v in disk.versions(key)]
+        return [bool(v.past) for v in found if len(v.value or b"") >= len(self.LONG)]
+
+    def test_until_there_is_room(self) -> None:
+        """Then the past is dropped, without another write."""
+        self.ask(0, "SET a 1")
+        self.ask(0, f"SET k {self.LONG}")
+        self.cluster.advance(0.1)
+        self.fill()
+        self.cluster.advance(15)
+        self.assertEqual(self.long_pasts("k"), [True] * 3)
+        self.fill(is_full=False)
+        self.cluster.advance(15)
+        self.assertEqual(self.long_pasts("k"), [False] * 3)
+
+    def heal_and_fill(self) -> None:
+        self.injector.heal()
+        disks = self.cluster.disks.values()
+        self.cluster.advance(10, until=lambda: all(len(d.rows()) > 1 for d in disks))
+        self.fill()
+        self.cluster.advance(20)
+
+    def test_beside_a_short_sibling(self) -> None:
+        """Compaction finds the key by that sibling, too."""
+        self.ask(0, "SET k old")
+        self.cut_off()
+        self.ask(0, "DEL k")
+        self.cluster.advance(0.2)
+        self.ask(2, f"SET k {self.LONG}")
+        self.heal_and_fill()
+        self.assertEqual(self.long_pasts("k"), [True] * 3)
+
+    def test_emptied_by_a_merge(self) -> None:
+        """The siblings are removed while the disk is full, because that frees space."""
+        self.ask(0, f"HSET h f {self.LONG} g {self.LONG}")
+        self.cluster.advance(1)
+        self.cut_off()
+        self.ask(0, "HDEL h f")
+        self.ask(2, "HDEL h g")
+        self.heal_and_fill()
+        self.assertEqual(
+            [disk.rows() for disk in self.cluster.disks.values()], [[]] * 3
+        )
 
 
 @slow

@@ -174,20 +174,12 @@ class GiveBackTests(_Room):
         connection.close()
         self.assertIn("(stage=? AND rowid>? AND rowid<?)", plan[3])
 
-    def test_long_values_on_a_full_btrfs(self) -> None:
-        """Compaction leaves them until there is room: a rewrite takes new blocks."""
-        values = {"short": b"1", "long": b"1" * 2000, "deleted": None}
-        self.put(
-            *[
-                Version(A, n, key, value, n, {A: n - 1})
-                for n, (key, value) in enumerate(values.items(), 2)
-            ]
-        )
-        reserve = self.storage._reserve
-        reserve._is_cow, reserve.missing_bytes = True, 1
-        self.assertEqual(uncompacted(self.storage, {A: 4}), [["short", "deleted"]])
-        reserve.missing_bytes = 0
-        self.assertEqual(uncompacted(self.storage, {A: 4}), [[*values]])
+    def test_rewrites_on_btrfs(self) -> None:
+        """They are avoided only there, and only while the disk is full."""
+        reserve, found = self.storage._reserve, []
+        for reserve.is_cow, reserve.missing_bytes in (True, 1), (True, 0), (False, 1):
+            found.append(self.storage.avoids_rewrites)
+        self.assertEqual(found, [True, False, False])
 
     def test_forgotten_connection(self) -> None:
         """Its files are closed; the simulator drops thousands of stores."""

@@ -100,6 +100,11 @@ def forget_stable(
     return (tuple(remaining), floor) if floor else (siblings, EMPTY)
 
 
+def has_long_value_with_past(siblings: Antichain) -> bool:
+    """Return whether ``forget_stable`` could make the store rewrite a long value."""
+    return any(v.past and len(v.value or b"") > RANGE_VALUE_BYTES_MAX for v in siblings)
+
+
 def upto_of(versions: Iterable[Version]) -> VersionVector:
     """Return a vector that covers versions and their remaining pasts."""
     # The writes of an actor come after each other: the past of the last one covers the

@@ -106,7 +106,6 @@ class Compactor:
         self.doubted = 0
         """How many CRDT versions may have had increments or members ignored in a merge,
         because they were older than the history that their keys still had (R34)."""
-        self._keeps_removals = False
 
     @property
     def compacted(self) -> int:
@@ -205,7 +204,14 @@ class Compactor:
             return
         expired = self._storage.expiring(Expiry(passed_us + 1, START), versions_max=1)
         due = expired[0][0] if expired and is_sealer else None
-        goal = CompactionGoal(self.stable, is_sealer, due, absence)
+        goal = CompactionGoal(
+            self.stable,
+            is_sealer,
+            due,
+            absence,
+            keeps_removals=self._kept_from_us() < COUNTER_MAX,
+            avoids_rewrites=self._storage.avoids_rewrites,
+        )
         if is_sealer:
             # Retire also under constant writes: each restart leaves an actor behind.
             self._retire(goal.stable)
@@ -225,8 +231,6 @@ class Compactor:
         kept_from_us = self._kept_from_us()
         passed_us, kept = self._passed_us(), self._runtime.settings.writers_kept
         editor.learn(Forgettable(stable_vv, passed_us, kept_from_us, ended, kept))
-        if self._keeps_removals != (keeps_removals := kept_from_us < COUNTER_MAX):
-            self._keeps_removals, self._passes.last_goal = keeps_removals, None
         if dots := editor.take_doubted():
             self.doubted += len(dots)
             self._log.warn(
@@ -335,11 +339,12 @@ class Compactor:
         view, kept_us = self._members.view, self._kept_from_us()
 
         def valid() -> bool:
-            # The pass must end if a member is new or back: the goal and the times do
-            # not account for that member.
+            # The pass must end if a member is new or back, or the disk has become full:
+            # the goal and the times do not account for that.
             return (
                 self._members.view == view
                 and self._kept_from_us() >= kept_us
+                and (goal.avoids_rewrites or not self._storage.avoids_rewrites)
                 and not (goal.absence and goal.absence.members & self._members.alive())
             )
 

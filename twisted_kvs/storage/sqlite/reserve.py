@@ -80,7 +80,7 @@ WAL_PINNED_S = 2.0
 
 
 class Reserve:
-    """The reserve of one store; its methods run on the thread that writes."""
+    """The reserve of one store; all methods run on the thread that writes."""
 
     _log = Logger()
 
@@ -111,7 +111,8 @@ class Reserve:
         self._measure_at = 0
         """The value of ``FileSpace.written`` at which the space is measured again."""
         self._cleaned_at = -1
-        self._is_cow = bool(groups) and copies_on_write(database)
+        self.is_cow = bool(groups) and copies_on_write(database)
+        """Whether the old copy of a rewritten value may keep its blocks (btrfs)."""
         self._has_warned = False
         self._sync_btrfs()
 
@@ -123,14 +124,6 @@ class Reserve:
         return min(
             self._peak_usable, self._usable + max(0, self._used - self._least_used)
         )
-
-    def avoids_rewrites(self) -> bool:
-        """
-        Return whether a value must not be written again just to drop its past; any
-        thread may call this.  On btrfs the old copy may keep its blocks, so compaction
-        would use up the reserve.
-        """
-        return self._is_cow and bool(self.missing_bytes)
 
     def tend(self) -> MaintenanceTask:
         """Measure the usable space, restore the ballast, and return the next task."""
@@ -196,7 +189,7 @@ class Reserve:
                         self._resize_ballast()
                         raise
                     # With copy on write, the checkpoint needs as much space as the WAL.
-                    keep = self._growth + (half if self._is_cow else allowed)
+                    keep = self._growth + (half if self.is_cow else allowed)
 
     def _update(self, size: int, *, truncates: bool = False) -> None:
         """Measure the space; truncate the WAL if the next ``size`` bytes need it."""
@@ -227,7 +220,7 @@ class Reserve:
             WRITE_FRACTION * self._full_size,
             self._usable - VALUES_LEAVE * self._baseline,
         )
-        fitting /= 1 + self._is_cow  # The old values may keep their blocks.
+        fitting /= 1 + self.is_cow  # The old values may keep their blocks.
         self.write_bytes_max = fitting if is_low else math.inf
         # A page is first in the WAL and then in the database, too.  Other groups also
         # write.
@@ -247,7 +240,7 @@ class Reserve:
         if total:
             rows = self._full_size // BALLAST_PER_LOGGED_ROW
             self._writer.flush_rows = max(1, min(rows, ROWS_MAX))
-        rewritten = file_bytes(self._wal_path) if self._is_cow else 0
+        rewritten = file_bytes(self._wal_path) if self.is_cow else 0
         self._growth = max(rewritten, used + unused - stored)
         self._after_checkpoint = free + file_bytes(self._ballast) - self._growth
         self._usable, self._used = (
@@ -304,7 +297,7 @@ class Reserve:
 
     def _sync_btrfs(self) -> None:
         """Let btrfs count freed blocks as free now, and not in half a minute."""
-        if self._is_cow:
+        if self.is_cow:
             with suppress(OSError), ExitStack() as opened:
                 directory = os.open(self._database.parent, os.O_RDONLY)
                 opened.callback(os.close, directory)

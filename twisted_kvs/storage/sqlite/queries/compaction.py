@@ -7,7 +7,7 @@ Rules: R9, delete; R11, forget pasts; R45, eviction; R46, absent members.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 
 import apsw
 import msgspec
@@ -15,7 +15,6 @@ import msgspec
 from twisted_kvs.core.causality import VersionVector
 from twisted_kvs.core.gc.compaction import RANGE_VALUE_BYTES_MAX
 from twisted_kvs.core.gc.usage import TOMBSTONE_BYTES, Usage
-from twisted_kvs.core.keys.rows import BULK_SEALS
 from twisted_kvs.core.replica.state import GraveyardChanges, Pasts
 from twisted_kvs.core.values import CRDT, FREED
 from twisted_kvs.core.versions import SEAL_TS
@@ -90,14 +89,7 @@ _FORGET_DOTS = (
 class UncompactedRows:
     """Compaction's queries for rows that have a past or are tombstones."""
 
-    def __init__(
-        self,
-        connection: apsw.Connection,
-        actors: ActorNumbers,
-        spares_long_rows: Callable[[], bool] = lambda: False,
-    ) -> None:
-        """:param spares_long_rows: says whether long values must keep their pasts."""
-        self._spares_long_rows = spares_long_rows
+    def __init__(self, connection: apsw.Connection, actors: ActorNumbers) -> None:
         self._execute, self._actors = connection.execute, actors
         self._connection = connection
 
@@ -137,11 +129,7 @@ class UncompactedRows:
             bytes_left -= len(key.encode()) + length
             if examined and (bytes_left < 0 or examined == versions_max):
                 return list(keys), last
-            is_excluded = tally.active_fences and tally.excludes(
-                self._actors.named(dot)
-            )
-            is_long = length > RANGE_VALUE_BYTES_MAX and key[0] != BULK_SEALS
-            if not (is_excluded or (is_long and self._spares_long_rows())):
+            if not (tally.active_fences and tally.excludes(self._actors.named(dot))):
                 keys[key] = None
             examined, last = examined + 1, Cursor(dot)
         return list(keys), None
