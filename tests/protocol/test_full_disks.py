@@ -196,6 +196,18 @@ class RewriteTests(MergingCase):
         self.cluster.advance(15)
         self.assertEqual(self.long_pasts("k"), [False] * 3)
 
+    def test_no_backoff(self) -> None:
+        """The values that a pass must leave do not delay the next one."""
+        self.setUp(compact_versions=1, compact_pause_s=0.04)
+        self.ask(0, "SET a 1")
+        self.ask(0, "SET expiring 1 EX 8")
+        self.ask(0, "MSET " + " ".join(f"k{n} {self.LONG}" for n in range(50)))
+        self.cluster.advance(0.1)
+        self.fill()
+        self.cluster.advance(14)
+        found = self.cluster.disks[self.names[0]].versions("expiring")
+        self.assertEqual([one.value for one in found if one.value], [])
+
     def heal_and_fill(self) -> None:
         self.injector.heal()
         disks = self.cluster.disks.values()

@@ -349,6 +349,8 @@ class Compactor:
             )
 
         await passes.run(goal, passed_us=passed_us, kept_from_us=kept_us, valid=valid)
+        if goal.avoids_rewrites:
+            return  # No backoff for the values that it has left: deletes must go on.
         if (passes.compacted - compacted) * USEFUL_SHARE < passes.examined - examined:
             # Back off: most keys cannot be compacted yet, so reading them again is
             # useless.
