@@ -72,4 +72,4 @@ class OverloadTests(SynchronousTestCase):
             self.assertGreater(simulation.cluster.clock.seconds(), 3)
             counts = simulation.testbed.verdicts.counts
             self.assertEqual(counts["order: under load", None], 1)
-            self.assertEqual(counts["membership: alive under load", None], 1)
+            self.assertEqual(counts["membership: alive under load", None], 6)

@@ -42,8 +42,8 @@ class Overload:
     ) -> None:
         self._testbed, self._clients, self._redis_races = testbed, clients, redis_races
         self._serial = count(1).__next__
-        self._suspected: set[tuple[Name, Name]] = set()
-        """The pairs of a node and a running peer that it has believed dead."""
+        self._suspected: dict[tuple[Name, Name], bool] = {}
+        """For each node and running peer: whether it has believed the peer dead."""
 
     @operation
     def busy(self, clients: int, ms: int, draw: int) -> None:
@@ -103,11 +103,11 @@ class Overload:
 
     def _check(self, races: Sequence[Sequence[RacingClient]], since: float) -> None:
         find, judges = self._testbed.timeline.find, self._testbed.verdicts.judges
-        if judges("membership: alive under load", find(BELIEVED_DEAD, since=since)):
-            with checking("membership"):
-                assert not self._suspected, (
-                    f"load has let nodes believe others dead: {sorted(self._suspected)}"
-                )
+        for pair, is_suspected in sorted(self._suspected.items()):
+            faults = (find(BELIEVED_DEAD, since=since, node=name) for name in pair)
+            if judges("membership: alive under load", next(filter(None, faults), None)):
+                with checking("membership"):
+                    assert not is_suspected, f"{pair[0]} has believed {pair[1]} dead"
         if judges("order: under load", find(NO_ORDER, since=since)):
             for racers in races:
                 with checking("order"):
@@ -131,8 +131,10 @@ class Overload:
         testbed.events["held by work"] += bool(busy)
         running = testbed.cluster.nodes.keys()
         for name, node in testbed.cluster.nodes.items():
-            dead = (node.members.peers & running) - node.members.alive()
-            self._suspected.update((name, other) for other in dead)
+            alive = node.members.alive()
+            for other in node.members.peers & running:
+                was_suspected = self._suspected.get((name, other), False)
+                self._suspected[name, other] = was_suspected or other not in alive
 
 
 def _without_errors(calls: Sequence[RaceCall]) -> Sequence[RaceCall]:
