@@ -8,6 +8,8 @@ release locks and start commits, among coroutines and stores that are closed alr
 
 from __future__ import annotations
 
+import atexit
+import gc
 from typing import Any
 
 from greenlet import GreenletExit
@@ -33,3 +35,6 @@ def ignore_abandoned_coroutines() -> None:
             note(event)
 
     vars(observer)["gotEvent"] = note_others
+    # Collect none at the exit.  A worker of trial would send their errors to its
+    # manager, which has closed the pipe by then and prints a traceback for each.
+    atexit.register(gc.freeze)

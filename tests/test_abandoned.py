@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import gc
+import subprocess
+import sys
 from collections.abc import Callable
+from pathlib import Path
 
 from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred, fail
 from twisted.logger import capturedLogs
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world import disk
@@ -60,6 +64,20 @@ class AbandonedTests(SynchronousTestCase):
             return simulation
 
         self.assert_ignored([start()].clear, AssertionError)
+
+    @slow
+    def test_at_the_exit(self) -> None:
+        """Nothing is logged after the last test."""
+        lines = (
+            "import tests",
+            "from twisted.internet.defer import fail",
+            "failed = fail(ValueError())",
+            "failed.cycle = failed",
+        )
+        command = sys.executable, "-c", ";".join(lines)
+        project = Path(__file__).parent.parent
+        done = subprocess.run(command, cwd=project, capture_output=True, check=True)
+        self.assertEqual(done.stderr, b"")
 
     def test_other_errors(self) -> None:
         """An unhandled failure still fails its test."""
