@@ -59,8 +59,9 @@ class ReasonTests(ShopsCase):
         said = kvs(f"link add shop37 {RULES} --auth-file {other}/auth", status=2)
         self.assertIn("cannot have links", said)
         office.asked.settings["KVS_GROUPS"] = "2"
-        office.asked.start()
         shop = self.start_shop(self.add_link())
+        shop.wait_for_reason("connection refused")
+        office.asked.start()  # Its refusal replaces the earlier reason.
         shop.wait_for_reason(r"head office: a cluster with groups \(KVS_GROUPS\)")
 
 
