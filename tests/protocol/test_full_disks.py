@@ -208,6 +208,23 @@ class RewriteTests(MergingCase):
         found = self.cluster.disks[self.names[0]].versions("expiring")
         self.assertEqual([one.value for one in found if one.value], [])
 
+    def test_during_a_pass(self) -> None:
+        """A pass that began with room rewrites nothing once the disk is full."""
+        self.setUp(compact_versions=1, compact_pause_s=0.04)
+        self.ask(0, "SET a 1")
+        self.ask(0, "MSET " + " ".join(f"k{n} {self.LONG}" for n in range(50)))
+
+        def kept() -> int:
+            return sum(sum(self.long_pasts(f"k{n}")) for n in range(50))
+
+        self.cluster.advance(0.1)
+        self.assertTrue(self.cluster.advance(15, until=lambda: kept() < 150))
+        self.fill()
+        self.cluster.advance(0.1)  # The slices under way end.
+        before = kept()
+        self.cluster.advance(10)
+        self.assertEqual(kept(), before)
+
     def heal_and_fill(self) -> None:
         self.injector.heal()
         disks = self.cluster.disks.values()
