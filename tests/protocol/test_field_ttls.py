@@ -265,6 +265,25 @@ class WholeTests(FieldCase):
             [m[-2:] for m in messages], [[b"__keyspace@0__:h", b"hexpired"]]
         )
 
+    def test_many_majority_keys(self) -> None:
+        """With a majority, their expiry is reported as soon as that of other keys."""
+        self.setUp(majority_keys=("m*",))
+        self.cluster.advance(5)
+        wall_us = self.node(0).runtime.wall_us
+        at_ms = wall_us() // 1000 + 10_000
+        for n in range(200):
+            self.send(0, f"HSETEX h PXAT {at_ms} {F} 1", f"m{n}")
+        self.cluster.advance(at_ms / 1000 - wall_us() / 1e6 - 1)
+        line = self.connect(0)
+        line.ask("SUBSCRIBE", "__keyevent@0__:hexpired")
+        self.cluster.advance(3)
+        self.assertEqual(len(line.received()), 200)
+
+    def test_a_late_write_is_no_removal(self) -> None:
+        """Rule 3 holds if the key's TTL ends before the primary has dropped a field."""
+        both = f"HSETEX h PX 10000 {F} 5; HPEXPIRE h 10000 {ALL}; PEXPIRE h 10001"
+        self.race((both, f"{LONG}; PERSIST h", "", (5, 1000)))
+
 
 class PagedTests(WholeTests):
     """The same with hashes in pages."""

@@ -7,6 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from tests.resp.pages_case import TINY, WHOLE, PagesCase
+from tests.selection import slow
 from twisted_kvs.core.keys.rows import ROWS
 from twisted_kvs.core.settings import LARGE_BYTES, PageSize
 from twisted_kvs.core.values import DAMAGED
@@ -28,6 +29,10 @@ class FieldCase(PagesCase):
     def on(self, command: str, *names: str) -> Any:
         """Return the reply to a command that ends with some fields."""
         return self.ask(*command.split(), "FIELDS", len(names), *names)
+
+    def events(self, line: Any) -> list[bytes]:
+        """Return the notifications that a subscriber has received since last asked."""
+        return [message[-1] for message in line.received()]
 
     def stop_active_expiry(self) -> None:
         self.patch(ActiveExpiry, "beat", lambda _: None)
@@ -142,6 +147,19 @@ class WholeTests(FieldCase):
         self.cluster.advance(10)
         self.assertLess(len(self.stored()), 10_000)
 
+    @slow
+    def test_many_large_fields(self) -> None:
+        """An expiry is reported in time, however many values in pieces have TTLs."""
+        for n in range(8):
+            self.ask("HSET", f"big{n}", "large", b"x" * (LARGE_BYTES + 1), "kept", 1)
+            self.on(f"HEXPIRE big{n} 1000", "large")
+        line = self.connect()
+        line.ask("PSUBSCRIBE", "__keyspace@0__:big*")
+        for n in range(3):
+            self.on(f"HEXPIRE big{n} 1", "large")
+            self.cluster.advance(1.9)
+            self.assertEqual(self.events(line), [b"hexpired"], n)
+
     def test_events_after_a_restart(self) -> None:
         """A node that never saw the TTLs set reports their end, once each."""
         self.on("HEXPIRE h 20", "f0")
@@ -152,8 +170,34 @@ class WholeTests(FieldCase):
         line.ask("SUBSCRIBE", "__keyspace@0__:h")
         for expected in [b"hexpired"], [b"hexpired", b"del"]:
             self.cluster.advance(16 if len(expected) == 1 else 10)
-            messages: list[Any] = line.received()
-            self.assertEqual([message[-1] for message in messages], expected)
+            self.assertEqual(self.events(line), expected)
+
+    def end_fields_then_key(self) -> Any:
+        """Let both TTLs end before the primary looks; return a subscriber."""
+        at_ms = self.node(0).runtime.wall_us() // 1000 + 3000
+        self.on(f"HPEXPIREAT h {at_ms}", *NAMES)
+        self.cluster.advance(1)
+        self.ask("PEXPIREAT", "h", at_ms + 1)
+        line = self.connect()
+        line.ask("SUBSCRIBE", "__keyspace@0__:h")
+        stopped = self.patch(ActiveExpiry, "beat", lambda _: None)
+        self.cluster.advance(2.5)
+        stopped.restore()
+        return line
+
+    def test_key_ttl_just_after_the_last_field(self) -> None:
+        """The end of such a hash is reported in time, and once."""
+        line = self.end_fields_then_key()
+        for wait_s, expected in (1, [b"hexpired", b"del"]), (15, []):
+            self.cluster.advance(wait_s)
+            self.assertEqual(self.events(line), expected)
+
+    def test_a_write_after_both_ttls(self) -> None:
+        """A client's write that comes before the primary's does not hide the end."""
+        line = self.end_fields_then_key()
+        self.ask("SET", "h", "new")
+        self.cluster.advance(3)
+        self.assertEqual(self.events(line), [b"hexpired", b"del", b"set"])
 
     def test_tracking(self) -> None:
         """A client that caches a hash is told when a field expires."""

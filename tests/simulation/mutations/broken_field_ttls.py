@@ -161,8 +161,36 @@ MUTATIONS = (
     Mutation(
         "R63",
         "other keys wait for a majority key to expire",
-        "self._start(self._write_voted(voted))",
-        "await self._write_voted(voted)",
+        "return majority is not None and head_of(row) in majority.keys",
+        "return False",
         f"{WHOLE}majority_keys_in_a_minority",
+    ),
+    Mutation(
+        "R63",
+        "nobody drops the expired fields of majority keys",
+        "self._start(self._voted)",
+        "pass",
+        f"{WHOLE}many_majority_keys",
+    ),
+    Mutation(
+        "R63",
+        "a hash is not written if its TTL ends just after its last field",
+        "now = min(now, ends - 1)",
+        "pass",
+        "tests.resp.test_field_ttls.WholeTests.test_key_ttl_just_after_the_last_field",
+    ),
+    Mutation(
+        "R63",
+        "the late write after the last field gives no event",
+        "if old.expires == key.expires:",
+        "if True:",
+        "tests.resp.test_field_ttls.WholeTests.test_key_ttl_just_after_the_last_field",
+    ),
+    Mutation(
+        "R63",
+        "values in pieces are left to the backlog",
+        "if is_new or since_us < _first_expiry(due) <= scan.until_us:",
+        "if False:",
+        "tests.resp.test_field_ttls.WholeTests.test_many_large_fields",
     ),
 )

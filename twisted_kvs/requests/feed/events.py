@@ -77,7 +77,11 @@ def describe(dot: Dot, before: Antichain, after: Antichain, wall_us: int) -> Key
     key = _with_key_ttl(old)
     change = _describe(dot, key, _with_key_ttl(new), after, wall_us)
     if key.is_over(wall_us):
-        return change
+        if old.expires == key.expires:
+            return change
+        # The last field has ended before the key's TTL, and nothing has reported that.
+        rest = KeyChange(dot, new.key) if new.is_over(wall_us) else change
+        return rest._replace(names=("hexpired", "del", *rest.names), lapsed=0)
     if old.is_over(wall_us) and new.is_over(0):
         return change._replace(names=("hexpired", "del"))
     if _expired_at(new) > _expired_at(old):
@@ -93,8 +97,11 @@ def _with_key_ttl(version: Version) -> Version:
 
 
 def _key_expiry(siblings: Antichain) -> int:
+    """Return when a key expires by its own TTL; 0 if never, or its fields end first."""
     shown = visible(siblings)
-    return _with_key_ttl(shown).expires if shown else 0
+    if shown is None or _with_key_ttl(shown).expires != shown.expires:
+        return 0
+    return shown.expires
 
 
 def _expired_at(version: Version) -> int:

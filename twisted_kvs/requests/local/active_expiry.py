@@ -13,12 +13,12 @@ Rules: R34, garbage collection in CRDTs; R53, majority keys; R63, TTLs of fields
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from itertools import chain
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
-from attrs import define
+from attrs import Factory, define
 from twisted.internet.defer import ensureDeferred
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
@@ -26,7 +26,7 @@ from twisted.logger import Logger
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.replies import Reply
-from twisted_kvs.core.causality import covers
+from twisted_kvs.core.causality import Dot, covers
 from twisted_kvs.core.crdt.state import DUE_BYTES, pack_due
 from twisted_kvs.core.errors import KVSError, ValueDamaged
 from twisted_kvs.core.keys.rows import head_of
@@ -46,6 +46,23 @@ CLOCK_SLACK_S = 1.0
 _Slice: TypeAlias = list[DueVersion]
 
 
+@define
+class _Scan:
+    """The progress through the index, for the majority keys or for all others."""
+
+    is_voted: bool
+    """Majority keys are written apart: they may wait until a partition ends (R53)."""
+    is_running: bool = False
+    until_us: int = 0
+    """The fields that expire up to this time are left to ``backlog``."""
+    backlog: Iterator[_Slice] = Factory(lambda: iter(()))
+    """A pass over what was due earlier: it came late, could not be written, or has
+    tombstones.  Much of that may wait for an absent member, so it must not delay the
+    fields that expire now."""
+    large: dict[Dot, bytes] = Factory(dict)
+    """The ``History.due`` of the values in pieces, which the index lacks."""
+
+
 @define(eq=False, repr=False, slots=False)
 class ActiveExpiry:
     """Finds the hashes and pages that are due, and has each written by a step."""
@@ -62,25 +79,21 @@ class ActiveExpiry:
     """Runs ``KVS.DROPEXPIRED``, once for each list of arguments."""
 
     def __attrs_post_init__(self) -> None:
-        self._is_running = self._awaits_majority = False
+        self._ordinary, self._voted = _Scan(is_voted=False), _Scan(is_voted=True)
         self._written = 0
-        self._until_us = 0
-        """The fields that expire up to this time are left to ``_backlog``."""
-        self._backlog: Iterator[_Slice] = iter(())
-        """A pass over what was due earlier: it came late, could not be written, or has
-        tombstones.  Much of that may wait for an absent member, so it must not delay
-        the fields that expire now."""
 
     def beat(self) -> None:
         """Write what is due; call this in every round of gossip."""
-        if not self._is_running and self._primary_order.is_primary:
-            self._is_running = True
-            self._start(self._run())
+        self._start(self._ordinary)
+        if self._replica.majority_writes:
+            self._start(self._voted)
 
-    def _start(self, work: Coroutine[Any, Any, None]) -> None:
-        ensureDeferred(work).addErrback(
-            lambda failure: self._log.failure("internal error in expiry", failure)
-        )
+    def _start(self, scan: _Scan) -> None:
+        if not scan.is_running and self._primary_order.is_primary:
+            scan.is_running = True
+            ensureDeferred(self._run(scan)).addErrback(
+                lambda failure: self._log.failure("internal error in expiry", failure)
+            )
 
     def metrics(self) -> Iterator[Metric]:
         yield counter(
@@ -90,31 +103,33 @@ class ActiveExpiry:
             self._written,
         )
 
-    async def _run(self) -> None:
+    async def _run(self, scan: _Scan) -> None:
         try:
             # An error leaves the rest to a later pass over the backlog.
             with suppress(KVSError):
-                while self._primary_order.is_primary and await self._round():
+                while self._primary_order.is_primary and await self._round(scan):
                     pass
         finally:
-            self._is_running = False
+            scan.is_running = False
 
-    async def _round(self) -> bool:
+    async def _round(self, scan: _Scan) -> bool:
         """Write all that has become due, and a slice of the backlog; go on if True."""
-        since_us, now_us = self._until_us, self._now_us()
-        self._until_us = now_us
+        since_us, now_us = scan.until_us, self._now_us()
+        scan.until_us = now_us
         for has_expired in (False, True) if 0 < since_us < now_us else ():
             after = pack_due(since_us, has_expired=has_expired), END
             for found in self._slices(after, pack_due(now_us, has_expired=has_expired)):
-                await self._write(found)
-        if not (found := next(self._backlog, [])):
+                await self._write(scan, found)
+        if not (found := next(scan.backlog, [])):
             last = pack_due(now_us, has_expired=False)
             with_tombstones = pack_due(0, has_expired=True), START
-            self._backlog = chain(
+            scan.backlog = chain(
                 self._slices((b"", START), last), self._slices(with_tombstones, UNKNOWN)
             )
-            found = next(self._backlog, [])
-        return await self._write(found)
+            found = next(scan.backlog, [])
+        has_written = await self._write(scan, found)
+        await self._write_large(scan, since_us)
+        return has_written
 
     def _now_us(self) -> int:
         """
@@ -129,32 +144,40 @@ class ActiveExpiry:
         return min(self._runtime.wall_us(), reported_us + int(CLOCK_SLACK_S * 1e6))
 
     def _slices(self, after: tuple[bytes, Cursor], last: bytes) -> Iterator[_Slice]:
+        """Return index entries in slices; a value in pieces is a slice of its own."""
         while found := self._storage.by_due(after, last):
             after = found[-1].due, found[-1].cursor
-            yield found
+            if small := [one for one in found if one.due != UNKNOWN]:
+                yield small
+            yield from ([one] for one in found if one.due == UNKNOWN)
 
-    async def _write(self, found: _Slice) -> bool:
+    async def _write_large(self, scan: _Scan, since_us: int) -> None:
+        """Write the values in pieces that have become due; read each only once."""
+        gone = set(scan.large)
+        for [version] in self._slices((UNKNOWN, START), UNKNOWN):
+            gone.discard(version.dot)
+            if is_new := version.dot not in scan.large:
+                self._read_due(scan, version)
+            due = scan.large.get(version.dot, b"")
+            if is_new or since_us < _first_expiry(due) <= scan.until_us:
+                await self._write(scan, [version])
+        for dot in gone:
+            del scan.large[dot]
+
+    def _read_due(self, scan: _Scan, version: DueVersion) -> None:
+        if self._is_voted(version.key) == scan.is_voted:
+            for one in self._replica.antichains.durable(version.key):
+                if one.dot == version.dot and one.value:
+                    scan.large[one.dot] = one.value[-DUE_BYTES:]
+
+    def _is_voted(self, row: str) -> bool:
+        majority = self._replica.majority_writes
+        return majority is not None and head_of(row) in majority.keys
+
+    async def _write(self, scan: _Scan, found: _Slice) -> bool:
         """Write the hashes and pages of a slice; return whether any has changed."""
-        keys = {version.key: None for version in found if self._can_drop(version)}
-        majority, before = self._replica.majority_writes, self._written
-        voted = {k: None for k in keys if majority and head_of(k) in majority.keys}
-        if voted and not self._awaits_majority:
-            self._start(self._write_voted(voted))
-        await self._write_keys(key for key in keys if key not in voted)
-        await self._runtime.turn.wait_for_time()
-        return self._written > before
-
-    async def _write_voted(self, keys: Iterable[str]) -> None:
-        """Write majority keys apart: they may wait until a partition ends (R53)."""
-        self._awaits_majority = True
-        try:
-            with suppress(KVSError):
-                await self._write_keys(keys)
-        finally:
-            self._awaits_majority = False
-
-    async def _write_keys(self, keys: Iterable[str]) -> None:
-        calls = [[key, str(self._until_us)] for key in keys]
+        keys = {one.key: None for one in found if self._can_drop(scan, one)}
+        calls, has_written = [[key, str(scan.until_us)] for key in keys], False
         while calls:
             began = self._runtime.now()
             try:
@@ -162,18 +185,23 @@ class ActiveExpiry:
             except ValueDamaged:
                 outcomes = [None]  # Only the first call fails so; go on with the next.
             self._written += outcomes.count([1])
+            has_written |= [1] in outcomes
             del calls[: len(outcomes)]
             pause_s = min(PAUSE_FACTOR * (self._runtime.now() - began), PAUSE_MAX_S)
             await deferLater(self._runtime.clock, pause_s)
+        await self._runtime.turn.wait_for_time()
+        return has_written
 
-    def _can_drop(self, version: DueVersion) -> bool:
-        """Return whether a write can drop something from a version now."""
-        due, dot, editor = version.due, version.dot, self._replica.editor
-        if due == UNKNOWN:
-            siblings = self._replica.antichains.durable(version.key)
-            value = next((one.value for one in siblings if one.dot == dot), None)
-            if not value:
-                return False
-            due = value[-DUE_BYTES:]
+    def _can_drop(self, scan: _Scan, version: DueVersion) -> bool:
+        """Return whether a write of this scan can drop something from a version now."""
+        dot, editor = version.dot, self._replica.editor
+        due = scan.large.get(dot) if version.due == UNKNOWN else version.due
+        if not due or self._is_voted(version.key) != scan.is_voted:
+            return False
         may_sweep = covers(editor.stable, dot) and version.ts < editor.kept_from_us
-        return int.from_bytes(due[1:]) <= self._until_us or (due[0] > 0 and may_sweep)
+        now_us = min(scan.until_us, self._runtime.wall_us())  # A clock may jump back.
+        return _first_expiry(due) <= now_us or (due[0] > 0 and may_sweep)
+
+
+def _first_expiry(due: bytes) -> int:
+    return int.from_bytes(due[1:])

@@ -193,7 +193,8 @@ class CrdtChecks:
             known, Bounds(bounds.must - lacked, bounds.may | lacked)
         )
         ttls = self._check_ttl(siblings, known, bounds)
-        if has_expired(ttls, now):
+        # The primary's write of expired fields removes nothing, however late it is.
+        if has_expired(ttls, now) and (commands or write.key != HASH):
             model.remove()
             model.uncounted |= model.added if paging else set()
             bounds, paging = Bounds(set(), set()), None

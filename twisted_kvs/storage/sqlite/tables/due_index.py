@@ -79,6 +79,4 @@ def read_due(
         return []  # The disk was full when the store was opened.
     rows = list(connection.execute(_DUE_TOGETHER, after))
     rows = rows or list(connection.execute(_DUE_LATER, (after[0], last)))
-    found = [DueVersion(due, at, key, ts, named(at)) for due, at, key, ts in rows]
-    # A value in pieces comes alone, because its reader must load it.
-    return [one for one in found if one.due != UNKNOWN] or found[:1]
+    return [DueVersion(due, at, key, ts, named(at)) for due, at, key, ts in rows]
