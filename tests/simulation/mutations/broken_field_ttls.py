@@ -175,8 +175,8 @@ MUTATIONS = (
     Mutation(
         "R63",
         "a hash is not written if its TTL ends just after its last field",
-        "now = min(now, ends - 1)",
-        "pass",
+        "min(now, ends - 1)",
+        "now",
         "tests.resp.test_field_ttls.WholeTests.test_key_ttl_just_after_the_last_field",
     ),
     Mutation(
