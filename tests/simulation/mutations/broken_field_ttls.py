@@ -167,7 +167,7 @@ MUTATIONS = (
     ),
     Mutation(
         "R63",
-        "nobody drops the expired fields of majority keys",
+        "the primary skips the expired fields of majority keys",
         "self._start(self._voted)",
         "pass",
         f"{WHOLE}many_majority_keys",
