@@ -103,7 +103,10 @@ class NatTests(ShopsCase):
         return office, shop
 
     def split_office(self) -> None:
-        """Cut the two nodes of head office apart when both have all orders."""
+        """
+        Cut the two nodes of head office apart when both have all orders, and wait until
+        the first is a primary.
+        """
         self.network.heal()
         first, second = self.office.nodes
         # The second node must have received this write, and so all before it.
@@ -116,6 +119,11 @@ class NatTests(ShopsCase):
             ),
         )
         self.network.cut(self.hosts[:1], self.hosts[1:])
+        # An earlier order would be refused, and the shop would not get that answer.
+        until(
+            "the first node takes a conditional write",
+            lambda: self.office.ask("SET", "joined", "no", "XX", at=first),
+        )
 
     def lose_an_answer(
         self, shop: Cluster, orders: list[str], *rules: str
@@ -141,7 +149,7 @@ class NatTests(ShopsCase):
             self.router.filter(*rules, LOSE_ANSWERS)
             shop.ask("LPUSH", "orders", order)
             try:
-                # A split office may have to fail over first.
+                # A split office first waits for its other member.
                 limit_s = 10 if len(self.hosts) > 1 else 2
                 wait_until("the order arrives", partial(has_more_than, before), limit_s)
             except FailTest:
