@@ -4,6 +4,12 @@ from __future__ import annotations
 
 from .case import MARKUP, NAMES, OneNodeCase
 
+FETCH_LATE = """
+await fetchValues((await fetchStates(arguments[0])).map(withName));
+await run("keys", loadKeys);
+"""
+"""Fetches values as the list of changes does, but after a search has got them."""
+
 
 class KindTests(OneNodeCase):
     """One node, without a Redis port."""
@@ -88,6 +94,7 @@ class KindTests(OneNodeCase):
         self.browser.click_first("#order [value=size]")
         self.shows("#recent", "Searched 1,505 keys")
         self.assertEqual(self.browser.run(NAMES)[:3], ["z/bytes", "z/list", "text"])
+        self.browser.run(FETCH_LATE, ["text", "z/bytes"])
         self.shows("#keys", "2\xa0MB", "\xa0kB", "600\xa0B")
         # The page asks for fewer values at once if they are too large together.
         self.check_page(413)

@@ -131,7 +131,8 @@ async function fetchValues(entries, node) {
   } catch (error) {
     if (error.status !== 413) throw error;
     const half = Math.ceil(entries.length / 2);
-    if (half === 1) for (const { etag } of entries) keepValue(etag, LARGE);
+    // A search may have got these values meanwhile.
+    if (half === 1) for (const { etag } of entries) if (!values.has(etag)) keepValue(etag, LARGE);
     const parts = half === 1 ? [] : [entries.slice(0, half), entries.slice(half)];
     return (await Promise.all(parts.map((part) => fetchValues(part, node)))).flat();
   }
