@@ -114,6 +114,23 @@ class HoldTests(ChainCase):
         with self.assertRaises(ConditionFailed):
             self.chain.machines.wait(ensureDeferred(late))
 
+    def test_a_choice_for_outdated_counts(self) -> None:
+        """A queue holds again if head office has changed since the shop counted."""
+        self.office.restore()
+        before = self.holds()
+        self.assertEqual(before["send"].lost, 2)
+        self.chain.cut_line()
+        self.office.restore(self.disks[self.office])
+        choice = Resume({"shop7": [one.id for one in before.values()]}, "continue")
+        self.chain.machines.wait(ensureDeferred(self.shop.links().resume(choice)))
+        self.chain.heal()
+        self.advance(30)
+        holds = self.holds()
+        self.assertEqual(holds.keys(), {"send", "receive"})
+        self.assertEqual(holds["send"].lost, 1)
+        self.chain.resume("continue")
+        self.chain.reach("live")
+
     @slow
     def test_restarts_do_not_hold(self) -> None:
         """Neither do many crashes of head office during one cut."""

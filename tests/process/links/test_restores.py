@@ -94,9 +94,12 @@ class RestoreTests(ShopsCase):
         office.kvs(f"import {self.backup}")
 
         def has_counted() -> bool:
-            # The keys of a mirror are counted again only after minutes.
+            # Each queue notices the import by itself, and would hold again after an
+            # earlier choice.  The keys of a mirror are counted only after minutes.
             shown = office.kvs("link resume")
-            return shown.count("1 element that may be lost at head office") == 2
+            orders = shown.count("1 element that may be lost at head office")
+            jobs = shown.count("head office has sent 1 element, and the shop has got 2")
+            return orders == jobs == len(shops)
 
         for shop in shops.values():
             self.assertEqual(shop.ask("GET", "price:new"), "new")
