@@ -6,7 +6,6 @@ import os
 import signal
 import subprocess
 import sys
-import threading
 from dataclasses import replace
 from itertools import combinations
 from pathlib import Path
@@ -391,11 +390,15 @@ class CommandTests(SynchronousTestCase):
         """It reports the histories so far, and no broken promise."""
         self.patch(runner, "BATCH", 1)
         told: list[str] = []
-        interrupt = threading.Timer(0.5, os.kill, (os.getpid(), signal.SIGINT))
-        interrupt.start()
-        result = run_all(RunOptions(seed=1, runs=100_000), told.append)
-        interrupt.join()
+        self.patch(runner, "PROGRESS_EVERY_S", 0)
+
+        def press_at_first_progress(line: str) -> None:
+            told.append(line)
+            if len(told) == 1:
+                signal.raise_signal(signal.SIGINT)
+
+        result = run_all(RunOptions(seed=1, runs=5), press_at_first_progress)
         self.assertTrue(result.interrupted)
         self.assertEqual(result.broken, [])
-        self.assertLess(result.totals.histories, 100_000)
+        self.assertEqual(result.totals.histories, 1)
         self.assertTrue(any("interrupted" in line for line in told), told)
