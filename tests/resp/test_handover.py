@@ -151,6 +151,30 @@ class HandoverTests(LongStepCase):
         cause = f"node failure: the disk of {self.names[1]} is full"
         self.assertIn(cause, " ".join(map(formatEvent, logs)))
 
+    def write_past_a_full_disk(self) -> None:
+        """Let the commit of a write fail at the only other replica."""
+        self.start(2, 2)
+        self.cluster.advance(2)
+        self.simulation.injector.full(1, True)
+        self.client().put(self.names[0], "k", "v")
+        order = self.node(0).primary_order
+        self.assertTrue(self.cluster.advance(3, until=lambda: len(order.queue()) == 1))
+
+    def test_successor_with_room_again(self) -> None:
+        """It has not tried its disk again yet; the primary waits for that."""
+        self.write_past_a_full_disk()
+        self.simulation.injector.full(1, False)
+        self.stop(0, 10)
+        self.assertTrue(self.node(1).replica.antichains.durable("k"))
+
+    def test_successor_whose_commits_fail(self) -> None:
+        """The primary gives up soon, and the log says why."""
+        self.write_past_a_full_disk()
+        with capturedLogs() as logs:
+            self.stop(0, 10)
+        cause = f"node failure: {self.names[1]} cannot store the writes"
+        self.assertIn(cause, " ".join(map(formatEvent, logs)))
+
     def test_pop_with_a_late_reply(self) -> None:
         """It is not undone, although the primary cannot ask the stopping node."""
         self.patch(long_writes, "_PULLED_S", 0.05)

@@ -33,7 +33,13 @@ from twisted.logger import Logger
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector, leq, meet
-from twisted_kvs.core.messages.peer import Committed, Hello, HelloAnswer, TryCommit
+from twisted_kvs.core.messages.peer import (
+    Committed,
+    Hello,
+    HelloAnswer,
+    Standing,
+    TryCommit,
+)
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.gossip.exchange import Exchanges
 from twisted_kvs.replication.messaging.messenger import Messenger
@@ -207,10 +213,12 @@ class Handover:
         for one in orders:
             if one.is_first() or one.last_decision or runs_commands:
                 self._orders_to_hand_over[one] = None
+        no_successor = None if may_return else await self._wait_for_successor()
         obstacle = await self._close_gap([one for one in orders if one.is_primary])
         order.resign(may_return=may_return)
         probes = self._tell_members()
         obstacle = obstacle or await self._pass_writes(list(self._orders_to_hand_over))
+        obstacle = obstacle or no_successor
         if obstacle and not may_return:
             self._log.warn(
                 "the handover has failed, so this stop is a node failure: {obstacle}; "
@@ -225,6 +233,39 @@ class Handover:
             runtime.now() < until and not all(one.called for one in probes)
         ):
             await deferLater(runtime.clock, _POLL_S[0])
+
+    async def _wait_for_successor(self) -> str | None:
+        """
+        If no other replica can store this node's writes, wait until they have tried
+        their disks again, which may have room by now; return the obstacle if none has.
+        """
+        runtime = self.runtime
+        wait_s = 1.5 * runtime.settings.full_disk_retry_s
+        until = runtime.now() + wait_s + 2 * self.members.longest_delay_s()
+        while self._orders_to_hand_over and (names := self._lagging_without_room()):
+            if runtime.now() >= until:
+                return f"{names[0]} cannot store the writes of this node"
+            for name in names:
+                self.exchanges.start(name)
+            await deferLater(runtime.clock, _POLL_S[1])
+        return None
+
+    def _lagging_without_room(self) -> list[Name]:
+        """List the replicas that lack writes of this node, unless one can take over."""
+        members, state_of = self.members, self.replica_set.of
+        others = [
+            name
+            for name in members.replicas()
+            if name != members.me and not members.peer(name).unreachable
+        ]
+        if any(0 < state_of(name).place < 2 * TIER for name in others):
+            return []
+        return [
+            name
+            for name in others
+            if state_of(name).standing is Standing.SERVING
+            and not leq(self.replica.durable.vv, state_of(name).vv)
+        ]
 
     async def _close_gap(self, orders: list[PrimaryOrder]) -> str | None:
         """
