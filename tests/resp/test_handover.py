@@ -152,19 +152,20 @@ class HandoverTests(LongStepCase):
         self.assertIn(cause, " ".join(map(formatEvent, logs)))
 
     def write_past_a_full_disk(self) -> None:
-        """Let the commit of a write fail at the only other replica."""
+        """Make writes that the only other replica cannot commit."""
         self.start(2, 2)
         self.cluster.advance(2)
         self.simulation.injector.full(1, True)
         self.client().put(self.names[0], "k", "v")
-        order = self.node(0).primary_order
-        self.assertTrue(self.cluster.advance(3, until=lambda: len(order.queue()) == 1))
+        self.client().put(self.names[0], "k", "w")
+        self.cluster.advance(2.4)  # No push of these writes is left to repeat.
+        self.assertEqual(self.node(0).primary_order.queue(), self.names[:1])
 
     def test_successor_with_room_again(self) -> None:
         """It has not tried its disk again yet; the primary waits for that."""
         self.write_past_a_full_disk()
         self.simulation.injector.full(1, False)
-        self.stop(0, 10)
+        self.simulation.injector.stop(0, drains=False)
         self.assertTrue(self.node(1).replica.antichains.durable("k"))
 
     def test_successor_whose_commits_fail(self) -> None:
