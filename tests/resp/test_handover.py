@@ -11,7 +11,10 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.replication.failover import handover
 from twisted_kvs.requests.write import long_writes
-from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
+from twisted_kvs.simulation.world.redis_client import (
+    SimulatedRedisClient,
+    encode_command,
+)
 
 from .long_steps import MANY, PAIRS, LongStepCase, outcome, send_together
 from .master_case import QUESTION
@@ -166,6 +169,26 @@ class HandoverTests(LongStepCase):
         self.write_past_a_full_disk()
         self.simulation.injector.full(1, False)
         self.simulation.injector.stop(0, drains=False)
+        self.assertTrue(self.node(1).replica.antichains.durable("k"))
+
+    def test_successor_with_room_for_the_last_write(self) -> None:
+        """It lacks only a write that the primary is still committing."""
+        self.start(3, 2)
+        self.cluster.advance(2)
+        at_proxy, injector = self.own_client(2), self.simulation.injector
+        at_proxy.ask("PING")
+        injector.full(1, True)
+        self.node(1).replica.touch()
+        self.node(1).committer.kick()
+        order = self.node(0).primary_order
+        self.assertTrue(self.cluster.advance(3, until=lambda: len(order.queue()) == 1))
+        self.cluster.disks[self.names[0]].delay_s = 0.05, 0.05
+        at_proxy.write(encode_command("SET", "k", "last"))
+        self.cluster.advance(1, until=lambda: not self.node(0).replica.idle)
+        self.cluster.clock.callLater(0.2, injector.full, 1, False)  # After the push.
+        injector.stop(0, drains=False)
+        self.cluster.advance(1)
+        self.assertEqual(at_proxy.received(), ["OK"])
         self.assertTrue(self.node(1).replica.antichains.durable("k"))
 
     def test_successor_whose_commits_fail(self) -> None:

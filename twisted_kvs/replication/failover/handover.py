@@ -264,7 +264,7 @@ class Handover:
             name
             for name in others
             if state_of(name).standing is Standing.SERVING
-            and not leq(self.replica.durable.vv, state_of(name).vv)
+            and not leq(self.replica.applied_vv, state_of(name).vv)
         ]
 
     async def _close_gap(self, orders: list[PrimaryOrder]) -> str | None:
