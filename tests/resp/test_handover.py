@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from twisted.internet.defer import Deferred
+from twisted.internet.task import LoopingCall
 from twisted.logger import capturedLogs, formatEvent
 
 from tests.selection import slow
@@ -126,7 +127,7 @@ class HandoverTests(LongStepCase):
         self.assert_refused(outcome(line), "TRYAGAIN")
 
     def test_full_successors(self) -> None:
-        """The primary does not wait for them, and logs a node failure."""
+        """The primary soon gives up on them, and logs a node failure."""
         stopped = self.stop_after_transaction()
         self.cluster.advance(2)
         with capturedLogs() as logs:
@@ -171,17 +172,18 @@ class HandoverTests(LongStepCase):
         self.simulation.injector.stop(0, drains=False)
         self.assertTrue(self.node(1).replica.antichains.durable("k"))
 
-    def test_successor_with_room_for_the_last_write(self) -> None:
-        """It lacks only a write that the primary is still committing."""
+    def stop_during_a_commit(self, *, is_known_full: bool) -> None:
+        """Stop while the successor's disk is full for a moment; it gets the write."""
         self.start(3, 2)
         self.cluster.advance(2)
         at_proxy, injector = self.own_client(2), self.simulation.injector
         at_proxy.ask("PING")
         injector.full(1, True)
-        self.node(1).replica.touch()
-        self.node(1).committer.kick()
-        order = self.node(0).primary_order
-        self.assertTrue(self.cluster.advance(3, until=lambda: len(order.queue()) == 1))
+        if is_known_full:
+            self.node(1).replica.touch()
+            self.node(1).committer.kick()
+            queue = self.node(0).primary_order.queue
+            self.assertTrue(self.cluster.advance(3, until=lambda: len(queue()) == 1))
         self.cluster.disks[self.names[0]].delay_s = 0.05, 0.05
         at_proxy.write(encode_command("SET", "k", "last"))
         self.cluster.advance(1, until=lambda: not self.node(0).replica.idle)
@@ -190,6 +192,32 @@ class HandoverTests(LongStepCase):
         self.cluster.advance(1)
         self.assertEqual(at_proxy.received(), ["OK"])
         self.assertTrue(self.node(1).replica.antichains.durable("k"))
+
+    def test_successor_with_room_for_the_last_write(self) -> None:
+        """It lacks only a write that the primary is still committing."""
+        self.stop_during_a_commit(is_known_full=True)
+
+    def test_successor_fills_at_the_last_write(self) -> None:
+        """The primary learns of the full disk only during the handover."""
+        self.stop_during_a_commit(is_known_full=False)
+
+    def test_only_other_replica_drains(self) -> None:
+        """It lags under load and has no place, but it stores: no failure is logged."""
+        self.start(3, 2)
+        self.cluster.advance(2)
+        self.cluster.disks[self.names[1]].delay_s = 0.02, 0.02
+        for n in range(6):
+            load = LoopingCall(self.connect(2).write, encode_command("INCR", f"n{n}"))
+            load.clock = self.cluster.clock
+            load.start(0.03 + n / 500)
+            self.addCleanup(load.stop)
+        self.node(1).leave()
+        self.cluster.advance(0.5)
+        with capturedLogs() as logs:
+            self.cluster.wait(
+                self.cluster.stop(self.cluster.processes[0], drains=False), limit_s=1
+            )
+        self.assertNotIn("node failure", " ".join(map(formatEvent, logs)))
 
     def test_successor_whose_commits_fail(self) -> None:
         """The primary gives up soon, and the log says why."""

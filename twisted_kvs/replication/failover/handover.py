@@ -213,12 +213,12 @@ class Handover:
         for one in orders:
             if one.is_first() or one.last_decision or runs_commands:
                 self._orders_to_hand_over[one] = None
-        no_successor = None if may_return else await self._wait_for_successor()
-        obstacle = await self._close_gap([one for one in orders if one.is_primary])
+        room_s = 0.0 if may_return else self._disk_retry_s()
+        obstacle = await self._close_gap([o for o in orders if o.is_primary], room_s)
         order.resign(may_return=may_return)
         probes = self._tell_members()
-        obstacle = obstacle or await self._pass_writes(list(self._orders_to_hand_over))
-        obstacle = obstacle or no_successor
+        led_orders = list(self._orders_to_hand_over)
+        obstacle = obstacle or await self._pass_writes(led_orders, room_s=room_s)
         if obstacle and not may_return:
             self._log.warn(
                 "the handover has failed, so this stop is a node failure: {obstacle}; "
@@ -234,40 +234,14 @@ class Handover:
         ):
             await deferLater(runtime.clock, _POLL_S[0])
 
-    async def _wait_for_successor(self) -> str | None:
-        """
-        If no other replica can store this node's writes, wait until they have tried
-        their disks again, which may have room by now; return the obstacle if none has.
-        """
-        runtime = self.runtime
-        wait_s = 1.5 * runtime.settings.full_disk_retry_s
-        until = runtime.now() + wait_s + 2 * self.members.longest_delay_s()
-        while self._orders_to_hand_over and (names := self._lagging_without_room()):
-            if runtime.now() >= until:
-                return f"{names[0]} cannot store the writes of this node"
-            for name in names:
-                self.exchanges.start(name)
-            await deferLater(runtime.clock, _POLL_S[1])
-        return None
+    def _disk_retry_s(self) -> float:
+        """Return the time within which a peer tries its full disk again and reports."""
+        retry_s = self.runtime.settings.full_disk_retry_s
+        return 1.5 * retry_s + 2 * self.members.longest_delay_s()
 
-    def _lagging_without_room(self) -> list[Name]:
-        """List the replicas that lack writes of this node, unless one can take over."""
-        members, state_of = self.members, self.replica_set.of
-        others = [
-            name
-            for name in members.replicas()
-            if name != members.me and not members.peer(name).unreachable
-        ]
-        if any(0 < state_of(name).place < 2 * TIER for name in others):
-            return []
-        return [
-            name
-            for name in others
-            if state_of(name).standing is Standing.SERVING
-            and not leq(self.replica.applied_vv, state_of(name).vv)
-        ]
-
-    async def _close_gap(self, orders: list[PrimaryOrder]) -> str | None:
+    async def _close_gap(
+        self, orders: list[PrimaryOrder], room_s: float = 0.0
+    ) -> str | None:
         """
         Pass on writes repeatedly, until a round is quick or no quicker than the last;
         return the obstacle if that fails.
@@ -277,7 +251,7 @@ class Handover:
         try:
             while True:
                 began = self.runtime.now()
-                obstacle = await self._pass_writes(orders)
+                obstacle = await self._pass_writes(orders, room_s=room_s)
                 took_s = self.runtime.now() - began
                 if obstacle or not quick_s < took_s < 0.9 * before_s:
                     return obstacle
@@ -286,16 +260,24 @@ class Handover:
             self.primary_order.is_handing_over = False
 
     async def _pass_writes(
-        self, orders: list[PrimaryOrder], until: float = math.inf
+        self, orders: list[PrimaryOrder], until: float = math.inf, room_s: float = 0.0
     ) -> str | None:
-        """Gossip until the successors have all writes so far; else return why not."""
+        """
+        Gossip until the successors have all writes so far; else return why not.
+
+        :param room_s: how long to wait for replicas that cannot store writes for now.
+        """
         runtime, committer = self.runtime, self.committer
         replica, state_of = self.replica, self.replica_set.of
         commit, began = replica.last_commit, runtime.now()
         written: VersionVector | None = None
         last_progress: tuple[object, float] = None, began
+        had_room_at = began
         committer.kick()
-        while names := self._find_successors(orders):
+        while names := self._find_successors(orders) or (
+            self._find_placeless() if orders and room_s else []
+        ):
+            now = runtime.now()
             # After a failed commit, pass on the writes that are durable.
             is_stored = replica.durable_commit >= commit
             if written is None and (is_stored or committer.is_failing):
@@ -306,8 +288,12 @@ class Handover:
                     names := [n for n in names if not leq(written, state_of(n).vv)]
                 ):
                     return None
-                if all(state_of(name).place >= 2 * TIER for name in names):
-                    return f"the disk of {names[0]} is full"
+                if any(0 < state_of(name).place < 2 * TIER for name in names):
+                    had_room_at = now
+                elif now >= had_room_at + room_s:
+                    if state_of(names[0]).place:
+                        return f"the disk of {names[0]} is full"
+                    return f"{names[0]} cannot store the writes of this node"
                 waiting_for = names[0]
                 marker = [
                     (state_of(n).parts_stored, meet(written, state_of(n).vv))
@@ -315,7 +301,6 @@ class Handover:
                 ]
                 for name in names:
                     self.exchanges.start(name)
-            now = runtime.now()
             if marker != last_progress[0]:
                 last_progress = marker, now
             if now >= min(last_progress[1] + STALLED_S, until):
@@ -342,6 +327,21 @@ class Handover:
             known[order] = others[0] if others else known.get(order, me)
         names = sorted({known[order] for order in orders} - {me})
         return [name for name in names if not self._has_stopped(name)]
+
+    def _find_placeless(self) -> list[Name]:
+        """
+        List the other replicas if none has a place in the failover order.  One whose
+        commit has failed gets its place back if its disk has room at the next try.
+        """
+        members, state_of = self.members, self.replica_set.of
+        others = [
+            name
+            for name in members.replicas()
+            if name != members.me and not members.peer(name).unreachable
+        ]
+        if any(state_of(name).place for name in others):
+            return []
+        return [name for name in others if state_of(name).standing is Standing.SERVING]
 
     def _has_stopped(self, name: Name) -> bool:
         peer = self.members.peer(name)
