@@ -7,6 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from tests.resp.pages_case import TINY, WHOLE, PagesCase
+from tests.resp.redis_case import RedisCase
 from tests.selection import slow
 from twisted_kvs.core.keys.rows import ROWS
 from twisted_kvs.core.settings import LARGE_BYTES, PageSize
@@ -235,3 +236,30 @@ class PagedTests(WholeTests):
         self.node(0).replica.antichains.clear()
         self.cluster.advance(10)
         self.assertNotIn(b"<later>", self.stored())
+
+
+@slow
+class OutageTests(RedisCase):
+    """Fields of majority keys expire while most members are down."""
+
+    def test_large_fields(self) -> None:
+        """Values in pieces are reported together, as soon as a majority is back."""
+        self.start(3, 3, majority_keys=("m*",))
+        self.cluster.advance(5)
+        line, injector = self.connect(0), self.simulation.injector
+        for n in range(10):
+            large = b"x" * (LARGE_BYTES + 1)
+            line.ask("HSET", f"m{n}", "f", large, "kept", 1, limit_s=30)
+            line.ask("HEXPIRE", f"m{n}", 1000, "FIELDS", 1, "f", limit_s=30)
+        for key in "m8", "m9":
+            line.ask("HEXPIRE", key, 4, "FIELDS", 1, "f", limit_s=30)
+        line.ask("SUBSCRIBE", "__keyevent@0__:hexpired")
+        self.cluster.advance(1)
+        for at in 1, 2:
+            injector.kill(at)
+        self.cluster.advance(12)
+        for at in 1, 2:
+            injector.restart(at)
+        self.cluster.advance(4)
+        events: list[Any] = line.received()
+        self.assertCountEqual([event[-1] for event in events], [b"m8", b"m9"])

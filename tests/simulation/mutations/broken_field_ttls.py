@@ -189,8 +189,15 @@ MUTATIONS = (
     Mutation(
         "R63",
         "values in pieces are left to the backlog",
-        "if is_new or since_us < _first_expiry(due) <= scan.until_us:",
+        "if is_new or scan.large_until_us < _first_expiry(due) <= scan.until_us:",
         "if False:",
         "tests.resp.test_field_ttls.WholeTests.test_many_large_fields",
+    ),
+    Mutation(
+        "R63",
+        "an error leaves the values in pieces to the backlog",
+        "scan.until_us = now_us",
+        "scan.large_until_us, scan.until_us = since_us, now_us",
+        "tests.resp.test_field_ttls.OutageTests.test_large_fields",
     ),
 )

@@ -61,6 +61,8 @@ class _Scan:
     fields that expire now."""
     large: dict[Dot, bytes] = Factory(dict)
     """The ``History.due`` of the values in pieces, which the index lacks."""
+    large_until_us: int = 0
+    """``until_us`` of the last pass over ``large`` that no error has ended."""
 
 
 @define(eq=False, repr=False, slots=False)
@@ -128,7 +130,7 @@ class ActiveExpiry:
             )
             found = next(scan.backlog, [])
         has_written = await self._write(scan, found)
-        await self._write_large(scan, since_us)
+        await self._write_large(scan)
         return has_written
 
     def _now_us(self) -> int:
@@ -151,7 +153,7 @@ class ActiveExpiry:
                 yield small
             yield from ([one] for one in found if one.due == UNKNOWN)
 
-    async def _write_large(self, scan: _Scan, since_us: int) -> None:
+    async def _write_large(self, scan: _Scan) -> None:
         """Write the values in pieces that have become due; read each only once."""
         gone = set(scan.large)
         for [version] in self._slices((UNKNOWN, START), UNKNOWN):
@@ -159,10 +161,11 @@ class ActiveExpiry:
             if is_new := version.dot not in scan.large:
                 self._read_due(scan, version)
             due = scan.large.get(version.dot, b"")
-            if is_new or since_us < _first_expiry(due) <= scan.until_us:
+            if is_new or scan.large_until_us < _first_expiry(due) <= scan.until_us:
                 await self._write(scan, [version])
         for dot in gone:
             del scan.large[dot]
+        scan.large_until_us = scan.until_us
 
     def _read_due(self, scan: _Scan, version: DueVersion) -> None:
         if self._is_voted(version.key) == scan.is_voted:
