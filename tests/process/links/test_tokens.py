@@ -8,6 +8,7 @@ import re
 import ssl
 from http.client import HTTPResponse, HTTPSConnection, IncompleteRead
 from importlib import import_module
+from itertools import count
 from secrets import token_hex
 
 from tests.hosts.clocks import TWISTD, WallClock
@@ -121,7 +122,18 @@ class RenewalTests(TokenCase):
         self.assertIn("has expired", self.send("POST", PATH, b"").fields["msg"])
         shop.start()
         self.assert_works(shop)
-        clock.set(20 * DAY_S)
+        # A request that is under way when the clock jumps still gets a renewal.
+        later_days = count(20, 20)
+        renewed = None
+
+        def is_refused() -> bool:
+            nonlocal renewed
+            if (newest := shop.ask("GET", RENEWED)) != renewed:
+                renewed = newest
+                clock.set(next(later_days) * DAY_S)
+            return "has expired" in shop.kvs("status")
+
+        until("the renewal has expired", is_refused)
         shop.wait_for_reason("the token of shop37 has expired")
 
     def test_another_secret(self) -> None:
