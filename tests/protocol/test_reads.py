@@ -16,6 +16,7 @@ from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world.cluster import Client, SimulatedCluster
 from twisted_kvs.simulation.world.sites import Sites
+from twisted_kvs.web.answers import Answers
 
 
 class MissingWriteTests(SynchronousTestCase):
@@ -130,6 +131,22 @@ class SessionTests(ClusterCase):
         self.assertEqual(
             (client.get(self.names[0], "key"), client.stale), ("mine", False)
         )
+
+    def test_demotion_during_a_read(self) -> None:
+        """A stand-in that becomes a proxy while the read waits asks a replica."""
+        injector = self.start(4, k=3).injector
+        injector.kill(2)
+        self.cluster.advance(6)
+        stand_in, client = self.node(3), self.client()
+        self.assertTrue(stand_in.members.is_replica)
+        self.cluster.disks[self.names[3]].delay_s = 0.4, 0.4
+        client.put(self.names[0], "key", "mine")
+        reading = Answers(stand_in).get("key", self.payload(client))
+        injector.start(2)
+        answer = self.cluster.wait(reading)
+        self.assertFalse(stand_in.members.is_replica)
+        self.assertEqual(answer.status, 200)
+        self.assertNotIn("KVS-Stale", dict(answer.headers))
 
 
 class StalenessTests(ClusterCase):
