@@ -120,15 +120,16 @@ class TwoSites:
         """Wait for the end of a failover: a node is the primary, and runs a queue."""
 
         def has_ended() -> bool:
-            if primary_of(site, primary) != primary.name:
-                return False
+            if (named := primary_of(site, primary)) != primary.name:
+                raise OSError(f"it names {named}")
             if without is not None and without.name in status(primary.name)["alive"]:
-                return False
+                raise OSError(f"it believes {without.name} alive")
             with contextlib.closing(Pipelines(self.ports[primary])) as line:
-                with contextlib.suppress(FailTest):
+                try:
                     line.run([unchecked("RPUSH", site, 1), unchecked("LPOP", site, 99)])
-                    return True
-                return False
+                except FailTest as refusal:
+                    raise OSError(refusal) from None
+            return True
 
         primary.ready()
         wait_until(f"{primary.name} is the primary of {site}", has_ended)
