@@ -9,7 +9,8 @@ from msgspec.structs import replace
 from tests.resp.pages_case import TINY, WHOLE, PagesCase
 from tests.resp.redis_case import RedisCase
 from tests.selection import slow
-from twisted_kvs.core.keys.rows import ROWS
+from twisted_kvs.core.errors import StorageFull
+from twisted_kvs.core.keys.rows import ROWS, head_of
 from twisted_kvs.core.settings import LARGE_BYTES, PageSize
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import Antichain
@@ -263,3 +264,36 @@ class OutageTests(RedisCase):
         self.cluster.advance(4)
         events: list[Any] = line.received()
         self.assertCountEqual([event[-1] for event in events], [b"m8", b"m9"])
+
+
+@slow
+class NoRoomTests(RedisCase):
+    """The rewrite of one large hash keeps failing; other writes fit."""
+
+    def test_other_large_fields(self) -> None:
+        """Those of a hash that is written later are reported in time."""
+        self.start(1, 1)
+        self.cluster.advance(2)
+        line, expiry = self.connect(0), self.node(0).active_expiry
+        drop, refused = expiry._drop, []
+
+        async def refuse(calls):
+            if head_of(calls[0][0]) != "a":
+                return await drop(calls)
+            refused.append(calls)
+            raise StorageFull("no room")
+
+        def write(key, ttl_s):
+            line.ask("HSET", key, "f", b"x" * (LARGE_BYTES + 1), "kept", 1, limit_s=30)
+            line.ask("HEXPIRE", key, ttl_s, "FIELDS", 1, "f", limit_s=30)
+
+        self.patch(expiry, "_drop", refuse)
+        for n in range(10):
+            write(f"idle{n}", 1000)
+        write("a", 1)
+        self.assertTrue(self.cluster.advance(5, until=lambda: bool(refused)))
+        write("b", 1)
+        line.ask("SUBSCRIBE", "__keyevent@0__:hexpired")
+        self.cluster.advance(3)
+        events: list[Any] = line.received()
+        self.assertEqual([event[-1] for event in events], [b"b"])

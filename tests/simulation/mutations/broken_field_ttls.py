@@ -200,4 +200,11 @@ MUTATIONS = (
         "scan.large_until_us, scan.until_us = since_us, now_us",
         "tests.resp.test_field_ttls.OutageTests.test_large_fields",
     ),
+    Mutation(
+        "R63",
+        "a value in pieces that cannot be written blocks the others",
+        "scan.large_queue[dot] = scan.large_queue.pop(dot)",
+        "pass",
+        "tests.resp.test_field_ttls.NoRoomTests.test_other_large_fields",
+    ),
 )

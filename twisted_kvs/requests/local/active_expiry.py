@@ -62,7 +62,8 @@ class _Scan:
     large: dict[Dot, bytes] = Factory(dict)
     """The ``History.due`` of the values in pieces, which the index lacks."""
     large_until_us: int = 0
-    """``until_us`` of the last pass over ``large`` that no error has ended."""
+    """The values in pieces that were due up to this time are written, or queued."""
+    large_queue: dict[Dot, DueVersion] = Factory(dict)
 
 
 @define(eq=False, repr=False, slots=False)
@@ -160,12 +161,18 @@ class ActiveExpiry:
             gone.discard(version.dot)
             if is_new := version.dot not in scan.large:
                 self._read_due(scan, version)
+                await self._runtime.turn.wait_for_time()
             due = scan.large.get(version.dot, b"")
             if is_new or scan.large_until_us < _first_expiry(due) <= scan.until_us:
-                await self._write(scan, [version])
+                scan.large_queue[version.dot] = version
         for dot in gone:
             del scan.large[dot]
         scan.large_until_us = scan.until_us
+        for dot in list(scan.large_queue):
+            # Move it to the end: a value that keeps failing must not block the others.
+            scan.large_queue[dot] = scan.large_queue.pop(dot)
+            await self._write(scan, [scan.large_queue[dot]])
+            del scan.large_queue[dot]
 
     def _read_due(self, scan: _Scan, version: DueVersion) -> None:
         if self._is_voted(version.key) == scan.is_voted:
