@@ -219,6 +219,23 @@ class HandoverTests(LongStepCase):
             )
         self.assertNotIn("node failure", " ".join(map(formatEvent, logs)))
 
+    def test_stalled_primary_without_successor(self) -> None:
+        """The only other replica drains.  Writes do not wait for the stalled disk."""
+        self.start(3, 2)
+        self.cluster.advance(2)
+        at_proxy = self.connect(2)
+        self.node(1).leave()
+        self.cluster.advance(0.5)
+        self.simulation.injector.stall(0, 15_000)
+        self.node(0).replica.touch()
+        self.node(0).committer.kick()
+        with capturedLogs() as logs:
+            self.cluster.stop(self.cluster.processes[0], drains=False)
+            at_proxy.send("SET", "k", 1)
+            self.cluster.advance(3)
+        self.assertEqual(at_proxy.received(), ["OK"])
+        self.assertIn("its disk has not committed", " ".join(map(formatEvent, logs)))
+
     def test_successor_whose_commits_fail(self) -> None:
         """The primary gives up soon, and the log says why."""
         self.write_past_a_full_disk()

@@ -301,6 +301,8 @@ class Handover:
                 ]
                 for name in names:
                     self.exchanges.start(name)
+            elif not state_of(names[0]).place and now >= began + room_s:
+                return "its disk has not committed its last writes"
             if marker != last_progress[0]:
                 last_progress = marker, now
             if now >= min(last_progress[1] + STALLED_S, until):
