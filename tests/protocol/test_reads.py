@@ -132,7 +132,7 @@ class SessionTests(ClusterCase):
             (client.get(self.names[0], "key"), client.stale), ("mine", False)
         )
 
-    def test_demotion_during_a_read(self) -> None:
+    def read_through_demotion(self, options: RequestOptions) -> None:
         """A stand-in that becomes a proxy while the read waits asks a replica."""
         injector = self.start(4, k=3).injector
         injector.kill(2)
@@ -141,12 +141,18 @@ class SessionTests(ClusterCase):
         self.assertTrue(stand_in.members.is_replica)
         self.cluster.disks[self.names[3]].delay_s = 0.4, 0.4
         client.put(self.names[0], "key", "mine")
-        reading = Answers(stand_in).get("key", self.payload(client))
+        reading = Answers(stand_in).get("key", self.payload(client), options)
         injector.start(2)
         answer = self.cluster.wait(reading)
         self.assertFalse(stand_in.members.is_replica)
         self.assertEqual(answer.status, 200)
         self.assertNotIn("KVS-Stale", dict(answer.headers))
+
+    def test_demotion_during_a_read(self) -> None:
+        self.read_through_demotion(RequestOptions())
+
+    def test_demotion_during_a_pull(self) -> None:
+        self.read_through_demotion(RequestOptions(max_staleness_s=0.0))
 
 
 class StalenessTests(ClusterCase):
