@@ -149,9 +149,11 @@ class SessionTests(ClusterCase):
         self.assertNotIn("KVS-Stale", dict(answer.headers))
 
     def test_demotion_during_a_read(self) -> None:
+        """The read waits for the writes of its payload."""
         self.read_through_demotion(RequestOptions())
 
     def test_demotion_during_a_pull(self) -> None:
+        """The read waits for its bound on staleness."""
         self.read_through_demotion(RequestOptions(max_staleness_s=0.0))
 
 

@@ -277,13 +277,13 @@ class NoRoomTests(RedisCase):
         line, expiry = self.connect(0), self.node(0).active_expiry
         drop, refused = expiry._drop, []
 
-        async def refuse(calls):
+        async def refuse(calls: list[list[str]]) -> Any:
             if head_of(calls[0][0]) != "a":
                 return await drop(calls)
             refused.append(calls)
             raise StorageFull("no room")
 
-        def write(key, ttl_s):
+        def write(key: str, ttl_s: int) -> None:
             line.ask("HSET", key, "f", b"x" * (LARGE_BYTES + 1), "kept", 1, limit_s=30)
             line.ask("HEXPIRE", key, ttl_s, "FIELDS", 1, "f", limit_s=30)
 
