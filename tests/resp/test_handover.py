@@ -220,7 +220,7 @@ class HandoverTests(LongStepCase):
         self.assertNotIn("node failure", " ".join(map(formatEvent, logs)))
 
     def test_stalled_primary_without_successor(self) -> None:
-        """The only other replica drains.  Writes do not wait for the stalled disk."""
+        """The only other replica drains.  Writes wait no longer than for any stall."""
         self.start(3, 2)
         self.cluster.advance(2)
         at_proxy = self.connect(2)
@@ -232,9 +232,36 @@ class HandoverTests(LongStepCase):
         with capturedLogs() as logs:
             self.cluster.stop(self.cluster.processes[0], drains=False)
             at_proxy.send("SET", "k", 1)
-            self.cluster.advance(3)
+            self.cluster.advance(4)
         self.assertEqual(at_proxy.received(), ["OK"])
         self.assertIn("its disk has not committed", " ".join(map(formatEvent, logs)))
+
+    def test_slow_commit_without_successor(self) -> None:
+        """A commit of less than 3 s is no node failure: the replica gets the write."""
+        self.start(3, 2)
+        self.cluster.advance(2)
+        at_proxy = self.own_client(2)
+        self.node(1).leave()
+        self.cluster.advance(0.5)
+        self.cluster.disks[self.names[1]].delay_s = 0.2, 0.2
+        self.simulation.injector.stall(0, 2400)
+        at_proxy.write(encode_command("SET", "k", "last"))
+        self.cluster.advance(0.1, until=lambda: not self.node(0).replica.idle)
+        with capturedLogs() as logs:
+            self.simulation.injector.stop(0, drains=False)
+        self.assertNotIn("handover has failed", " ".join(map(formatEvent, logs)))
+        self.assertTrue(self.node(1).replica.antichains.durable("k"))
+
+    def test_stall_after_durable_writes(self) -> None:
+        """The only other replica has room again, and gets them at once."""
+        self.write_past_a_full_disk()
+        self.simulation.injector.full(1, False)
+        self.simulation.injector.stall(0, 15_000)
+        self.node(0).replica.touch()
+        self.node(0).committer.kick()
+        self.cluster.stop(self.cluster.processes[0], drains=False)
+        self.cluster.advance(0.1)
+        self.assertTrue(self.node(1).replica.antichains.durable("k"))
 
     def test_successor_whose_commits_fail(self) -> None:
         """The primary gives up soon, and the log says why."""

@@ -29,9 +29,23 @@ MUTATIONS = (
     Mutation(
         "R38",
         "a primary without a successor keeps its role while its disk stalls",
-        "not state_of(names[0]).place and now >= began + room_s",
+        "committer.is_stalled and not state_of(names[0]).place",
         "False",
         "tests.resp.test_handover.HandoverTests.test_stalled_primary_without_successor",
+    ),
+    Mutation(
+        "R38",
+        "a slow commit uses up the time of a replica without a place",
+        "had_room_at = now  # ``room_s`` counts from the commit.",
+        "pass",
+        "tests.resp.test_handover.HandoverTests.test_slow_commit_without_successor",
+    ),
+    Mutation(
+        "R38",
+        "a primary keeps its durable writes from a replica until its last commit ends",
+        "self._gossip_with([n for n in names if not self._has_room(n)])",
+        "pass",
+        "tests.resp.test_handover.HandoverTests.test_stall_after_durable_writes",
     ),
     Mutation(
         "R38",

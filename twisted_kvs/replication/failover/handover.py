@@ -288,7 +288,7 @@ class Handover:
                     names := [n for n in names if not leq(written, state_of(n).vv)]
                 ):
                     return None
-                if any(0 < state_of(name).place < 2 * TIER for name in names):
+                if any(map(self._has_room, names)):
                     had_room_at = now
                 elif now >= had_room_at + room_s:
                     if state_of(names[0]).place:
@@ -299,10 +299,12 @@ class Handover:
                     (state_of(n).parts_stored, meet(written, state_of(n).vv))
                     for n in names
                 ]
-                for name in names:
-                    self.exchanges.start(name)
-            elif not state_of(names[0]).place and now >= began + room_s:
+                self._gossip_with(names)
+            elif committer.is_stalled and not state_of(names[0]).place:
                 return "its disk has not committed its last writes"
+            else:
+                had_room_at = now  # ``room_s`` counts from the commit.
+                self._gossip_with([n for n in names if not self._has_room(n)])
             if marker != last_progress[0]:
                 last_progress = marker, now
             if now >= min(last_progress[1] + STALLED_S, until):
@@ -313,6 +315,13 @@ class Handover:
         # are stopped together.
         lost_successor = runtime.now() - began > self.takeover.probe_s()
         return "no other replica takes its writes" if lost_successor else None
+
+    def _has_room(self, name: Name) -> bool:
+        return 0 < self.replica_set.of(name).place < 2 * TIER
+
+    def _gossip_with(self, names: list[Name]) -> None:
+        for name in names:
+            self.exchanges.start(name)
 
     def _find_successors(self, orders: list[PrimaryOrder]) -> list[Name]:
         """
