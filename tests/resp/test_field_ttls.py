@@ -270,12 +270,14 @@ class OutageTests(RedisCase):
 class NoRoomTests(RedisCase):
     """The rewrite of one large hash keeps failing; other writes fit."""
 
-    def test_other_large_fields(self) -> None:
-        """Those of a hash that is written later are reported in time."""
+    def setUp(self) -> None:
+        super().setUp()
         self.start(1, 1)
         self.cluster.advance(2)
-        line, expiry = self.connect(0), self.node(0).active_expiry
-        drop, refused = expiry._drop, []
+        self.line, self.expiry = self.connect(0), self.node(0).active_expiry
+
+    def write_refused_hash(self) -> None:
+        drop, refused = self.expiry._drop, []
 
         async def refuse(calls: list[list[str]]) -> Any:
             if head_of(calls[0][0]) != "a":
@@ -283,17 +285,36 @@ class NoRoomTests(RedisCase):
             refused.append(calls)
             raise StorageFull("no room")
 
-        def write(key: str, ttl_s: int) -> None:
-            line.ask("HSET", key, "f", b"x" * (LARGE_BYTES + 1), "kept", 1, limit_s=30)
-            line.ask("HEXPIRE", key, ttl_s, "FIELDS", 1, "f", limit_s=30)
-
-        self.patch(expiry, "_drop", refuse)
-        for n in range(10):
-            write(f"idle{n}", 1000)
-        write("a", 1)
+        self.patch(self.expiry, "_drop", refuse)
+        self.write("a", 1)
         self.assertTrue(self.cluster.advance(5, until=lambda: bool(refused)))
-        write("b", 1)
-        line.ask("SUBSCRIBE", "__keyevent@0__:hexpired")
-        self.cluster.advance(3)
-        events: list[Any] = line.received()
-        self.assertEqual([event[-1] for event in events], [b"b"])
+
+    def write(self, key: str, ttl_s: int, size: int = LARGE_BYTES + 1) -> None:
+        self.line.ask("HSET", key, "f", b"x" * size, "kept", 1, limit_s=30)
+        self.line.ask("HEXPIRE", key, ttl_s, "FIELDS", 1, "f", limit_s=30)
+
+    def expired_within(self, seconds: float) -> list[bytes]:
+        self.line.ask("SUBSCRIBE", "__keyevent@0__:hexpired")
+        self.cluster.advance(seconds)
+        events: list[Any] = self.line.received()
+        return [event[-1] for event in events]
+
+    def test_other_large_fields(self) -> None:
+        """Those of a hash that is written later are reported in time."""
+        for n in range(10):
+            self.write(f"idle{n}", 1000)
+        self.write_refused_hash()
+        self.write("b", 1)
+        self.assertEqual(self.expired_within(3), [b"b"])
+
+    def test_backlog(self) -> None:
+        """Overdue small hashes, as a new primary finds them, are not slowed down."""
+        self.write_refused_hash()
+        scan = self.expiry._ordinary
+        self.cluster.advance(1, until=lambda: not scan.is_running)
+        scan.is_running = True
+        for n in range(100):
+            self.write(f"small{n}", 1, size=1)
+        self.cluster.advance(2)
+        scan.until_us, scan.backlog, scan.is_running = 0, iter(()), False
+        self.assertEqual(len(self.expired_within(1)), 100)

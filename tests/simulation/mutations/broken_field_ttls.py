@@ -207,4 +207,11 @@ MUTATIONS = (
         "pass",
         "tests.resp.test_field_ttls.NoRoomTests.test_other_large_fields",
     ),
+    Mutation(
+        "R63",
+        "a value in pieces that cannot be written slows the backlog down",
+        "with suppress(KVSError):  # The value stays queued; the backlog goes on.",
+        "if True:",
+        "tests.resp.test_field_ttls.NoRoomTests.test_backlog",
+    ),
 )

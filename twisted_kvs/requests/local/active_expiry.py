@@ -131,7 +131,8 @@ class ActiveExpiry:
             )
             found = next(scan.backlog, [])
         has_written = await self._write(scan, found)
-        await self._write_large(scan)
+        with suppress(KVSError):  # The value stays queued; the backlog goes on.
+            await self._write_large(scan)
         return has_written
 
     def _now_us(self) -> int:
