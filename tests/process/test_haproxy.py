@@ -176,9 +176,11 @@ class HaproxyTests(ProcessCase):
         self.serve(free_names(1), KVS_DRAIN_S="60")
         self.balance()
         node = self.servers[self.primary()]
+        # A client may reach the node before any check has passed.
+        failed = self.output.read_text().count("primary-1 is DOWN")
+        self.wait_for_log("primary-1 is UP", failed)
         with self.client() as client, ThreadPoolExecutor() as threads:
             self.assertTrue(client.ping())
-            failed = self.output.read_text().count("primary-1 is DOWN")
             popped = threads.submit(client.blpop, ["jobs"])
             with self.client() as other:
                 wait_until("it blocks", lambda: other.info()["blocked_clients"])
