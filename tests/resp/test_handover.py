@@ -219,16 +219,23 @@ class HandoverTests(LongStepCase):
             )
         self.assertNotIn("node failure", " ".join(map(formatEvent, logs)))
 
-    def test_stalled_primary_without_successor(self) -> None:
-        """The only other replica drains.  Writes wait no longer than for any stall."""
+    def start_without_successor(self) -> None:
+        """Start a cluster whose only other replica drains."""
         self.start(3, 2)
         self.cluster.advance(2)
-        at_proxy = self.connect(2)
         self.node(1).leave()
         self.cluster.advance(0.5)
+
+    def stall_a_commit(self) -> None:
         self.simulation.injector.stall(0, 15_000)
         self.node(0).replica.touch()
         self.node(0).committer.kick()
+
+    def test_stalled_primary_without_successor(self) -> None:
+        """Writes wait no longer than for any other stall."""
+        self.start_without_successor()
+        at_proxy = self.connect(2)
+        self.stall_a_commit()
         with capturedLogs() as logs:
             self.cluster.stop(self.cluster.processes[0], drains=False)
             at_proxy.send("SET", "k", 1)
@@ -238,11 +245,8 @@ class HandoverTests(LongStepCase):
 
     def test_slow_commit_without_successor(self) -> None:
         """A commit of less than 3 s is no node failure: the replica gets the write."""
-        self.start(3, 2)
-        self.cluster.advance(2)
+        self.start_without_successor()
         at_proxy = self.own_client(2)
-        self.node(1).leave()
-        self.cluster.advance(0.5)
         self.cluster.disks[self.names[1]].delay_s = 0.2, 0.2
         self.simulation.injector.stall(0, 2400)
         at_proxy.write(encode_command("SET", "k", "last"))
@@ -256,9 +260,7 @@ class HandoverTests(LongStepCase):
         """The only other replica has room again, and gets them at once."""
         self.write_past_a_full_disk()
         self.simulation.injector.full(1, False)
-        self.simulation.injector.stall(0, 15_000)
-        self.node(0).replica.touch()
-        self.node(0).committer.kick()
+        self.stall_a_commit()
         self.cluster.stop(self.cluster.processes[0], drains=False)
         self.cluster.advance(0.1)
         self.assertTrue(self.node(1).replica.antichains.durable("k"))
