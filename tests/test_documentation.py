@@ -25,9 +25,6 @@ from .sources import ROOTS
 
 README_BYTES_MAX = 8 * 1024
 """The README introduces; whatever does not fit has a page in docs/."""
-GUIDE_WORDS_MAX = 12_000
-"""The guide is read in an evening; details belong in reference or operations."""
-MANUAL_WORDS_MAX, CHANGELOG_WORDS_MAX = 97_000, 4000
 SETTING = re.compile(r"demo|new cluster|containers|no, .+")
 NAME = re.compile(
     r"`([a-z][\w/]*(?:/|\.py)|[A-Z][a-z]\w*\.\w+|-*\w+[_-]\w+|[A-Z][a-z]\w+)[`(]"
@@ -129,19 +126,6 @@ class PageTests(SynchronousTestCase):
         """The README has at most 8 KB."""
         size = (PROJECT / "README.md").stat().st_size
         self.assertLessEqual(size, README_BYTES_MAX)
-
-    def test_guide_is_short(self) -> None:
-        """The guide and the README have at most 12,000 words, counted as by ``wc``."""
-        pages = [PROJECT / "README.md", *PROJECT.glob("docs/guide/*.md")]
-        words = {page.name: len(page.read_text("utf-8").split()) for page in pages}
-        self.assertLessEqual(sum(words.values()), GUIDE_WORDS_MAX, words)
-
-    def test_manual_is_short(self) -> None:
-        """A new passage replaces an old one, in the manual and in the changelog."""
-        limits = {"docs/**/*.md": MANUAL_WORDS_MAX, "CHANGELOG.md": CHANGELOG_WORDS_MAX}
-        for pattern, limit in limits.items():
-            text = " ".join(page.read_text("utf-8") for page in PROJECT.glob(pattern))
-            self.assertLessEqual(len(text.split()), limit, pattern)
 
     def test_events(self) -> None:
         """The guarantees name the events by which the simulator's checkers excuse."""

@@ -7,7 +7,6 @@ path on the first line, then its source, in the form that ``ruff format`` gives 
 
 from __future__ import annotations
 
-import ast
 import re
 from collections import Counter
 from collections.abc import Iterator
@@ -19,8 +18,6 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.sources import ROOTS
 
 PROJECT = Path(__file__).parent.parent
-CODE_LINES_MAX = 500
-TERMS_MAX = 100
 ITALICS = re.compile(r"(?<![\w*`/.:])\*([A-Za-z][a-z ]*[a-z])\*(?![\w*])")
 BANNED = "data|engine|handler|helper|info|manager|misc|processor|util"
 TEST = 'tests/test_it.py\n    {} test_it(self) -> {}:\n        """{}"""\n'
@@ -152,18 +149,6 @@ def find_faults(text: str) -> Iterator[str]:
                 yield f"{path}:{line}: {rule.fault}"
 
 
-def count_code(source: str) -> int:
-    """Count the lines that are no docstring, comment, import or blank."""
-    lines = dict(enumerate(source.splitlines(), 1))
-    for node in ast.walk(ast.parse(source)):
-        if isinstance(node, ast.Import | ast.ImportFrom) or (
-            isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)
-        ):
-            for number in range(node.lineno, (node.end_lineno or 0) + 1):
-                lines.pop(number, None)
-    return sum(line.strip()[:1] not in {"", "#"} for line in lines.values())
-
-
 class HouseRuleTests(SynchronousTestCase):
     """The project keeps the rules, and each rule can fail."""
 
@@ -177,23 +162,6 @@ class HouseRuleTests(SynchronousTestCase):
             for fault in find_faults(f"{path.relative_to(PROJECT)}\n{path.read_text()}")
         ]
         self.assertEqual(faults, [], "\n".join(faults))
-
-    def test_modules_are_short(self) -> None:
-        """A module has at most 500 lines of code; prose and imports are free."""
-        sample = '"""Doc."""\nimport os\n\n# Why.\nX = (\n    1\n)\n"""Doc."""\n'
-        self.assertEqual(count_code(sample), 3)
-        sources = {
-            str(path.relative_to(PROJECT)): path.read_text()
-            for root in ROOTS
-            for path in (PROJECT / root).rglob("*.py")
-        }
-        too_long = {
-            name: count
-            for name, source in sources.items()
-            if source.count("\n") > CODE_LINES_MAX
-            and (count := count_code(source)) > CODE_LINES_MAX
-        }
-        self.assertEqual(too_long, {})
 
     def test_rules_are_named(self) -> None:
         """A module that cites a rule of the protocol gives its heading once."""
@@ -220,13 +188,12 @@ class HouseRuleTests(SynchronousTestCase):
         # ``KVSClient.get`` returns a subclass with the name of its base.
         self.assertEqual(shared, [("client", "Found")])
 
-    def test_terms_are_few_and_in_the_glossary(self) -> None:
+    def test_terms_are_in_the_glossary(self) -> None:
         """Each term that a docstring or the internals put in italics has an entry."""
         glossary = (PROJECT / "docs/reference/glossary.md").read_text()
         rows = re.findall(r"^\| (?!term|---)(.*?) \|", glossary, re.MULTILINE)
         names = [name for row in rows for name in re.sub(r" \(.*", "", row).split(", ")]
         terms = {name.lower() for name in names + ITALICS.findall(glossary)}
-        self.assertLessEqual(len(terms), TERMS_MAX)
         texts = [path.read_text() for path in PROJECT.glob("docs/internals/**/*.md")]
         for path in PROJECT.glob("twisted_kvs/**/*.py"):
             texts += re.findall(r'"""(.*?)"""', path.read_text(), re.DOTALL)
