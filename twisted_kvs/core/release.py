@@ -1,5 +1,5 @@
 """The release of this program; a module of its own, as every command imports it."""
 
-RELEASE = "0.8.0"
+RELEASE = "0.9.0"
 """The release number, as in ``setup.cfg``.  It is only displayed: behaviour between
 nodes depends on the protocol version."""

@@ -120,13 +120,6 @@ MUTATIONS = (
     ),
     Mutation(
         "R62",
-        "a store uses the log while it can be rolled back",
-        "LOG_FORMAT = 10",
-        "LOG_FORMAT = 9",
-        _MEMTABLE + "ReleaseTests.test_no_log_before_the_update",
-    ),
-    Mutation(
-        "R62",
         "the write buffer of a release is ignored",
         "chain(buffered, map(",
         "chain(map(",

@@ -185,14 +185,6 @@ MUTATIONS = (
         "test_a_stall_that_ends_just_after_the_failover",
     ),
     Mutation(
-        "R38",
-        "a stalled primary fails over only if all members are updated",
-        "self.members.peer(name).speaks < GIVE_WAY_PROTOCOL",
-        "self.replica.membership.durable.protocol < GIVE_WAY_PROTOCOL",
-        "tests.protocol.test_sick_disks.StallFailoverTests."
-        "test_a_member_of_the_last_release",
-    ),
-    Mutation(
         "R23",
         "a call that no poll has fetched waits as long as a large answer",
         "is_fetched = self._fetched.get(peer) is call",

@@ -8,7 +8,6 @@ import apsw
 from msgspec.structs import replace
 
 from tests.storage.commits import (
-    MEMBERSHIP,
     A,
     B,
     C,
@@ -24,7 +23,6 @@ from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.storage.log_records import LOG_FILE
 from twisted_kvs.storage.sqlite.tables import memtable
-from twisted_kvs.storage.sqlite.tables.schema import FORMAT_RELEASED
 
 from .store_case import SqliteCase
 
@@ -198,7 +196,7 @@ class LoggedTests(MemtableCase):
 
 
 class ReleaseTests(MemtableCase):
-    """Stores that release 0.7.0 has used, or may use again."""
+    """Stores that release 0.7.0 has used."""
 
     def test_write_buffer(self) -> None:
         """Its rows are read without a write, and the first commit moves them."""
@@ -228,18 +226,3 @@ class ReleaseTests(MemtableCase):
         self.storage = self.make()
         self.storage.open()
         self.assertEqual(self.storage.versions("k"), ())
-
-    def test_no_log_before_the_update(self) -> None:
-        """The database has each commit, so a killed node can be rolled back."""
-        self.close()
-        with self.database() as connection:
-            connection.pragma("user_version", FORMAT_RELEASED)
-        self.storage = self.make()
-        self.storage.open()
-        older = replace(MEMBERSHIP, protocol=MEMBERSHIP.protocol - 1)
-        for counter in range(2, 6):
-            commit = self.commits.of(insert=[version(A, counter, f"k{counter}")])
-            self.finish(replace(commit, state=replace(commit.state, membership=older)))
-        self.assertEqual(
-            (self.in_database(), (self.path / LOG_FILE).exists()), (4, False)
-        )
