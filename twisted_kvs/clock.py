@@ -34,7 +34,7 @@ class Stalls:
 
     def __init__(self, now: Callable[[], float], interval_s: float) -> None:
         """Expect a call of ``beat`` every ``interval_s`` seconds."""
-        self._now, self._gap_s = now, interval_s + self.LATE_S
+        self._now, self._gap_s_max = now, interval_s + self.LATE_S
         self._last_beat_at, self._stall_ended_at = float("inf"), float("-inf")
 
     def beat(self) -> None:
@@ -44,4 +44,6 @@ class Stalls:
     def last(self) -> float:
         """Return when the last stall ended; now, if the timer is overdue."""
         now = self._now()
-        return now if now - self._last_beat_at > self._gap_s else self._stall_ended_at
+        return (
+            now if now - self._last_beat_at > self._gap_s_max else self._stall_ended_at
+        )

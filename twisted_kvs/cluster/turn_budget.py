@@ -38,7 +38,7 @@ class TurnBudget:
         self._began_at: float | None = None
         """When the first work of this turn began; None if the budget is unused."""
         self._queue: deque[Callable[[], object]] = deque()
-        self._postponed: list[Callable[[], object]] | None = None
+        self._enqueued_on_hold: list[Callable[[], object]] | None = None
         """The work that was enqueued since ``hold``; None if work may begin."""
         self._lag_s = self._lag_until = 0.0
 
@@ -52,7 +52,7 @@ class TurnBudget:
 
     def has_time(self) -> bool:
         """Return whether a piece of work may begin now; if not, call ``enqueue``."""
-        if self._postponed is not None:
+        if self._enqueued_on_hold is not None:
             return False
         if self._began_at is not None:
             return self._now() - self._began_at <= TURN_BUDGET_S
@@ -67,18 +67,20 @@ class TurnBudget:
         """
         Call a function in a later turn; only after ``has_time`` has returned False.
         """
-        (self._queue if self._postponed is None else self._postponed).append(work)
+        (
+            self._queue if self._enqueued_on_hold is None else self._enqueued_on_hold
+        ).append(work)
 
     def hold(self) -> None:
         """
         Let no work begin until ``release``; work enqueued meanwhile then runs first.
         """
-        self._postponed = []
+        self._enqueued_on_hold = []
 
     def release(self) -> None:
         """Let work begin again after ``hold``."""
-        self._queue.extendleft(reversed(self._postponed or ()))
-        self._postponed = None
+        self._queue.extendleft(reversed(self._enqueued_on_hold or ()))
+        self._enqueued_on_hold = None
         if self._began_at is None:
             self._resume()
 
@@ -112,7 +114,7 @@ class TurnBudget:
     def clear(self) -> None:
         """Drop the work that waits for a later reactor turn."""
         self._queue.clear()
-        self._postponed = None
+        self._enqueued_on_hold = None
 
     def _polled(self) -> None:
         assert self._began_at is not None

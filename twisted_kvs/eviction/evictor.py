@@ -123,20 +123,22 @@ class Evictor:
             can_evict=lambda: self._can_evict,
         )
         self._evicted_count = 0
-        self._owed_bytes = 0
+        self._unfreed_bytes = 0
         """The bytes of this node's writes for which it has not made room yet.  If they
         grow too many, further writes are refused as overload."""
         self._is_exhausted = not self._settings.evicts
         """Whether the policy finds nothing to evict, so that the cap refuses writes."""
-        self._useful_scan = 0
-        """``Victims.scan_count`` when a key was last evicted, or none had to be.
+        self._last_useful_scan = 0
+        """``Victims.completed_scans`` when a key was last evicted, or none had to be.
         After two more scans, the store is assumed to have no candidate."""
         self._evicting_commit = math.inf
         """The commit after which the store no longer lists the evicted keys, so that
         the scan may restart; infinite if there is no such commit."""
         self._was_over = self._is_stopped = self._has_uncounted_expiries = False
         self._timer = Timer(self.runtime.clock)
-        self._has_forgotten = self._settings.evicts and bool(self.replica.applied.floor)
+        self._may_have_forgotten = self._settings.evicts and bool(
+            self.replica.applied.floor
+        )
         """Whether compaction may have dropped evictions that an absent member has not
         seen.  A new process assumes so until each member has reported all writes below
         the floor, whose history this node has dropped."""
@@ -191,7 +193,7 @@ class Evictor:
         # An expired value whose bytes were freed counts as evicted, too (R46).
         evictions = [version.evicted or is_evicting(version) for version in siblings]
         evictions += [has_deferred_delete(version.value) for version in siblings]
-        return any(evictions) if siblings else self._has_forgotten
+        return any(evictions) if siblings else self._may_have_forgotten
 
     def charge(
         self, size: int, writes: Sequence[tuple[str, bytes | None, int]]
@@ -218,14 +220,17 @@ class Evictor:
             for key, value, expires in writes
         ):
             # A key gets a TTL, so a volatile policy has a candidate again.
-            self._is_exhausted, self._owed_bytes = False, 0
-            self._useful_scan = self.victims.scan_count
+            self._is_exhausted, self._unfreed_bytes = False, 0
+            self._last_useful_scan = self.victims.completed_scans
         if self._is_exhausted or not size:
             return
         overshoot = self._cap // OVERSHOOT_DIVISOR + self._settings.commit_bytes_max
-        if self._owed_bytes > overshoot and self._excess_bytes(self._cap) > overshoot:
+        if (
+            self._unfreed_bytes > overshoot
+            and self._excess_bytes(self._cap) > overshoot
+        ):
             raise Overloaded("writes come faster than this node can evict; try again")
-        self._owed_bytes += size
+        self._unfreed_bytes += size
 
     def before_early_answer(
         self, writes: Iterable[tuple[str, bytes | None, int]]
@@ -240,11 +245,11 @@ class Evictor:
 
     def keep_pace(self) -> None:
         """Evict and compact for the writes that this node has just executed."""
-        if self._owed_bytes and self._may_choose:
+        if self._unfreed_bytes and self._may_choose:
             until, excess = self.runtime.now() + TURN_S, self._excess_bytes(self._cap)
             for _ in range(TURN_SLICES):
                 excess = self._evict_slice(excess)
-                if not self._owed_bytes or self.runtime.now() > until:
+                if not self._unfreed_bytes or self.runtime.now() > until:
                     break
             if excess:
                 self._schedule()
@@ -265,15 +270,17 @@ class Evictor:
         self._fit_cap_to_disk()
         floor, stable = self.replica.applied.floor, self.compactor.stable
         # In a healthy cluster, too, a peer's floor may arrive before the reports.
-        is_in_doubt = self._has_forgotten or not stable or self.compactor.blocked_by()
-        self._has_forgotten = bool(
+        is_in_doubt = (
+            self._may_have_forgotten or not stable or self.compactor.blocked_by()
+        )
+        self._may_have_forgotten = bool(
             self._settings.evicts and is_in_doubt and not leq(floor, stable)
         )
         self.victims.refresh()
         is_over = self._excess_bytes(self._cap) > 0
         # Wait for a second round: the writer's evictions, or a peer's reads, may be on
         # their way.
-        if (is_over and self._was_over) or self._owed_bytes:
+        if (is_over and self._was_over) or self._unfreed_bytes:
             self._schedule()
         self._was_over = is_over
         self._is_exhausted &= is_over or not self._settings.evicts
@@ -356,9 +363,12 @@ class Evictor:
         committer = self.committer
         # Do not evict while a large delta is being merged: the size still includes the
         # versions that it replaces.
-        folds = committer.result.unfolded or self.replica.antichains.validating
+        is_merging = committer.result.unfolded or self.replica.antichains.validating
         return not (
-            folds or committer.is_failing or self.members.removed or self._is_stopped
+            is_merging
+            or committer.is_failing
+            or self.members.removed
+            or self._is_stopped
         )
 
     @property
@@ -403,7 +413,8 @@ class Evictor:
     def _evict_slice(self, excess: int) -> int:
         """Free some of ``excess`` bytes; return how many are left and can be freed."""
         if not excess:
-            self._owed_bytes, self._useful_scan = (0, self.victims.scan_count)
+            self._unfreed_bytes = 0
+            self._last_useful_scan = self.victims.completed_scans
             return 0
         # Sweep first, so that no key is evicted to make room for the rows of a list
         # that was evicted or deleted.
@@ -416,7 +427,7 @@ class Evictor:
             size = left + self._cap // HEADROOM_DIVISOR
             freed = self._evict_next(size) if self._settings.evicts else 0
             left = 0 if self._is_exhausted else max(0, left - freed)
-        self._owed_bytes = max(0, min(self._owed_bytes, excess) - (excess - left))
+        self._unfreed_bytes = max(0, min(self._unfreed_bytes, excess) - (excess - left))
         self._commit()
         return left
 
@@ -428,10 +439,10 @@ class Evictor:
             victims.refresh()
         chosen = {v.key: v for v in self._choose(min(size, SLICE_BYTES))}
         if evictions := self.evict({key: v.ts for key, v in chosen.items()}):
-            self._is_exhausted, self._useful_scan = False, victims.scan_count
+            self._is_exhausted, self._last_useful_scan = False, victims.completed_scans
             self._evicting_commit = replica.last_commit
         # The scan has reached its end twice, so it has seen all keys.
-        elif victims.scan_count >= self._useful_scan + 2:
+        elif victims.completed_scans >= self._last_useful_scan + 2:
             before = self._excess_bytes(0)
             for key in replica.antichains.pending_keys():
                 if self.evict({key: math.inf}):
@@ -466,9 +477,9 @@ class Evictor:
 
     def _schedule(self) -> None:
         if not self._is_stopped:
-            self._timer.start(self._settings.compact_pause_s, self._evict_later)
+            self._timer.start(self._settings.compact_pause_s, self._evict_in_background)
 
-    def _evict_later(self) -> None:
+    def _evict_in_background(self) -> None:
         self._commit()
         # Count again only if expired values were left uncounted: under a load of
         # expiring values, there are always new ones.

@@ -58,7 +58,7 @@ class Victims:
         self._is_volatile = self._policy.startswith("volatile")
         majority = self._replica.majority_writes
         self._majority_keys = majority.keys if majority else ()
-        self.scan_count = 0
+        self.completed_scans = 0
         """How often the scan of all candidates has reached its end."""
         self._restart()
 
@@ -165,7 +165,7 @@ class Victims:
         """Yield all candidates in the store, in an endless cyclic scan."""
         while True:
             yield from self._scan_once()
-            self.scan_count += 1
+            self.completed_scans += 1
             yield []
 
     def _in_scan_order(self) -> Iterator[VersionSummary | None]:

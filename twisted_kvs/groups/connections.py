@@ -104,7 +104,7 @@ class GroupConnection(Protocol):
         self._clock, self._group, self._procedures = clock, group, served
         self._numbers = count(1)
         self._open_calls: dict[int, _OpenCall] = {}
-        self._timer = Timer(clock)
+        self._expiry_timer = Timer(clock)
         self._input = bytearray()
         self._output: list[_Message] = []
         self._unsent_bytes = 0
@@ -121,7 +121,7 @@ class GroupConnection(Protocol):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._why_unavailable = "has stopped"
-        self._timer.cancel()
+        self._expiry_timer.cancel()
         self._expire_calls()
 
     def call(self, procedure: Procedure[_A, _R], argument: _A) -> Deferred[_R]:
@@ -134,8 +134,8 @@ class GroupConnection(Protocol):
         answered: Deferred[_R] = Deferred()
         self.send(number, procedure.name, argument)
         self._open_calls[number] = _OpenCall(answered, procedure, until)
-        if not self._timer.is_set:
-            self._timer.start(EXPIRY_CHECK_S, self._expire_calls)
+        if not self._expiry_timer.is_set:
+            self._expiry_timer.start(EXPIRY_CHECK_S, self._expire_calls)
         return answered
 
     def send(self, number: int, name: str, content: object) -> None:
@@ -230,7 +230,7 @@ class GroupConnection(Protocol):
             text = f"the process of group {self._group} did not answer"
             answered.errback(Unanswered(text))
         if self._open_calls:
-            self._timer.start(EXPIRY_CHECK_S, self._expire_calls)
+            self._expiry_timer.start(EXPIRY_CHECK_S, self._expire_calls)
 
 
 class GroupConnections:

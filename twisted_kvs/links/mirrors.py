@@ -97,7 +97,7 @@ class Mirror(Transfer):
         self._copy: _Copy | None = None
         self._recopy_at: dict[str, float] = {}
         """The earliest time for the next copy of each large value."""
-        self._discarded: set[str] = set()
+        self._discarded_names: set[str] = set()
         """The large values that changed during their last copy.  The next copy is
         published in any case, or a busy value would never arrive."""
         self._reverse_mirror: Mirror | None = None
@@ -236,7 +236,7 @@ class Mirror(Transfer):
 
     async def _copy_large_value(self) -> None:
         large, now = self._record.large, self.world.now()
-        self._discarded.intersection_update(large)
+        self._discarded_names.intersection_update(large)
         if self._copy is None or self._copy.change.name not in large:
             ready = (name for name in large if self._recopy_at.get(name, 0) <= now)
             change = next(map(large.get, ready), None)
@@ -272,14 +272,14 @@ class Mirror(Transfer):
             copy.etags.add(part.etag)
             if part.cursor != "0":
                 return False
-            if copy.is_mixed and change.name not in self._discarded:
-                self._discarded.add(change.name)
+            if copy.is_mixed and change.name not in self._discarded_names:
+                self._discarded_names.add(change.name)
                 return True
             if part.offset:
                 etag = self._stored.etag
                 await self.target.ask(Publish(self.rule, etag, change.name, self.fills))
         large = dict(record.large)
-        self._discarded.discard(change.name)
+        self._discarded_names.discard(change.name)
         if (latest := large.pop(change.name)) is not change:
             large[change.name] = latest  # It has changed again, and goes last.
         await self._apply(small_value, replace(record, large=large))

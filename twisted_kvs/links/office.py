@@ -58,7 +58,7 @@ class Office:
     def __init__(self, store: LinkStore, auth_file: AuthFile | None) -> None:
         self._store, self._auth_file = store, auth_file
         self._calls = BoundedCounter(CALLS_MAX, "requests of shops at once")
-        self._next_start = -math.inf
+        self._next_reconnect_at = -math.inf
         self._streams: dict[str, list[_FeedBody]] = {}
         self._pages: WeakKeyDictionary[Watched, Page] = WeakKeyDictionary()
         self._encoded_pages: WeakKeyDictionary[Page, bytes] = WeakKeyDictionary()
@@ -91,8 +91,10 @@ class Office:
         """Return how long a shop that reconnects now must wait."""
         now = self._store.node.runtime.now()
         earliest = now - RECONNECTS_AT_ONCE * RECONNECT_INTERVAL_S
-        self._next_start = max(self._next_start, earliest) + RECONNECT_INTERVAL_S
-        return max(self._next_start - now, 0.0)
+        self._next_reconnect_at = (
+            max(self._next_reconnect_at, earliest) + RECONNECT_INTERVAL_S
+        )
+        return max(self._next_reconnect_at - now, 0.0)
 
     async def _register(self, token: LinkToken) -> None:
         """Store the rules of a new shop, which keeps its keys from being evicted."""

@@ -120,8 +120,8 @@ class PeerCall:
         )
         self._connection: PeerConnection | None = None
         self._is_first_frame = self._is_over = False
-        self._request: Envelope | None = None
-        self._answer: Envelope | None = None
+        self._request_envelope: Envelope | None = None
+        self._answer_envelope: Envelope | None = None
         self._pending: Deferred[Any] | None = None
         """The wait for a connection, or for the HTTP answer."""
 
@@ -170,7 +170,7 @@ class PeerCall:
         """Send the request with HTTP, and return the verified body of the answer."""
         question, wiring = self._question, self._wiring
         upload = Upload(question.body, connection)
-        self._request, signature = wiring.signer.sign_request(
+        self._request_envelope, signature = wiring.signer.sign_request(
             question.peer,
             question.body,
             nonce=os.urandom(NONCE_BYTES),
@@ -188,12 +188,14 @@ class PeerCall:
         finally:
             if upload.sent:
                 wiring.traffic.sent += len(question.body)
-        assert self._answer is not None
-        self._answer.check_body(hashlib.sha256(body).digest(), len(body))
+        assert self._answer_envelope is not None
+        self._answer_envelope.check_body(hashlib.sha256(body).digest(), len(body))
         connection.closing |= not upload.sent
-        connection.boot_id = boot_id = self._answer.boot_id
+        connection.boot_id = boot_id = self._answer_envelope.boot_id
         if connection.offers_frames:
-            connection.frames = wiring.signer.frames(self._request, boot_id, asks=True)
+            connection.frames = wiring.signer.frames(
+                self._request_envelope, boot_id, asks=True
+            )
         return body
 
     def expect(self, length: int) -> None:
@@ -208,9 +210,11 @@ class PeerCall:
                 f"unsigned answer with status {code}; does the peer have another "
                 "secret or version, or require TLS?"
             )
-        assert self._request is not None
-        self._answer = self._wiring.signer.verify_answer(signatures, self._request)
-        if length != self._answer.length:
+        assert self._request_envelope is not None
+        self._answer_envelope = self._wiring.signer.verify_answer(
+            signatures, self._request_envelope
+        )
+        if length != self._answer_envelope.length:
             raise BadPeerMessage("the Content-Length is not the signed length")
         self.expect(length)
 

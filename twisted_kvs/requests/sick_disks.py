@@ -47,7 +47,9 @@ from .early_answers.at_primary import EarlyAnswers
 from .request import TOO_BUSY, KeyRequest
 from .routing.forwarding import Forwarder
 
-NONE_HAS_ALL = "all disks fail, and no replica has all writes of these keys; try again"
+NO_COMPLETE_REPLICA = (
+    "all disks fail, and no replica has all writes of these keys; try again"
+)
 
 
 @dataclass(eq=False, repr=False)
@@ -138,7 +140,7 @@ class SickDisks:
             # Let the steps be sent again one by one: they only share a request, so
             # different replicas may answer them.
             return Replied(replies=[pack_reply(ALONE)], payload=EMPTY_PAYLOAD)
-        raise NotServing(NONE_HAS_ALL)
+        raise NotServing(NO_COMPLETE_REPLICA)
 
     async def _ask(self, request: KeyRequest, names: Sequence[Name]) -> Result | None:
         deadline = self.runtime.now() + self.runtime.settings.request_s

@@ -238,13 +238,15 @@ class ViewRequests:
         return dict(zip(peers, answers, strict=True))
 
 
-def _views(answers: dict[Name, PeerAnswer | PeerError], own: View) -> dict[Name, View]:
+def _views(
+    answers: dict[Name, PeerAnswer | PeerError], own_view: View
+) -> dict[Name, View]:
     """
     Return the views of the peers that have answered a probe; an answer without a view
-    means that the peer's view equals ``own``.
+    means that the peer's view equals ``own_view``.
     """
     return {
-        peer: own if answer.vectors is None else View(answer.vectors.view)
+        peer: own_view if answer.vectors is None else View(answer.vectors.view)
         for peer, answer in answers.items()
         if isinstance(answer, HelloAnswer)
     }

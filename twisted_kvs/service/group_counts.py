@@ -85,13 +85,15 @@ class GroupCounts:
             # Do not ask in the first call: most seeds have answered by the next call.
             if now >= self._ask_at.setdefault(name, now + LOOK_S / 2):
                 self._ask_at[name] = now + ASK_INTERVAL_S
-                self._ask_count(name, ASK_TIMEOUT_S).addCallback(self._record, name)
+                self._ask_count(name, ASK_TIMEOUT_S).addCallback(
+                    self._record_count, name
+                )
 
     def _ask_count(self, name: Name, limit_s: float) -> Deferred[int | None]:
         reply = ensureDeferred(self._ask(name))
         return reply.addTimeout(limit_s, self._clock, lambda *_: None)
 
-    def _record(self, count: int | None, name: Name) -> None:
+    def _record_count(self, count: int | None, name: Name) -> None:
         if count is None or count == self.slot_range.groups or name not in self._ask_at:
             self.others.pop(name, None)
             return

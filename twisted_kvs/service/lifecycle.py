@@ -380,13 +380,13 @@ class KVSService(MultiService):
         for name, stop, allowed_s, goal in stops:
             stopping = maybeDeferred(stop)
             if goal and not self._is_hurried:
-                await self._wait_fully(stopping, goal)
+                await self._wait_without_limit(stopping, goal)
             deadline = max(deadline + allowed_s, self._clock.seconds())
-            await self._wait_at_most(
+            await self._wait_with_limit(
                 name, stopping, deadline - self._clock.seconds(), goal
             )
 
-    async def _wait_fully(self, stopping: Deferred[object], goal: str) -> None:
+    async def _wait_without_limit(self, stopping: Deferred[object], goal: str) -> None:
         """Wait for a part without a time limit, until a second signal."""
         # Warn while waiting, because a process that is killed logs nothing.
         text = "this node stays until {aim}; to kill it now would be a node failure"
@@ -399,7 +399,7 @@ class KVSService(MultiService):
         if log_timer.active():
             log_timer.cancel()
 
-    async def _wait_at_most(
+    async def _wait_with_limit(
         self, name: str, stopping: Deferred[object], limit_s: float, goal: str
     ) -> None:
         try:

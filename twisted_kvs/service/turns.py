@@ -36,7 +36,7 @@ class TurnProbe(Service):
     ) -> None:
         self._clock = clock
         self._cpu_s, self._used_s = cpu_s, cpu_s()
-        self._maxima: deque[float] = deque([0.0], maxlen=self.WINDOWS)
+        self._longest_by_window: deque[float] = deque([0.0], maxlen=self.WINDOWS)
         self._window_ends_at = 0.0
         self._timer = Timer(clock)
         self._due_at = 0.0
@@ -44,7 +44,7 @@ class TurnProbe(Service):
     @property
     def longest_s(self) -> float:
         """The duration of the longest turn in the last minute."""
-        return max(self._maxima)
+        return max(self._longest_by_window)
 
     def startService(self) -> None:
         super().startService()
@@ -74,7 +74,9 @@ class TurnProbe(Service):
     def _record_lag(self) -> None:
         now = self._clock.seconds()
         if now >= self._window_ends_at:
-            self._maxima.append(0.0)
+            self._longest_by_window.append(0.0)
             self._window_ends_at = now + self.WINDOW_S
-        self._maxima[-1] = max(self._maxima[-1], now - self._due_at)
+        self._longest_by_window[-1] = max(
+            self._longest_by_window[-1], now - self._due_at
+        )
         self._set_timer()

@@ -80,7 +80,7 @@ class RefusalTests(ExcuseCase):
         with self.caught("answers", "unknown"):
             check()
         self.injector.cut(0, 2)
-        self.assertIs(check(), Cause.NEW_BLOCK)
+        self.assertIs(check(), Cause.CONNECTIVITY_CHANGE)
 
     def test_a_failed_commit_of_a_primary_that_stops(self) -> None:
         """Its result may be unknown; the stop of another node does not excuse that."""

@@ -184,7 +184,7 @@ MUTATIONS = (
     Mutation(
         "R45",
         "a new process knows of no forgotten eviction",
-        "self._has_forgotten or not stable or ",
+        "self._may_have_forgotten or not stable or ",
         "",
         "tests.eviction.test_deletes.DeleteTests.test_after_a_restart",
     ),
@@ -382,7 +382,7 @@ MUTATIONS = (
     Mutation(
         "R45",
         "DEL of a key whose eviction is gone writes nothing",
-        "if siblings else self._has_forgotten",
+        "if siblings else self._may_have_forgotten",
         "if siblings else False",
         "tests.eviction.test_replicas.PartitionTests.test_deletes_stay",
     ),

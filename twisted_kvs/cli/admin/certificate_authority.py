@@ -58,7 +58,7 @@ def make_ca(key: Key, now: datetime) -> bytes:
     """Return the self-signed certificate of a new CA, as PEM."""
     name = _name("kvs CA")
     return (
-        _builder(name, key, now)
+        _new_builder(name, key, now)
         .issuer_name(name)
         .not_valid_after(now + CA_LIFE)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
@@ -99,7 +99,7 @@ class Authority:
         expires = min(self._now + NODE_LIFE, self._ca_cert.not_valid_after_utc)
         usage = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH])
         return (
-            _builder(_name("kvs node"), key, self._now)
+            _new_builder(_name("kvs node"), key, self._now)
             .issuer_name(self._ca_cert.subject)
             .not_valid_after(expires)
             .add_extension(x509.BasicConstraints(False, None), critical=True)
@@ -157,7 +157,9 @@ def names_host(pem: bytes, host: str) -> bool:
     return _general_name(host) in list(names.value)
 
 
-def _builder(subject: x509.Name, key: Key, now: datetime) -> x509.CertificateBuilder:
+def _new_builder(
+    subject: x509.Name, key: Key, now: datetime
+) -> x509.CertificateBuilder:
     public = key.public_key()
     return (
         x509.CertificateBuilder()

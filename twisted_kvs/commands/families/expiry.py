@@ -49,7 +49,9 @@ def expiry_of(
     return min(zero_us + ms * 1000, EXPIRES_MAX_US)
 
 
-def expiry_in(keyspace: Keyspace, args: Args, options: dict[bytes, list[bytes]]) -> int:
+def expiry_of_options(
+    keyspace: Keyspace, args: Args, options: dict[bytes, list[bytes]]
+) -> int:
     """Return the expiry time that EX, PX, EXAT or PXAT sets; 0 without any."""
     for name, unit in UNITS.items():
         if name in options:

@@ -12,7 +12,7 @@ from twisted_kvs.commands.replies import OK, RedisError, Reply
 from twisted_kvs.core.messages.requests import StepKind
 from twisted_kvs.core.values import from_stored
 
-from .expiry import TIME_OPTIONS, TimeUnit, expiry_in, expiry_of, renew
+from .expiry import TIME_OPTIONS, TimeUnit, expiry_of, expiry_of_options, renew
 
 _OF_SET = {b"NX": 0, b"XX": 0, b"IFEQ": 1}, {b"GET": 0}, {**TIME_OPTIONS, b"KEEPTTL": 0}
 _READING_OPTIONS = frozenset({b"NX", b"XX", b"IFEQ", b"GET", b"KEEPTTL"})
@@ -46,7 +46,7 @@ def set_(keyspace: Keyspace, args: Args) -> Reply:
     """SET: write a string, with the options NX, XX, IFEQ, GET, KEEPTTL and a TTL."""
     key, value = args.key(), args.value(keyspace.converted)
     options = args.options(*_OF_SET)
-    expires = expiry_in(keyspace, args, options)
+    expires = expiry_of_options(keyspace, args, options)
     has_get, keep_ttl = b"GET" in options, b"KEEPTTL" in options
     before = keyspace.get(key) if has_get else None
     if b"NX" in options or b"XX" in options:
@@ -102,13 +102,13 @@ def getex(keyspace: Keyspace, args: Args) -> Reply:
     key, options = args.key(), args.options(_GETEX_OPTIONS)
     stored = keyspace.get(key)
     if stored is not None and options:
-        expires = expiry_in(keyspace, args, options)
+        expires = expiry_of_options(keyspace, args, options)
         if expires or stored.expires:
             renew(keyspace, key, expires or None)
     elif options:
         # As in Redis, an invalid time is no error if the key has no value.
         with suppress(RedisError):
-            if 0 < expiry_in(keyspace, args, options) <= keyspace.wall_us:
+            if 0 < expiry_of_options(keyspace, args, options) <= keyspace.wall_us:
                 keyspace.delete(key, is_blind=False)
     return _shown(args, stored)
 

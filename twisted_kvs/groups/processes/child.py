@@ -71,12 +71,14 @@ class SharedPort(Service):
     """
 
     def __init__(self, reactor: Any, ports: PortRange, factory: Factory) -> None:
-        self._reactor, self._range, self._factory = reactor, ports, factory
+        self._reactor, self._http_ports, self._factory = reactor, ports, factory
         self._port: Any = None
 
     def privilegedStartService(self) -> None:
         """:raises BadConfiguration: if the port cannot be opened."""
-        with self._range.listen(self._range.ports[0], shared=True) as listening:
+        with self._http_ports.listen(
+            self._http_ports.ports[0], shared=True
+        ) as listening:
             listening.setblocking(False)
             self._port = self._reactor.adoptStreamPort(
                 listening.fileno(), listening.family, self._factory

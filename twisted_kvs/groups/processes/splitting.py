@@ -302,7 +302,7 @@ class _MachineStores:
         needed = sum(store.space_needed_bytes for store in originals)
         needed += self._groups * GROUP_BYTES
         if (free := shutil.disk_usage(self._root).free) < needed:
-            raise self._disk_full(identity, needed, f"{free // MIB} MiB are free")
+            raise self._disk_full_error(identity, needed, f"{free // MIB} MiB are free")
         progress = _Progress(originals, self._groups)
         progress.begin(self._root, needed)
         try:
@@ -311,7 +311,7 @@ class _MachineStores:
         except Exception as error:
             self._rename_or_remove_copies(identity.parts)
             if type(error) is DiskFull:
-                raise self._disk_full(
+                raise self._disk_full_error(
                     identity, needed, "the disk became full"
                 ) from error
             raise
@@ -321,7 +321,7 @@ class _MachineStores:
         progress.end()
         trim_heap()
 
-    def _disk_full(self, identity: Identity, needed: int, fault: str) -> DiskFull:
+    def _disk_full_error(self, identity: Identity, needed: int, fault: str) -> DiskFull:
         return DiskFull(
             f"{GROUPS.shown}: got {self._groups}, but the split of {self._root} needs "
             f"{-(-needed // MIB)} MiB of free space, and {fault}; nothing is lost: "

@@ -21,7 +21,7 @@ _TCP_INFO, _TCP_CLOSE = struct.Struct("B51xI"), 7
 last input.  ``_TCP_CLOSE`` is the state after a reset."""
 _ALIVE_MS = 1000
 """A machine that has sent data within this time cannot have rebooted since."""
-_KEEPALIVE = {"TCP_KEEPIDLE": 300, "TCP_KEEPINTVL": 100, "TCP_KEEPCNT": 3}
+_KEEPALIVE_OPTIONS = {"TCP_KEEPIDLE": 300, "TCP_KEEPINTVL": 100, "TCP_KEEPCNT": 3}
 """The keepalive settings of Redis.  With the system's defaults, probes would begin only
 after two hours."""
 
@@ -75,10 +75,10 @@ class EagerSender:
             # Ignore errors: the other end may be gone, or this is a Unix socket.
             with suppress(OSError):
                 self._transport.setTcpKeepAlive(True)
-                for name in filter(partial(hasattr, socket), _KEEPALIVE):
+                for name in filter(partial(hasattr, socket), _KEEPALIVE_OPTIONS):
                     option = getattr(socket, name)
                     self._socket.setsockopt(
-                        socket.IPPROTO_TCP, option, _KEEPALIVE[name]
+                        socket.IPPROTO_TCP, option, _KEEPALIVE_OPTIONS[name]
                     )
 
     def undelivered_bytes(self) -> int:

@@ -77,13 +77,15 @@ class CausalFetch:
         delay_s = self.members.longest_delay_s()
         max_s = min(settings.causal_read_s + delay_s, left_s)
         # Allow two round trips: a pull may have to wait for an earlier pull.
-        is_ample = max_s >= settings.causal_read_spread_s + 2 * delay_s
+        has_ample_time = max_s >= settings.causal_read_spread_s + 2 * delay_s
 
         def missing() -> VersionVector:
             return self.replica.lacks(key, self._expanded(vector))
 
         if max_s > 0:
-            await self._wait(_Fetch(self, missing, max_s, timeout_means_lost=is_ample))
+            await self._wait(
+                _Fetch(self, missing, max_s, timeout_means_lost=has_ample_time)
+            )
 
     async def for_write(self, key: str, vector: VersionVector, deadline: float) -> None:
         """

@@ -94,7 +94,7 @@ class Rounds:
         majority."""
         self._polls: dict[Name, _Poll] = {}
         """The newest poll for each member that is being asked."""
-        self._skipped: set[Name] = set()
+        self._not_awaited: set[Name] = set()
         """The replicas whose last vote was missing; no round waits for them."""
 
     @property
@@ -187,7 +187,9 @@ class Rounds:
             vector=durable.clock,
         )
         replicas = [name for name in reached if name in self.members.replicas()]
-        polls = [_Poll(request, voters := set[Name](), set(replicas) - self._skipped)]
+        polls = [
+            _Poll(request, voters := set[Name](), set(replicas) - self._not_awaited)
+        ]
         await self._poll(polls[0], replicas)
         if not self.is_majority(voters):
             others = await self._witnesses([n for n in reached if n not in voters])
@@ -238,7 +240,7 @@ class Rounds:
                     ensureDeferred(self._keep_asking(name))
             await poll.ended
         else:
-            self._skipped.clear()
+            self._not_awaited.clear()
 
     async def _keep_asking(self, name: Name) -> None:
         """Send a member one poll at a time, or fast rounds would swamp a far member."""
@@ -260,7 +262,7 @@ class Rounds:
             poll.lacks_writes = True
             self.lost_writes.note_unmet_read(vote.vector)
         if not poll.asked.witness:
-            (self._skipped.discard if is_granted else self._skipped.add)(name)
+            (self._not_awaited.discard if is_granted else self._not_awaited.add)(name)
         poll.awaited.discard(name)
         is_decided = not poll.awaited or self.is_majority(poll.granted)
         if is_decided and not poll.ended.called:

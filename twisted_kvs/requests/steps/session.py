@@ -78,8 +78,9 @@ class RedisSession(SessionPast):
         self.written: VersionVector = EMPTY
         """For WAIT: a vector that covers the writes of the clients' commands, whichever
         node has made them."""
-        self._owed, self._unsettled = door.early_answers.pending, door.unsettled
-        """``_owed`` is not empty while early answers wait for their commit."""
+        self._pending_early = door.early_answers.pending
+        """Not empty while early answers wait for their commit."""
+        self._unsettled = door.unsettled
         self._unsettled.on_settled.append(self._learn_settled)
         self._unsettled.on_lost += self._forget_written, on_lost
         is_early = bool(runtime.settings.redis_commit_ms)
@@ -165,12 +166,14 @@ class RedisSession(SessionPast):
             return fail(ClientLeft())
         is_local_read = not (is_write or self._requests.goes_elsewhere(routing))
         # Share a message if other requests are running: waiting for them costs less.
-        shares = self._door.in_flight.count and self._requests.goes_elsewhere(routing)
+        should_share = self._door.in_flight.count and self._requests.goes_elsewhere(
+            routing
+        )
         if (
             routing.alone
             or is_local_read
             or not self._door.has_shortcuts
-            or (not shares and self._steps.sends_alone(routing))
+            or (not should_share and self._steps.sends_alone(routing))
         ):
             return self._send(routing, batch.plans, has_left if is_write else None)
         outcomes: Deferred[list[Reply]] = Deferred()
@@ -192,8 +195,8 @@ class RedisSession(SessionPast):
 
     def set(self, sets: SharedRequests[None, Write], part: Part[Write]) -> None:
         """Execute one client's single SET, in a shared request if many are active."""
-        shares = sets is self._forwarded_sets and self._door.in_flight.count
-        if (shares or not sets.sends_alone(None)) and sets.share(None, part):
+        should_share = sets is self._forwarded_sets and self._door.in_flight.count
+        if (should_share or not sets.sends_alone(None)) and sets.share(None, part):
             return
         try:
             writing = self._write(None, part.items, part.has_left)
@@ -335,7 +338,9 @@ class RedisSession(SessionPast):
 
     def _written(self, result: Result, losses: int, count: int = 0) -> list[Reply]:
         self._unsettled.learn(result, losses)
-        if not (isinstance(result, WriteOutcome) and result.early and self._owed):
+        if not (
+            isinstance(result, WriteOutcome) and result.early and self._pending_early
+        ):
             self._catch_up()
             self._learn_result(result)
         return [OK] * count

@@ -264,7 +264,7 @@ class Tracking:
             for name in filter(self.readers.__contains__, names):
                 await turn.wait_for_time()
                 for tracker, past in list(self.readers.get(name, {}).items()):
-                    if _is_affected(tracker, name, past, changes):
+                    if _must_invalidate(tracker, name, past, changes):
                         self._invalidate(tracker, name)
             for tracker in list(self._broadcast):
                 await turn.wait_for_time()
@@ -300,7 +300,7 @@ def _name(key: str) -> bytes:
     return database_and_name(key)[1]
 
 
-def _is_affected(
+def _must_invalidate(
     tracker: Tracker, name: bytes, read: VersionVector, changes: _Changes
 ) -> bool:
     if tracker.noloop and tracker.running and name in tracker.running.written:
@@ -310,7 +310,9 @@ def _is_affected(
 
 def _broadcast(tracker: Tracker, names: Iterable[bytes], changes: _Changes) -> None:
     matching = [name for name in names if name.startswith(tracker.prefixes)]
-    changed = [name for name in matching if _is_affected(tracker, name, EMPTY, changes)]
+    changed = [
+        name for name in matching if _must_invalidate(tracker, name, EMPTY, changes)
+    ]
     for prefix in tracker.prefixes if changed else ():
         if with_prefix := [name for name in changed if name.startswith(prefix)]:
             tracker.send(with_prefix)

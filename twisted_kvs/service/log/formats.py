@@ -62,7 +62,7 @@ _CONTROLS = {
     10: "\\n",
     13: "\\r",
 }
-_HTTP_LOGGER = "twisted.web._newclient.HTTPClientParser"
+_HTTP_CLIENT_LOGGER = "twisted.web._newclient.HTTPClientParser"
 _TWISTD_STARTUP = re.compile(
     r"twistd .* starting up\.|reactor class: .*|\w+ starting on \S+"
 )
@@ -102,7 +102,9 @@ class LogStyle:
         predicate = _FromLevel(level)
         # At level info Twisted's HTTP client logs every unexpected 1xx response.  Drop
         # those lines: anything that listens on a peer's port could flood the log.
-        predicate.setLogLevelForNamespace(_HTTP_LOGGER, max(level, LogLevel.warn))
+        predicate.setLogLevelForNamespace(
+            _HTTP_CLIENT_LOGGER, max(level, LogLevel.warn)
+        )
         return FilteringLogObserver(observer, [predicate])
 
 

@@ -29,12 +29,14 @@ class AppliedBatch:
         self.wall_us = self.ts = process.node.runtime.wall_us()
         """``wall_us`` is the time that the commands saw; ``ts`` is the timestamp of
         their versions."""
-        self.long: dict[str, Version] = {}
+        self.long_versions: dict[str, Version] = {}
         """If the batch is a long step: the version that it has written, by key."""
         if (long := batch.long_batch) is not None:
             actor, last = long.last
             for key in before:
-                [self.long[key]] = [v for v in self._read(key) if v.actor == actor]
+                [self.long_versions[key]] = [
+                    v for v in self._read(key) if v.actor == actor
+                ]
             self._read, self.had_all = long.snapshot.siblings, long.snapshot.had_all
             self.vv = joined(long.snapshot.frontier.vv, {actor: last})
             self.wall_us, self.ts = batch.wall_us, long.ts
@@ -46,5 +48,7 @@ class AppliedBatch:
     def siblings_after(self, key: str) -> Antichain:
         """Return the siblings of a written key, without later concurrent writes."""
         return (
-            insert(self.before[key], self.long[key]) if self.long else self._read(key)
+            insert(self.before[key], self.long_versions[key])
+            if self.long_versions
+            else self._read(key)
         )

@@ -23,10 +23,12 @@ class ConsumerGroupChecks(QueueChecks):
 
     def check(self) -> None:
         *_, pending, listing, removal = self._calls
-        for call in self._of(Act.PUSH, Act.POP, Act.CLAIM, Act.ACK):
+        for call in self._calls_with(Act.PUSH, Act.POP, Act.CLAIM, Act.ACK):
             if not call.error.startswith("NOGROUP"):
                 self._check_no_error(call)
-        removals = [clear for clear in self._of(Act.CLEAR) if clear is not removal]
+        removals = [
+            clear for clear in self._calls_with(Act.CLEAR) if clear is not removal
+        ]
         if listing.key in self._evicted_at or any(
             clear.commands[0][0] == b"DEL" for clear in removals
         ):
@@ -35,7 +37,7 @@ class ConsumerGroupChecks(QueueChecks):
         if not removals:
             self._check_deliveries(ids_in(listing), set(ids_in(pending)))
 
-    def _expect(
+    def _demand_of_entry(
         self,
         part: str,
         holds: object,
@@ -48,42 +50,53 @@ class ConsumerGroupChecks(QueueChecks):
 
     def _check_ids(self, listing: QueueCall) -> None:
         """Check that the stream has each acknowledged entry, under an id of its own."""
-        added = Counter([one for call in self._of(Act.PUSH) for one in ids_in(call)])
+        added = Counter(
+            [one for call in self._calls_with(Act.PUSH) for one in ids_in(call)]
+        )
         stored = Counter(ids_in(listing))
         for entry in added | stored:
-            self._expect("none skipped", stored[entry], entry, "is lost")
+            self._demand_of_entry("none skipped", stored[entry], entry, "is lost")
             is_unique = max(added[entry], stored[entry]) == 1
-            self._expect("ids", is_unique, entry, "is the id of two entries")
+            self._demand_of_entry("ids", is_unique, entry, "is the id of two entries")
 
     def _check_deliveries(self, entries: list[str], pending: set[str]) -> None:
         no_group = self._log.early_answers.loss(self._calls[-1].key, "CREATE")
         for entry in entries:
             reads, claims, acks = (
-                [call for call in self._of(act) if entry in ids_in(call)]
+                [call for call in self._calls_with(act) if entry in ids_in(call)]
                 for act in (Act.POP, Act.CLAIM, Act.ACK)
             )
             # An entry whose reply was lost is only pending.
             was_sent = reads or claims or entry in pending
-            self._expect(
+            self._demand_of_entry(
                 "none skipped", was_sent, entry, "was never delivered", no_group
             )
             if not acks:
                 problem = "is neither acknowledged nor pending"
-                self._expect("pending", entry in pending, entry, problem, no_group)
+                self._demand_of_entry(
+                    "pending", entry in pending, entry, problem, no_group
+                )
             if reads:
-                excuse = self._why_redelivered(min(reads, key=lambda one: one.ended))
+                excuse = self._excuse_for_redelivery(
+                    min(reads, key=lambda one: one.ended)
+                )
                 problem = "was delivered twice"
-                self._expect("once", len(reads) == 1, entry, problem, excuse)
+                self._demand_of_entry("once", len(reads) == 1, entry, problem, excuse)
                 is_acked = any(ack.reply == len(ids_in(ack)) for ack in acks)
                 if is_acked and not (claims or self._has_unseen_claim()):
                     problem = "was acknowledged, and is pending"
-                    self._expect("once", entry not in pending, entry, problem, excuse)
+                    self._demand_of_entry(
+                        "once", entry not in pending, entry, problem, excuse
+                    )
 
     def _has_unseen_claim(self) -> bool:
         """Return whether a claim may have taken entries that no reply shows."""
-        return any(not c.answered or self._why_repeated(c) for c in self._of(Act.CLAIM))
+        return any(
+            not c.answered or self._excuse_for_repeat(c)
+            for c in self._calls_with(Act.CLAIM)
+        )
 
-    def _why_redelivered(self, read: QueueCall) -> Cause | None:
+    def _excuse_for_redelivery(self, read: QueueCall) -> Cause | None:
         """
         Return a fault that may have kept a delivery from a later primary, or has killed
         the consumer's node before it could confirm the reply.
@@ -93,5 +106,5 @@ class ConsumerGroupChecks(QueueChecks):
         nodes = {read.node, *later}
         until = self._stored_by(read.ended, nodes)
         killed = self._faults.find((Cause.KILL,), read.ended, until, read.node)
-        faults = self._why_unseen(read.sent, read.ended, nodes, later)
+        faults = self._faults_hiding_pop(read.sent, read.ended, nodes, later)
         return next(filter(None, faults), killed)

@@ -184,7 +184,8 @@ class CrdtChecks:
         bounds = self.bounds(known, siblings)
         model.added |= self._revived(known, siblings)[1] & bounds.may
         model.unsure |= (model.added & bounds.may) - bounds.must
-        lacked, paging = self._lacked(known, siblings), paging_of(visible(siblings))
+        lacked = self._in_missing_pages(known, siblings)
+        paging = paging_of(visible(siblings))
         # A command cannot replace what is in a page that its node lacks.
         model.unsure |= {
             e for e in lacked if e.item in replaced_items(commands)
@@ -301,7 +302,9 @@ class CrdtChecks:
         )
         # Excuse the replies if the key exists, but the node may lack the pages with its
         # items.
-        is_unsure = not before and self._lacked(self._known(key, vv), siblings)
+        is_unsure = not before and self._in_missing_pages(
+            self._known(key, vv), siblings
+        )
         if self._verdicts.judges(
             "merging: replies", Event.PARTITION if is_unsure else None
         ):
@@ -490,7 +493,10 @@ class CrdtChecks:
         for event, (lost, back) in (
             (Event.CLOCK_ERROR, self._outranked(known)),
             (Event.CLOCK_ERROR, self._too_late(known, [*known, *missing])),
-            (Event.PARTITION, (self._expired(siblings), self._undone(known, siblings))),
+            (
+                Event.PARTITION,
+                (self._expired_effects(siblings), self._undone(known, siblings)),
+            ),
         ):
             unsure |= self._excuse(lost | back, event)
             removed -= back
@@ -535,7 +541,7 @@ class CrdtChecks:
                     gone = gone.union(*[ttl.effects for ttl in old.field_ttls])
         return gone, added
 
-    def _lacked(
+    def _in_missing_pages(
         self, known: Sequence[ModelVersion], siblings: Sequence[Version | Write]
     ) -> set[Effect]:
         """
@@ -550,7 +556,7 @@ class CrdtChecks:
         lacked = {effect for effect in effects if is_in_pages(effect.item, addresses)}
         return self._excuse(lacked, Event.PARTITION)
 
-    def _expired(self, siblings: Sequence[Version | Write]) -> set[Effect]:
+    def _expired_effects(self, siblings: Sequence[Version | Write]) -> set[Effect]:
         """Return the effects of each sibling that had expired when another was made."""
         models = [self._model_of(old.dot) for old in siblings]
         return {
@@ -668,7 +674,7 @@ class CrdtChecks:
             return
         self._judged_states.add(fingerprint)
         shown, bounds = visible(siblings), self.bounds(known, siblings)
-        lacked = self._lacked(known, siblings)
+        lacked = self._in_missing_pages(known, siblings)
         bounds = Bounds(bounds.must - lacked, bounds.may | lacked)
         self._events["head without its pages"] += bool(lacked)
         # Count the case, but check it even if it is excused: the bounds hold also if

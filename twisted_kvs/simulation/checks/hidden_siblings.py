@@ -32,13 +32,13 @@ def is_restored_loser(oracle: Oracle, version: Version) -> bool:
 
 
 def check_restored_losers(
-    oracle: Oracle, load: OpenRequest, winners: Sequence[Dot]
+    oracle: Oracle, request: OpenRequest, winners: Sequence[Dot]
 ) -> list[Dot]:
     """Check the losing siblings of a bulk load, and return their dots."""
     loser_dots: list[Dot] = []
     for winner in map(oracle.writes.__getitem__, winners):
         siblings = [winner]
-        for loser in (load.options.hidden or {}).get(winner.key, ()):
+        for loser in (request.options.hidden or {}).get(winner.key, ()):
             # Take the first match: a request that was executed twice has later ones.
             matches = [
                 write

@@ -48,7 +48,7 @@ class IdempotencyChecks:
         self._events, self._verdicts = facts.events, facts.verdicts
         self._ids: dict[bytes, str] = {}
         """The id of each value's request; empty if the client gave none."""
-        self._repeatable: set[bytes] = set()
+        self._retried_without_id: set[bytes] = set()
         """The values that were retried without an id, and so may be written twice."""
         self._first_runs: dict[str | bytes, _Execution] = {}
         """The first execution, by request id and by written value."""
@@ -68,7 +68,7 @@ class IdempotencyChecks:
             if write.value is None:
                 continue
             if write.value in self._ids and not request_id:
-                self._repeatable.add(write.value)
+                self._retried_without_id.add(write.value)
             self._ids[write.value] = request_id
 
     def sent_command(self, words: Sequence[str]) -> None:
@@ -103,7 +103,11 @@ class IdempotencyChecks:
         known_vv = meet(self.known(process), replica.applied_vv)
         for version in versions:
             value = version.value
-            if value is None or value not in self._ids or value in self._repeatable:
+            if (
+                value is None
+                or value not in self._ids
+                or value in self._retried_without_id
+            ):
                 continue
             execution = _Execution(version.dot, now)
             first = self._first_runs.setdefault(value, execution)
@@ -185,7 +189,8 @@ class IdempotencyChecks:
         # Excuse a duplicated message: its second copy may have found a later value.
         packed_id = msgspec.msgpack.encode(request_id)
         is_copied = any(
-            packed_id in message for message in self._cluster.network.duplicates
+            packed_id in message
+            for message in self._cluster.network.duplicated_requests
         )
         assert not self._must_check(
             not is_copied and self._all_remember(request_id, first)

@@ -75,7 +75,7 @@ class Invariants:
         """Each replica's state at its last check, to skip an unchanged one."""
         self._seen_inputs: set[tuple[object, ...]] = set()
         """The inputs with which ``_check_state`` has run."""
-        self._key_cache: dict[tuple[object, ...], frozenset[Dot]] = {}
+        self._live_by_inputs: dict[tuple[object, ...], frozenset[Dot]] = {}
         """A cache of ``_check_key``, by all its inputs."""
         self._live_by_vv: dict[tuple[object, ...], frozenset[Dot]] = {}
         """The live versions first seen with each VV, cuts and foreign keys."""
@@ -159,11 +159,13 @@ class Invariants:
             # checked before, here or at another replica.
             is_covered = [get(write.actor, 0) >= write.counter for write in writes]
             inputs = (key, siblings, floor, cuts, foreign, *is_covered)
-            shown = self._key_cache.get(inputs)
+            shown = self._live_by_inputs.get(inputs)
             if shown is None:
                 for version in siblings:
                     self._check_value(version, foreign)
-                shown = self._key_cache[inputs] = self._check_key(key, siblings, state)
+                shown = self._live_by_inputs[inputs] = self._check_key(
+                    key, siblings, state
+                )
             live |= shown
         known = self._live_by_vv.setdefault((vv, cuts, foreign), frozenset(live))
         assert known == live, f"equal VV {state.vv}, but different live versions"

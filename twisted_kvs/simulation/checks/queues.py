@@ -68,12 +68,18 @@ class QueueChecks:
         self._confirmed_s = CONFIRMED_S + SERVED_TRIPS * round_trip_s
         self._confirmed_s += log.early_answers.window_s
         self._handover_s = REQUEUED_S + 2 * SERVED_TRIPS * round_trip_s
-        self._pushes = {n: call for call in self._of(Act.PUSH) for n in call.jobs}
+        self._pushes = {
+            n: call for call in self._calls_with(Act.PUSH) for n in call.jobs
+        }
         self._pops: dict[int, list[QueueCall]] = {}
         """The calls that have popped each element, in the order of their replies."""
         busy = {n for c in calls if c.commands[0][0] == b"BLMOVE" for n in c.jobs}
-        busy -= {c.jobs[0] for c in self._of(Act.FINISH) if self._has_removed(c)}
-        for call in sorted(self._of(Act.POP, Act.TAKE), key=lambda one: one.ended):
+        busy -= {
+            c.jobs[0] for c in self._calls_with(Act.FINISH) if self._has_removed(c)
+        }
+        for call in sorted(
+            self._calls_with(Act.POP, Act.TAKE), key=lambda one: one.ended
+        ):
             for number in call.jobs:
                 # A moved element rightly stays until its client has removed it.  An
                 # element that no client knows of is lost.
@@ -94,10 +100,10 @@ class QueueChecks:
         for call in blocking:
             self._check_not_stuck(call)
             self._check_timeout(call)
-        for call in self._of(Act.PUSH, Act.POP, Act.TAKE):
+        for call in self._calls_with(Act.PUSH, Act.POP, Act.TAKE):
             self._check_no_error(call)
 
-    def _of(self, *acts: Act) -> list[QueueCall]:
+    def _calls_with(self, *acts: Act) -> list[QueueCall]:
         return [call for call in self._calls if call.act in acts]
 
     def _demand(
@@ -121,16 +127,18 @@ class QueueChecks:
         unordered = self._find([call], NO_ORDER, call.sent - SETTLED_S, call.ended)
         return call.answered and not (call.missed and unordered)
 
-    def _why_repeated(self, call: QueueCall) -> Cause | None:
+    def _excuse_for_repeat(self, call: QueueCall) -> Cause | None:
         """Return a fault that may have made a call run twice, or late."""
         return self._find([call], _REPEATS, call.sent - SETTLED_S, call.ended)
 
-    def _why_delayed(self, start: float, end: float, *calls: QueueCall) -> Cause | None:
+    def _excuse_for_delay(
+        self, start: float, end: float, *calls: QueueCall
+    ) -> Cause | None:
         """Return a fault that may have delayed blocked clients, or reordered them."""
         delay = self._find(calls, DELAYS, start - self._handover_s, end)
-        return self._why_requeued(start, end, *calls) or delay
+        return self._excuse_for_requeue(start, end, *calls) or delay
 
-    def _why_requeued(
+    def _excuse_for_requeue(
         self, start: float, end: float, *calls: QueueCall
     ) -> Cause | None:
         """
@@ -145,8 +153,8 @@ class QueueChecks:
     def _check_none_lost(self) -> None:
         """Check that each acknowledged element was popped, deleted or evicted."""
         cleared_at = dict(self._evicted_at)
-        for call in self._of(Act.CLEAR, Act.TAKE):
-            unsure = not call.answered or self._why_repeated(call)
+        for call in self._calls_with(Act.CLEAR, Act.TAKE):
+            unsure = not call.answered or self._excuse_for_repeat(call)
             if unsure or call.act is Act.CLEAR:
                 until = call.ended + (SETTLED_S if unsure else 0)
                 cleared_at[call.key] = max(until, cleared_at.get(call.key, 0))
@@ -174,9 +182,9 @@ class QueueChecks:
             is_refused = push.error and not push.error.startswith("UNKNOWN")
             holds = len(pops) == 1 and not is_refused
             lines = f"element {number} was handed out too often", push, *pops
-            self._demand("once", holds, self._why_doubled(number), *lines)
+            self._demand("once", holds, self._excuse_for_second_pop(number), *lines)
 
-    def _why_doubled(self, number: int) -> Cause | None:
+    def _excuse_for_second_pop(self, number: int) -> Cause | None:
         """Return an excuse for an element that was popped twice."""
         return next(filter(None, self._faults_of(number)), None)
 
@@ -184,20 +192,22 @@ class QueueChecks:
         find, pops = self._faults.find, self._pops.get(number, [])
         yield self._log.why_lost(number)
         if self._log.pushed[number] > 1:
-            yield self._why_repeated(self._pushes[number])
+            yield self._excuse_for_repeat(self._pushes[number])
         primaries = self._log.primaries.get(number, [])
         nodes = {*primaries, *[pop.node for pop in pops[:1]]}
         for pop in pops[:1]:
-            yield from self._why_unseen(pop.sent, pop.ended, nodes, primaries[1:])
+            yield from self._faults_hiding_pop(
+                pop.sent, pop.ended, nodes, primaries[1:]
+            )
             until = self._stored_by(pop.ended, nodes)
             yield find((Cause.KILL,), pop.ended, until, pop.node)
         # Look at undone pops, too: both sides of a partition may undo a pop that no
         # client has got.
         for at in self._log.put_back.get(number, ()):
             if not pops or at < pops[0].ended:
-                yield from self._why_unseen(at, at, nodes, primaries[1:])
+                yield from self._faults_hiding_pop(at, at, nodes, primaries[1:])
 
-    def _why_unseen(
+    def _faults_hiding_pop(
         self, sent: float, at: float, nodes: set[Name | None], later: list[Name]
     ) -> Iterator[Cause | None]:
         """
@@ -237,7 +247,7 @@ class QueueChecks:
 
     def _check_put_back(self) -> None:
         """Check that an element is put back only if a pop got no reply."""
-        unanswered = [call for call in self._of(Act.POP) if not call.answered]
+        unanswered = [call for call in self._calls_with(Act.POP) if not call.answered]
         for number, (at, *_) in self._log.put_back.items():
             push = self._pushes[number]
             holds = any(
@@ -246,7 +256,7 @@ class QueueChecks:
                 and push.sent < pop.ended + self._served_s
                 for pop in unanswered
             )
-            pops = [pop for pop in self._of(Act.POP) if pop.key == push.key]
+            pops = [pop for pop in self._calls_with(Act.POP) if pop.key == push.key]
             excuse = self._find([push, *pops], _UNDOES, push.sent - SETTLED_S, at)
             lines = f"element {number} was put back at {at:.3f} s", push
             self._demand("order", holds, excuse, *lines)
@@ -264,24 +274,26 @@ class QueueChecks:
         """
         Check that each reply lists a producer's elements in the order of their pushes.
         """
-        for call in self._of(Act.READ, Act.POP, Act.TAKE):
+        for call in self._calls_with(Act.READ, Act.POP, Act.TAKE):
             in_reply = call.jobs if call.left else call.jobs[::-1]
             for jobs in self._by_producer(in_reply if call.key != MOVED else ()):
                 for job, other in pairwise(jobs):
                     first, last = (self._pushes[n] for n in sorted((job, other)))
-                    excuse = self._why_misplaced(first) or self._why_misplaced(last)
+                    excuse = self._excuse_for_position(
+                        first
+                    ) or self._excuse_for_position(last)
                     holds = job > other if last.left else job < other
                     lines = f"element {job} is left of {other}", first, last, call
                     self._demand("order", holds, excuse, *lines)
 
-    def _why_misplaced(self, push: QueueCall) -> Cause | None:
+    def _excuse_for_position(self, push: QueueCall) -> Cause | None:
         """
         Return a fault that may have repeated or delayed a push.  It counts only if the
         push did run twice, or a wall clock was wrong.
         """
         has_skew = self._faults.find((Cause.WRONG_CLOCK,), 0, push.ended)
         ran_again = self._log.pushed[push.jobs[0]] > 1
-        return self._why_repeated(push) if has_skew or ran_again else None
+        return self._excuse_for_repeat(push) if has_skew or ran_again else None
 
     def _check_popped_order(self) -> None:
         """Check that a producer's elements are popped in the order of their pushes."""
@@ -292,7 +304,7 @@ class QueueChecks:
                 if late.left != last.left:
                     since = first.sent - SETTLED_S
                     excuse = self._find([first, last], NO_ORDER, since, last.ended)
-                    excuse = excuse or self._why_doubled(job)
+                    excuse = excuse or self._excuse_for_second_pop(job)
                     lines = f"element {other} overtook {job}", first, last, late, early
                     self._demand("order", early.sent <= late.ended, excuse, *lines)
 
@@ -303,7 +315,7 @@ class QueueChecks:
             is_behind = queued[call] < other.sent < call.ended
             if is_behind and call.key == other.key and other.jobs:
                 until = self._done_by(other.ended, self._served_s)
-                excuse = self._why_requeued(other.ended, until, call)
+                excuse = self._excuse_for_requeue(other.ended, until, call)
                 lines = "a blocked client was overtaken", call, other
                 self._demand("waiting", call.ended <= until, excuse, *lines)
 
@@ -316,7 +328,7 @@ class QueueChecks:
 
     def _check_not_stuck(self, call: QueueCall) -> None:
         """Check that a client did not stay blocked while its list had an element."""
-        excuse = self._why_delayed(call.ended, call.ended, call)
+        excuse = self._excuse_for_delay(call.ended, call.ended, call)
         self._verdicts.judges("queues: waiting", excuse)
         for number, (pop, *_) in self._pops.items():
             push = self._pushes[number]
@@ -330,7 +342,7 @@ class QueueChecks:
             end = min(call.ended, pop.ended)
             since = end - self._served_s
             waited = push.answered and push.key == call.key and start < since
-            if waited and not self._why_delayed(since, end, call, push, pop):
+            if waited and not self._excuse_for_delay(since, end, call, push, pop):
                 lines = f"a client waited beside element {number}", call, push, pop
                 self._demand("waiting", False, None, *lines)
 
@@ -341,7 +353,7 @@ class QueueChecks:
             raise Violation("queues", f"waiting: the timeout came early: {call}")
         if call.ended >= due:
             holds = call.ended < due + 2 * self._served_s
-            excuse = self._why_delayed(due, call.ended, call)
+            excuse = self._excuse_for_delay(due, call.ended, call)
             self._demand("waiting", holds, excuse, "the timeout came late", call)
 
     def _check_no_error(self, call: QueueCall) -> None:

@@ -132,21 +132,29 @@ class ReadChecks:
                 )
         if self._answers_itself(request):
             self._check_siblings(request, found)
-        unique = {key: dots for key, dots in shown.items() if self._is_one_write(dots)}
+        unambiguous = {
+            key: dots for key, dots in shown.items() if self._is_one_write(dots)
+        }
         if request.options.max_staleness_s is not None:
             late_s = float(dict(answer.headers)["KVS-Staleness"])
-            self._check_recent(request, unique, late_s)
+            self._check_recent(request, unambiguous, late_s)
         for key in found:
-            why = Event.REPEATED_REQUEST if key in shown and key not in unique else None
+            why = (
+                Event.REPEATED_REQUEST
+                if key in shown and key not in unambiguous
+                else None
+            )
             self._verdicts.judges("sessions", request.may_be_stale if stale else why)
         if stale:
             return
         if request.operation is Operation.DELETE:
             self._check_nothing_left(request)
         # All keys of a list are shown at one moment.
-        knows = joined(session.knows, *joins, *map(self._common_past, unique.values()))
+        knows = joined(
+            session.knows, *joins, *map(self._common_past, unambiguous.values())
+        )
         with checking("sessions"):
-            for key, dots in unique.items():
+            for key, dots in unambiguous.items():
                 self._demand_any(key, knows, dots)
         session.knows = knows
 
@@ -235,7 +243,7 @@ class ReadChecks:
         causes = Cause.LOST_DISK, Cause.REMOVED
         return self._timeline.find(causes, since=until, node=actor_name(dot[0]))
 
-    def _earliest(self, request: OpenRequest, claim: float) -> float:
+    def _earliest(self, request: OpenRequest, claimed_at: float) -> float:
         """
         Return the earliest true time that an answer's claim of freshness can mean.
 
@@ -245,15 +253,16 @@ class ReadChecks:
         processes = self._cluster.processes
         for process in processes:
             if process.node is request.node:
-                claim -= self._unnoticed_s(process, claim)
+                claimed_at -= self._unnoticed_pause_s(process, claimed_at)
         if self._answers_itself(request):
-            return claim
+            return claimed_at
         others = [process for process in processes if process.node is not request.node]
-        return claim - max(
-            (self._unnoticed_s(other, claim) for other in others), default=0.0
+        return claimed_at - max(
+            (self._unnoticed_pause_s(other, claimed_at) for other in others),
+            default=0.0,
         )
 
-    def _unnoticed_s(self, process: Process, since: float) -> float:
+    def _unnoticed_pause_s(self, process: Process, since: float) -> float:
         """
         Return the seconds of a virtual machine's pause that neither the monotonic clock
         nor the wall clock of its process shows (R25).

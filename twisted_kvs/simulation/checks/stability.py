@@ -148,7 +148,9 @@ class StabilityChecks:
             if writer.name in other.node.members.peers
             if other.node.members.peer(writer.name).boot_id == writer.boot_id
         ]
-        for write in [w for key in applied.long for w in self._oracle.by_key[key]]:
+        for write in [
+            w for key in applied.long_versions for w in self._oracle.by_key[key]
+        ]:
             if write.ts >= 0 and covered(write, had) and not covered(write, applied.vv):
                 assert not any(covered(write, one) for one in reports), (
                     f"{writer.name} has reported {write}, and now writes beside it"

@@ -153,7 +153,7 @@ class Comparison:
     def _is_late(self) -> bool:
         return any(one.now > self._now + PROMPT_S for one in self._both)
 
-    def _why_expired(self, key: str) -> Event | None:
+    def _excuse_for_expiry(self, key: str) -> Event | None:
         """Return an excuse if a key may have expired while its command waited."""
         return Event.OVERLOAD if key in self._expiring and self._is_late else None
 
@@ -184,7 +184,7 @@ class Comparison:
         reads = [read for one in writes for read in reads_of(one.at, one.key)]
         got, expected = [one.ask(writes + reads) for one in self._both]
         for at, name, key, _ in writes:
-            self._keys[key] = self._why_expired(key)
+            self._keys[key] = self._excuse_for_expiry(key)
             if name == "SET" and self._plan.profile is Profile.FORGETTING:
                 self._forgotten.written(self._plan.site(at), key, self._now)
         self._judge(got, expected)
@@ -225,7 +225,7 @@ class Comparison:
             key, other = command.key, expected[command]
             if GROWING in key and isinstance(reply, list):
                 self._check_whole(command, reply)
-            excuse = self._keys[key] or self._why_expired(key)
+            excuse = self._keys[key] or self._excuse_for_expiry(key)
             # A value may be gone for good, but an outdated write only shows for a
             # while.
             is_final = self._has_ended and reply not in (None, _MISSING)
@@ -249,7 +249,7 @@ class Comparison:
         unsure_count = 0
         for key in self._keys:
             exists = got[reads_of(at, key)[0]] != _MISSING
-            excuse = self._why_expired(key)
+            excuse = self._excuse_for_expiry(key)
             # A head without items is listed until it is swept (R47).
             if self._forgotten.may_be_outdated(key) or (key in paged and not exists):
                 excuse, unsure_count = Event.PARTITION, unsure_count + 1

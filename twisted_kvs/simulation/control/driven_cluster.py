@@ -132,7 +132,8 @@ class DrivenCluster:
             for command, reply in zip(sent[at], replies, strict=True):
                 results[command] = _comparable(command.name, reply)
         while any(node.early_answers.pending for node in self.cluster.nodes.values()):
-            self.cluster.advance(0.005)  # Only a commit fills ``written``.
+            # Only the commit of early answers fills ``written``.
+            self.cluster.advance(0.005)
         return results
 
     def listing(self, at: int) -> Listing:

@@ -69,7 +69,7 @@ LATE_COMMIT = (Cause.KILL, Cause.FULL_DISK, Cause.SLOW_DISK, Cause.PAUSE, Cause.
 """The faults of a node after which it may commit early answers later than promised."""
 
 NO_ANSWER = (
-    Cause.NEW_BLOCK,
+    Cause.CONNECTIVITY_CHANGE,
     Cause.LOST_MESSAGE,
     Cause.KILL,
     Cause.SPLIT,
@@ -112,7 +112,11 @@ APART = tuple(
 """The faults after which the members may not all reach each other in time.  During a
 view change, majority keys need them to (R53)."""
 
-NO_VOTE = (*(c for c in STALE if c is not Cause.BLOCKED), Cause.NEW_BLOCK, Cause.BUSY)
+NO_VOTE = (
+    *(c for c in STALE if c is not Cause.BLOCKED),
+    Cause.CONNECTIVITY_CHANGE,
+    Cause.BUSY,
+)
 """The faults within a side that has the majority, after which it may refuse majority
 keys."""
 

@@ -38,10 +38,16 @@ class Ambushes:
     """
 
     def __init__(
-        self, testbed: Testbed, injector: FaultInjector, is_well: Callable[[], bool]
+        self,
+        testbed: Testbed,
+        injector: FaultInjector,
+        has_recovered: Callable[[], bool],
     ) -> None:
-        """:param is_well: returns whether all nodes agree, and have all writes."""
-        self._testbed, self._injector, self._is_well = (testbed, injector, is_well)
+        """
+        :param has_recovered: returns whether all nodes agree, and have all writes.
+        """
+        self._testbed, self._injector = testbed, injector
+        self._has_recovered = has_recovered
         self._cluster, self._network = testbed.cluster, testbed.cluster.network
         self._waiting: list[_Ambush] = []
         self._commits: dict[Process, object] = {}
@@ -72,7 +78,7 @@ class Ambushes:
             cluster.advance(_AWAITED_S, until=lambda: not self._waiting)
         self.call_off()
         cluster.advance(self._over_at - cluster.clock.seconds())
-        cluster.advance(milliseconds / 1000, until=self._is_well)
+        cluster.advance(milliseconds / 1000, until=self._has_recovered)
 
     def call_off(self) -> None:
         """Forget the ambushes that have not struck."""

@@ -87,7 +87,7 @@ class CachingClients:
         """Wait until no cached value is obsolete; then the clients leave."""
 
         def are_current() -> bool:
-            return not any(map(self._obsolete, self._caches))
+            return not any(map(self._obsolete_keys, self._caches))
 
         if not are_current():
             self._cluster.advance(2 * INVALIDATION_S, until=are_current)
@@ -111,7 +111,9 @@ class CachingClients:
         if now < cache.checked_at + POLL_S:
             return True
         cache.checked_at, earlier = now, cache.obsolete_since
-        cache.obsolete_since = {k: earlier.get(k, now) for k in self._obsolete(cache)}
+        cache.obsolete_since = {
+            k: earlier.get(k, now) for k in self._obsolete_keys(cache)
+        }
         for key, since in cache.obsolete_since.items():
             if now - since > INVALIDATION_S:
                 value = cache.values[key]
@@ -147,7 +149,7 @@ class CachingClients:
         write = partial(cache.redis.write, encode_command(*words))
         self._testbed.deliver(cache.process, write)
 
-    def _obsolete(self, cache: _Cache) -> list[str]:
+    def _obsolete_keys(self, cache: _Cache) -> list[str]:
         serves = cache.process.node.standing.serves
         copies = [cache.process] if serves else self._cluster.processes
         copies = [one for one in copies if one.node.members.is_replica]

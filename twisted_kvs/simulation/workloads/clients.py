@@ -41,7 +41,7 @@ from twisted_kvs.web.api import Answer
 
 from .feed_readers import Readers
 
-POLLS_MAX = 1000
+WAIT_TIME_STEPS_MAX = 1000
 PATIENCE_S = 1.5
 """Seconds after which a client without an answer tries the next node."""
 
@@ -283,12 +283,14 @@ class Clients:
             self.get(client, node + offset, key)
 
     def finish(self) -> None:
-        """Wait for the answer of each client, at most ``POLLS_MAX`` ms for each."""
+        """
+        Wait for the answer of each client, at most ``WAIT_TIME_STEPS_MAX`` ms for each.
+        """
         for session in self.sessions:
             self.until_answered(session)
 
     def until_answered(self, session: Session) -> None:
-        for _ in range(POLLS_MAX):
+        for _ in range(WAIT_TIME_STEPS_MAX):
             if session.request is None:
                 return
             self.cluster.advance(STEP_S)

@@ -41,7 +41,9 @@ class SimulatedClock(Clock):
         """Schedule a call; of two for the same moment the first one runs first."""
         assert delay >= 0, "Twisted's reactors refuse this, too"
         at, calls = self.seconds() + delay, self.calls
-        call = DelayedCall(at, callable, args, kw, calls.remove, _refuse, self.seconds)
+        call = DelayedCall(
+            at, callable, args, kw, calls.remove, _refuse_reset, self.seconds
+        )
         insort(calls, call, key=_time)
         return call
 
@@ -65,7 +67,7 @@ def _function(call: DelayedCall) -> object:
     return call.args[0] if is_timer else call.func
 
 
-def _refuse(call: DelayedCall) -> None:
+def _refuse_reset(call: DelayedCall) -> None:
     raise NotImplementedError("a scheduled call cannot be moved")
 
 

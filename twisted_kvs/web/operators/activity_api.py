@@ -24,7 +24,7 @@ from twisted_kvs.web.port.request import HttpRequest
 
 SAMPLE_S = 2.0
 SAMPLES_KEPT = 150
-PAUSE_FACTOR = 200
+LISTING_PAUSE_FACTOR = 200
 """If counting needs a listing of the keys, the next listing waits this many times as
 long as the last listing took.  The web UI stays open for days, and should use only half
 a percent of the time."""
@@ -114,7 +114,9 @@ class ActivityApi:
     async def _describe(self, with_keys: bool, refused: list[Refusal]) -> Answer:
         key_counter, databases, counted_at = self._node.key_counter, None, None
         if with_keys:
-            counts = await key_counter.databases(EMPTY_PAYLOAD, rest=PAUSE_FACTOR)
+            counts = await key_counter.databases(
+                EMPTY_PAYLOAD, rest=LISTING_PAUSE_FACTOR
+            )
             counted_at = key_counter.counted_at
             databases = [
                 DatabaseCount(db=db, keys=one.keys, expiring=one.expiring)

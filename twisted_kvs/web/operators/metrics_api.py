@@ -46,10 +46,12 @@ class NodeCollector(Collector):
 class MetricsApi:
     """Answers with the metrics of a node and its process."""
 
-    def __init__(self, *of_node: Collector, slot_range: SlotRange = WHOLE) -> None:
+    def __init__(
+        self, *collectors_of_node: Collector, slot_range: SlotRange = WHOLE
+    ) -> None:
         """:param slot_range: with groups, every sample has the label ``group``."""
         self._registry = CollectorRegistry()
-        collectors = [*of_node, ProcessCollector(registry=None)]
+        collectors = [*collectors_of_node, ProcessCollector(registry=None)]
         if slot_range.groups > 1:
             collectors = [GroupLabelCollector(collectors, slot_range.number)]
         for collector in collectors:

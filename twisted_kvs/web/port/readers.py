@@ -77,7 +77,9 @@ class SimpleReader:
             return None
         lines = data[start:end]
         # Most clients repeat the same headers in every request.
-        read = _read_cached if len(lines) <= _CACHED_BYTES_MAX else _read_headers
+        read = (
+            _read_headers_cached if len(lines) <= _CACHED_BYTES_MAX else _read_headers
+        )
         parsed = read(lines)
         if parsed is None:
             return None
@@ -114,7 +116,7 @@ def _read_headers(lines: bytes) -> tuple[Mapping[bytes, bytes], int] | None:
     return (headers, int(length)) if _LENGTH.fullmatch(length) else None
 
 
-_read_cached = lru_cache(maxsize=1024)(_read_headers)
+_read_headers_cached = lru_cache(maxsize=1024)(_read_headers)
 
 
 class _WebRequest(Request):

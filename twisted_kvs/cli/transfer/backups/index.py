@@ -127,7 +127,9 @@ class BackupIndex:
         flags = self._flags(phase)
         for piece in pieces:
             lines = zip(BytesIO(piece), flags, strict=False)
-            yield b"".join(line if is_sent else SKIPPED for line, is_sent in lines)
+            yield b"".join(
+                line if is_in_phase else SKIPPED for line, is_in_phase in lines
+            )
 
     def _flags(self, phase: Phase) -> Iterator[bool]:
         """Yield whether each line is in this phase, up to the phase's last line."""

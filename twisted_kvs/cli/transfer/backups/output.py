@@ -38,11 +38,11 @@ def replace_file(path: str, pieces: Iterable[bytes]) -> None:
         directory = os.open(target.parent, os.O_RDONLY | os.O_DIRECTORY)
     except OSError as error:
         raise BadRequest(f"cannot write {path}: {error.strerror}") from None
-    draft = f".kvs-export-{secrets.token_hex(8)}"
+    temporary = f".kvs-export-{secrets.token_hex(8)}"
     with exiting_on_signals():
         try:
             try:
-                descriptor = _create(draft, directory)
+                descriptor = _create(temporary, directory)
             except OSError as error:
                 raise BadRequest(f"cannot write {path}: {error.strerror}") from None
             with open(descriptor, "wb") as file:
@@ -51,14 +51,16 @@ def replace_file(path: str, pieces: Iterable[bytes]) -> None:
                 os.fsync(descriptor)
                 if not os.fstat(descriptor).st_nlink:
                     unnamed = f"{_OPEN_FILES}/{descriptor}"
-                    os.link(unnamed, draft, dst_dir_fd=directory)
-            os.replace(draft, target.name, src_dir_fd=directory, dst_dir_fd=directory)
+                    os.link(unnamed, temporary, dst_dir_fd=directory)
+            os.replace(
+                temporary, target.name, src_dir_fd=directory, dst_dir_fd=directory
+            )
             os.fsync(directory)
         except OSError as error:
             raise OSError(f"cannot write {path}: {error.strerror}") from None
         finally:
             with suppress(OSError):
-                os.unlink(draft, dir_fd=directory)
+                os.unlink(temporary, dir_fd=directory)
             os.close(directory)
 
 

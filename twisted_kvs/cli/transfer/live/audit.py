@@ -33,7 +33,7 @@ class Audit:
         self._queued: dict[Key, None] = {}
         self._large: dict[Key, float] = {}
         """The large values to compare, each with the time when it was queued."""
-        self._cooldowns: dict[Key, float] = {}
+        self._cooldown_until: dict[Key, float] = {}
         self.different: dict[Key, str] = {}
         """How each key has differed.  While the source changes, the copy of such a key
         may merely lag."""
@@ -49,7 +49,9 @@ class Audit:
 
     def waiting_since(self) -> float:
         """Return when the oldest large value that is past its cooldown was queued."""
-        times = (at for key, at in self._large.items() if key not in self._cooldowns)
+        times = (
+            at for key, at in self._large.items() if key not in self._cooldown_until
+        )
         return next(times, float("inf"))
 
     def compare_some(self, *, is_last: bool = False) -> bool:
@@ -61,14 +63,16 @@ class Audit:
         """
         self._compare_small()
         began = self._now()
-        self._cooldowns = {k: at for k, at in self._cooldowns.items() if at > began}
-        for key in [k for k in self._large if is_last or k not in self._cooldowns]:
+        self._cooldown_until = {
+            k: at for k, at in self._cooldown_until.items() if at > began
+        }
+        for key in [k for k in self._large if is_last or k not in self._cooldown_until]:
             if (at := self._now()) - began > SLICE_S and not is_last:
                 return True
             difference = self._comparison.difference(key, Large(), self._poll)
             if self._large.pop(key, None) is not None and difference:
                 self.different[key] = difference
-            self._cooldowns[key] = self._now() + cooldown_s(self._now() - at)
+            self._cooldown_until[key] = self._now() + cooldown_s(self._now() - at)
         return False
 
     def _compare_small(self) -> None:

@@ -101,8 +101,10 @@ class ClusterStore:
         # Ask the node: an entry of another site may have arrived late, with an id below
         # the last delivered id (R50).  This cursor names the consumer group, and a
         # point after its pending entries.
-        end = b"p" + b"\xff" * ID_BYTES
-        cursor = b":".join([id_text(last), *[x.hex().encode() for x in (group, end)]])
+        after_pending = b"p" + b"\xff" * ID_BYTES
+        cursor = b":".join(
+            [id_text(last), *[x.hex().encode() for x in (group, after_pending)]]
+        )
         command = [b"KVS.ELEMENTS", key[1], b"groups", cursor]
         [reply] = self.ask(key[0], [command], writes=False)
         fields = as_dict(reply[1]) if isinstance(reply, list) else {}

@@ -111,12 +111,12 @@ class Comparison:
     """Compares the keys of a source with those of a target."""
 
     def __init__(
-        self, source: Store, target: Store, *, from_ttls: bool = False
+        self, source: Store, target: Store, *, may_use_ttls: bool = False
     ) -> None:
-        """:param from_ttls: whether the target's expiry times may come from TTLs."""
+        """:param may_use_ttls: whether the target's expiry times may come from TTLs."""
         self.source, self.target = source, target
         is_exact = source.has_exact_expiry and target.has_exact_expiry
-        self._tolerance_ms = 0 if is_exact and not from_ttls else TTL_TOLERANCE_MS
+        self._tolerance_ms = 0 if is_exact and not may_use_ttls else TTL_TOLERANCE_MS
 
     def small(self, keys: Sequence[Key]) -> dict[Key, Verdict]:
         """

@@ -109,10 +109,10 @@ class Follower:
         self._large: dict[Key, tuple[float, bool]] = {}
         """The large values to compare, each with the time when it was queued, and
         whether only its consumer groups may differ."""
-        self._cooldowns: dict[Key, float] = {}
+        self._cooldown_until: dict[Key, float] = {}
         self._streams: dict[Key, int | None] = {}
         """For each stream, the ``groups_hash`` of the target after its last copy."""
-        self._polled_at, self._is_current = self._now(), False
+        self._polled_at, self._has_all_changes = self._now(), False
         """When the stores were last polled, and whether they reported all changes."""
         self._groups_due_at = self._libraries_due_at = 0.0
         self._is_ready = self._was_ready = self._is_ending = False
@@ -207,7 +207,9 @@ class Follower:
         return has_more or self._is_behind()
 
     def _is_behind(self) -> bool:
-        return bool(self._changed) or not (self._scan.has_ended and self._is_current)
+        return bool(self._changed) or not (
+            self._scan.has_ended and self._has_all_changes
+        )
 
     def _is_caught_up(self) -> bool:
         """Whether all keys of the scan are copied and audited, and few changes lag."""
@@ -219,7 +221,7 @@ class Follower:
         if min(self._polled_at, self._audit.waiting_since()) <= self._copied_at:
             return False
         oldest = next(iter(self._changed.values()), self._now())
-        return self._now() - oldest < READY_S and self._is_current
+        return self._now() - oldest < READY_S and self._has_all_changes
 
     def _finish(self) -> list[str]:
         self._progress.warn("copying the last changes")
@@ -233,7 +235,7 @@ class Follower:
             while not self._scan.has_ended or self._oldest_queued_at() <= began:
                 self.advance()
             has_backlog = self._changed or not all(x for _, x in self._large.values())
-            is_quiet = self.written == written_before and self._is_current
+            is_quiet = self.written == written_before and self._has_all_changes
             if not is_quiet:
                 # Compare consumer groups again: a slow XCLAIM leaves a wrong idle time.
                 quiet_since, self._groups_due_at = self._now(), 0.0
@@ -260,9 +262,9 @@ class Follower:
         self._target.catch_up()
         until = self._now() + FINISH_S
         self._poll()
-        while not self._is_current and self._now() < until:
+        while not self._has_all_changes and self._now() < until:
             self._poll()
-        is_current = self._is_current
+        has_all_changes = self._has_all_changes
         different = self._audit_all()
         if different:
             # Wait, and compare again: a key may expire a moment earlier in one store.
@@ -270,7 +272,7 @@ class Follower:
             different = self._audit_all()
         for key, how in islice(different.items(), NAMED_MAX):
             self._progress.warn(f"{LeftOut.key(*key, how).what}: {how}")
-        if not different and is_current and self._scan.has_ended:
+        if not different and has_all_changes and self._scan.has_ended:
             return []
         count = f"{len(different)} keys differ" if different else "keys may differ"
         return [
@@ -293,14 +295,14 @@ class Follower:
     # What has changed.
 
     def _poll(self) -> None:
-        asked_at, self._is_current = self._now(), False
+        asked_at, self._has_all_changes = self._now(), False
         target = self._target.poll()
         if target.reset_reason:
             self._restart_scan(target.reset_reason)
         self._audit_later(k for k in target.keys if self._database in (None, k[0]))
         source = self._source.poll()
         self._polled_at = asked_at
-        self._is_current = source.is_complete and target.is_complete
+        self._has_all_changes = source.is_complete and target.is_complete
         self._enqueue(key for key in source.keys if self._database in (None, key[0]))
         if source.groups or asked_at >= self._groups_due_at:
             self._groups_due_at = asked_at + GROUPS_S + STREAM_S * len(self._streams)
@@ -413,8 +415,8 @@ class Follower:
     def _copy_large(self) -> bool:
         """Copy the large values past their cooldown; return whether more wait."""
         began = self._now()
-        cooldowns = self._cooldowns = {
-            k: at for k, at in self._cooldowns.items() if at > began
+        cooldowns = self._cooldown_until = {
+            k: at for k, at in self._cooldown_until.items() if at > began
         }
         for key, (queued_at, _) in list(self._large.items()):
             is_urgent = self._is_ending or queued_at <= (self._scanned_at or 0.0)

@@ -55,10 +55,10 @@ def _next_match(
     (old, new), skip = digests, 0
 
     def find(text: bytes, start: int, other: bytes, index: int) -> int | None:
-        part = other[index * size : (index + MATCH_MIN) * size]
-        if len(part) < MATCH_MIN * size:
+        needle = other[index * size : (index + MATCH_MIN) * size]
+        if len(needle) < MATCH_MIN * size:
             return None
-        offset = text.find(part, start * size)
+        offset = text.find(needle, start * size)
         return offset // size if offset >= 0 and not offset % size else None
 
     while (old_at + skip) * size < len(old) and (new_at + skip) * size < len(new):

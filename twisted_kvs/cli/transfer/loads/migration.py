@@ -88,7 +88,7 @@ class Migration:
         self._warn = warn
         self._verbose = verbose
         self._reasons: Counter[str] = Counter()
-        self._source_has_data = self._has_more = False
+        self._source_has_data = self._is_within_value = False
         self.left_out = 0
         """The number of skipped keys."""
         self.error: KVSError | None = None
@@ -127,7 +127,7 @@ class Migration:
     def _rest_of_load(self, pieces: Iterator[bytes]) -> Iterator[bytes]:
         for count, piece in enumerate(pieces, 2):
             yield piece
-            if count >= _PIECES_MAX and not self._has_more:
+            if count >= _PIECES_MAX and not self._is_within_value:
                 return
 
     def _pieces(self, outcomes: Iterable[Outcome]) -> Iterator[bytes]:
@@ -147,7 +147,9 @@ class Migration:
         if isinstance(outcome, Library):
             return to_json(outcome)
         if isinstance(outcome, ImportedKey):
-            database, name, value, expires, offset, self._has_more, group = outcome
+            database, name, value, expires, offset, self._is_within_value, group = (
+                outcome
+            )
             try:
                 key = stored_key(database, name)
             except KVSError as error:

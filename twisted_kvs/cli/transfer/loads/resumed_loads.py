@@ -90,9 +90,11 @@ class _LoadSplitter:
                     yield bytes(buffer[:start])
                     return
                 start = end
-            ready = max(start - 1, 0) if len(buffer) < 2 * LOAD_BYTES else len(buffer)
-            yield bytes(buffer[:ready])
-            del buffer[:ready]
+            ready_bytes = (
+                max(start - 1, 0) if len(buffer) < 2 * LOAD_BYTES else len(buffer)
+            )
+            yield bytes(buffer[:ready_bytes])
+            del buffer[:ready_bytes]
         self.has_ended = True
         yield bytes(buffer)
 

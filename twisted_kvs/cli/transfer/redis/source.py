@@ -280,7 +280,7 @@ def _read_keys(db: _Database, names: list[bytes]) -> Iterator[Outcome]:
     """Yield the named keys; read a key again if its type changes before the read."""
     for _ in range(_REREADS):
         changed = set()
-        for item in _fetch(db, names):
+        for item in _read_once(db, names):
             if isinstance(item, LeftOut) and item.key_count and item.why == _OTHER_TYPE:
                 changed.add(item)
             else:
@@ -288,10 +288,10 @@ def _read_keys(db: _Database, names: list[bytes]) -> Iterator[Outcome]:
         if not changed:
             return
         names = [n for n in names if LeftOut.key(db.number, n, _OTHER_TYPE) in changed]
-    yield from _fetch(db, names)
+    yield from _read_once(db, names)
 
 
-def _fetch(db: _Database, names: list[bytes]) -> Iterator[Outcome]:
+def _read_once(db: _Database, names: list[bytes]) -> Iterator[Outcome]:
     redis, database, _ = db
     typed = []
     types = list(ask_about_keys(redis, [[b"TYPE", name] for name in names]))

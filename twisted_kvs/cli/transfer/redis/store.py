@@ -78,7 +78,7 @@ class RedisStore:
                 f"cluster_enabled:{fields.get('cluster_enabled', 0)}"
             )
         self.has_exact_expiry = version >= (7,)
-        self._old_evictions = fields.get("evicted_keys")
+        self._evicted_at_start = fields.get("evicted_keys")
 
     def __str__(self) -> str:
         return f"Redis at {self._url}"
@@ -164,7 +164,10 @@ class RedisStore:
         return [one for one in items if isinstance(one, LeftOut)]
 
     def evictions(self) -> str:
-        if fields_of(self._info(b"stats")).get("evicted_keys") == self._old_evictions:
+        if (
+            fields_of(self._info(b"stats")).get("evicted_keys")
+            == self._evicted_at_start
+        ):
             return ""
         return f"{self} has evicted keys meanwhile; raise its maxmemory"
 
