@@ -26,7 +26,7 @@ class AffinityTests(SynchronousTestCase):
 
     def run_script(self, call: Callable[..., object]) -> object:
         script = b"return redis.call('PING')", b"name", (), ()
-        return self.lua.run(script, call, since_s=9, version="7.4.0")
+        return self.lua.run(script, call, since_s=9)
 
     def count_cores(self, *_: object) -> int:
         return len(os.sched_getaffinity(0))

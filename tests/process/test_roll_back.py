@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-import io
 import json
-import subprocess
-from unittest import SkipTest
-from zipfile import ZipFile
 
 from tests.resp.libraries import library
 from twisted_kvs.client import Client
 
 from .commands import CommandCase
-from .harness import MIB, PROJECT, free_names, start_all
+from .harness import MIB, free_names, start_all
 from .redis_contents import connect
 from .redis_servers import RedisServersCase, converse
-from .released import ReleasedCase
+from .released import ReleasedCase, unpack_commit
 
 SESSIONS = {f"session/{n}": f"user {n}" for n in range(100)} | {"page": "x" * MIB}
 LARGE = {"wide", "film"}
@@ -29,13 +25,7 @@ class RollBackTests(CommandCase, ReleasedCase, RedisServersCase):
 
     def unpack(self, commit: str) -> None:
         """Take the program of a release from the repository's history."""
-        command = ["git", "archive", "--format=zip", commit, "twisted*"]
-        packed = subprocess.run(command, cwd=PROJECT, capture_output=True, check=False)
-        if packed.returncode:
-            raise SkipTest(f"needs a clone with the commit {commit}")
-        self.released = self.directory / commit
-        with ZipFile(io.BytesIO(packed.stdout)) as archive:
-            archive.extractall(self.released)
+        self.released = unpack_commit(commit, self.directory)
 
     def roll_back(self, left_out: set[str]) -> Client:
         """Export all kinds of values, and import them into the released program."""

@@ -18,7 +18,6 @@ from tests.web.metrics_case import MetricsCase
 from twisted_kvs.cli.admin.status_table import status_table
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.core.errors import PeerTimedOut
-from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.messages.peer import NextPart
 from twisted_kvs.node import Node
 from twisted_kvs.replication.messaging import polls
@@ -59,8 +58,8 @@ class UndiallableTests(PrimaryCase):
             self.assertEqual(line.ask("GET", "k"), b"v")
 
     def test_a_restart_beside_writes_that_cannot_come(self) -> None:
-        """The older protocol has no polls, and the replica resumes without them."""
-        self.patch(polls, "UNDIALLABLE_PROTOCOL", PROTOCOL_VERSION + 1)
+        """If no poll brings the writes, the replica resumes without them."""
+        self.patch(polls.Polls, "expects", lambda *_: False)
         self.spread("ab", 20, delta_part_versions_max=1)
         self.simulation.injector.kill(0)
         hide(self.simulation, 1)

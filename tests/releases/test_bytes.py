@@ -39,7 +39,7 @@ class BytesTests(SynchronousTestCase):
         self.assertEqual(draft.close(), HEAD)
 
     def test_chunk(self) -> None:
-        """During an update, older nodes can decode a part of a large collection."""
+        """A part of a large collection has no element for TTLs that it lacks."""
         chunk = CollectionChunk(ValueKind.SET, {b"a": b""}, after=5)
         packed = b"\x01p\x94\xc4\x01e\x81\xc4\x01a\xc4\x00\x00\x05"
         self.assertEqual(chunk.pack(), packed)

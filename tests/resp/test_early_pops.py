@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from tests.selection import slow
-from twisted_kvs.replication.failover import handover
 
 from .early_case import EarlyCase
 
@@ -21,7 +20,7 @@ class ConfirmationTests(EarlyCase):
 
     def test_stop_behind_a_slow_disk(self) -> None:
         """The worker's node stays until the primary has the confirmation."""
-        self.patch(handover, "GIVE_WAY_PROTOCOL", 1000)
+        self.keep_stalled_primary()
         self.pop(3)
         self.disk.delay_s = 12, 12
         self.cluster.wait(self.cluster.stop(self.cluster.processes[3]), limit_s=40)

@@ -12,7 +12,6 @@ from tests.resp.order_case import NODES, FailoverCase
 from tests.selection import slow
 from twisted_kvs.core.errors import Unanswered
 from twisted_kvs.core.messages.peer import Refused
-from twisted_kvs.replication.failover import handover
 from twisted_kvs.simulation.world.cluster import STOPPED_S
 from twisted_kvs.simulation.world.redis_client import (
     SimulatedRedisClient,
@@ -156,7 +155,7 @@ class SlownessTests(FailoverCase):
 
     def test_a_disk_that_hangs(self) -> None:
         """The wait has a limit, even without a failover."""
-        self.patch(handover, "GIVE_WAY_PROTOCOL", 1000)
+        self.keep_stalled_primary()
         self.begin(redis_wait_s=3.0)
         self.cluster.disks[self.names[self.first]].delay_s = 100, 100
         for at in self.first, 3:

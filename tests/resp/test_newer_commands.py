@@ -140,6 +140,16 @@ class Redis74Tests(OneNodeCase):
         for field in "watching_clients:2", "total_watched_keys:2":
             self.assertIn(field, str(self.ask("INFO", "clients")))
 
+    def test_version(self) -> None:
+        """Clients, scripts and libraries see the same version."""
+        self.assertIn("redis_version:7.4.0", str(self.ask("INFO", "server")))
+        self.assertIn("7.4.0", str(self.ask("HELLO")))
+        both = "{redis.REDIS_VERSION, redis.REDIS_VERSION_NUM}"
+        code = f"local v = {both} redis.register_function('f', function() return v end)"
+        self.ask("FUNCTION", "LOAD", f"#!lua name=l\n{code}")
+        for call in ("EVAL", f"return {both}"), ("FCALL", "f"):
+            self.assertEqual(self.ask(*call, 0), [b"7.4.0", 0x070400])
+
     def test_clock(self) -> None:
         """A script can measure its CPU time."""
         script = "local at = os.clock() while os.clock() == at do end return 1"

@@ -140,7 +140,7 @@ class Process:
             self.committer,
             standing,
             messenger=messenger,
-            polls=Polls(runtime, members, messenger, protocol, lambda *_: Deferred()),
+            polls=Polls(runtime, members, messenger, lambda *_: Deferred()),
             lost_writes=lost_writes,
         )
         self.members = set(world.names)

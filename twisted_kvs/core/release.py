@@ -3,3 +3,6 @@
 RELEASE = "0.9.0"
 """The release number, as in ``setup.cfg``.  It is only displayed: behaviour between
 nodes depends on the protocol version."""
+REDIS_VERSION = "7.4.0"
+"""The version that INFO and HELLO report; clients choose commands by it.
+``lua/redis.lua`` has it for scripts."""

@@ -70,7 +70,6 @@ class Office:
         self._calls.take(1)
         try:
             call = _parse(body, token.rules)
-            self._store.check_members()
             await self._register(token)
             end = LocalEnd(self._store, token.sub, self._pages)
             if isinstance(call, Follow):

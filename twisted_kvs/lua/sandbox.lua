@@ -217,15 +217,13 @@ local function missing(name)
 end
 
 -- While a library loads, it sees only this part of `redis`.
-local loading = copy(modules.redis.library, "LOG_DEBUG LOG_VERBOSE LOG_NOTICE LOG_WARNING log")
+local loading = copy(modules.redis.library, [[
+  LOG_DEBUG LOG_VERBOSE LOG_NOTICE LOG_WARNING REDIS_VERSION REDIS_VERSION_NUM log
+]])
 
 function loading.register_function(...) modules.registry(registered, ...) end
 
-local LOADING = guard(function(_, name)
-  -- The version changes when the last member is updated.
-  if name == "REDIS_VERSION" or name == "REDIS_VERSION_NUM" then return modules.redis.library[name] end
-  return loading[name] or missing(name)
-end)
+local LOADING = guard(function(_, name) return loading[name] or missing(name) end)
 
 local GLOBALS = guard(function(_, name)
   if registered then return GUARDS[name] == GUARDS.redis and setmetatable({}, LOADING) or missing(name) end
@@ -277,14 +275,14 @@ local function loaded(ok, result)
   return entries
 end
 
-local function run(version, source, name, keys, args, is_function)
+local function run(source, name, keys, args, is_function)
   origin = is_function and FUNCTION or SCRIPT
   local script, why = prepare(source)
   if not script then return {"result", {err = why}} end
   globals, natives = setmetatable({}, GLOBALS), {}
   views = is_function and {_G = globals} or {KEYS = keys, ARGV = args, _G = globals}
   modules.cjson.reset()
-  modules.redis.reset(ask, version)
+  modules.redis.reset(ask)
   setfenv(script, globals)
   local ok, result = xpcall(
     is_function and function() return call_function(script, name, keys, args) end or script, with_place)

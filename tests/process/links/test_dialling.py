@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import re
 from functools import partial
-from zipfile import ZipFile
 
 import trustme
 
 from tests.hosts.clocks import TWISTD, WallClock
-from tests.process.harness import HERE, PROJECT, free_names
+from tests.process.harness import HERE, free_names
+from tests.process.released import unpack_commit
 from twisted_kvs.core.auth.link_tokens import DAY_S
 
 from .clusters import RULES, ShopsCase, change_file, kvs, until
@@ -40,10 +40,8 @@ class ReasonTests(ShopsCase):
 
     def test_an_old_office(self) -> None:
         """The link waits for the update of a head office that runs 0.7.0."""
-        office, released = self.prepare_office(), self.directory / "released"
-        [wheel] = PROJECT.glob("tests/releases/*/*.whl")
-        with ZipFile(wheel) as packed:
-            packed.extractall(released)
+        office = self.prepare_office()
+        released = unpack_commit("92ee0b65", self.directory)
         office.asked.settings["PYTHONPATH"] = str(released)
         office.start()
         shop = self.start_shop(self.add_link())

@@ -9,7 +9,6 @@ from twisted.logger import capturedLogs, formatEvent
 
 from tests.resp.redis_case import RedisCase
 from tests.selection import slow
-from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.keys.databases import encoded_key
 from twisted_kvs.core.messages.losses import (
     BYTES_MAX,
@@ -169,15 +168,6 @@ class ListTests(_Heals):
         self.cluster.advance(5)
         for at in range(4):
             self.assertEqual((self.listed(at), self.silent), (found, []))
-
-    def test_older_protocol(self) -> None:
-        """While a member speaks only the last protocol, no node sends the question."""
-        self.start(2, k=2)
-        self.patch(conflicts, "LOSSES_PROTOCOL", PROTOCOL_VERSION + 1)
-        self.diverge("", "SET k 1", "SET k 2")
-        self.cluster.advance(5)
-        self.assertEqual([one.key for one in self.listed().losses], ["k"])
-        self.assertEqual(self.silent, [self.names[1]])
 
     def test_databases_and_prefixes(self) -> None:
         """A question about one database or prefix shows no key of another."""

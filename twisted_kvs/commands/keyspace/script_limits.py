@@ -14,7 +14,6 @@ from twisted_kvs.commands.meter import Meter, RunLong
 from twisted_kvs.commands.node_state.step_context import Lua
 from twisted_kvs.commands.replies import Reply
 from twisted_kvs.core.errors import NeedsLongStep
-from twisted_kvs.core.formats.protocol import redis_version
 
 _RUN_US = 200
 """The overhead of starting a further script of a transaction."""
@@ -25,8 +24,6 @@ class Scripts(Struct, gc=False):
 
     lua: Lua
     meter: Meter
-    protocol: Callable[[], int]
-    """The protocol version whose features the node offers."""
     messages: list[Reply] = []
     """What the scripts have published: channel, text, channel, and so on.  The client's
     node sends the messages when the step has ended (R36)."""
@@ -50,9 +47,8 @@ class Scripts(Struct, gc=False):
             self.meter.charge_overhead(_RUN_US)
         self._kept_bytes = self.meter.copied_bytes
         self.end_call()
-        version = redis_version(self.protocol())
         try:
-            return self.lua.run(script, call, since_s=self.since_s, version=version)
+            return self.lua.run(script, call, since_s=self.since_s)
         except NeedsLongStep:
             raise RunLong from None
 

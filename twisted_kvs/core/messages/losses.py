@@ -17,8 +17,6 @@ import msgspec
 
 from twisted_kvs.core.formats.wire import Natural, PeerMessage
 
-LOSSES_PROTOCOL = 10
-"""From this protocol version on, members answer ``AskLosses``."""
 LOSSES_MAX, BYTES_MAX = 10_000, 4 * 2**20
 OF_KEY_MAX = 10
 """Limit for the losses of one key, so that a large hash does not displace all keys."""

@@ -99,7 +99,6 @@ class LocalEnd:
     async def ask(self, call: Call[Answer]) -> Answer:
         # Yield to the event loop: without a data directory, no call ever waits.
         await deferLater(self.store.node.runtime.clock, 0)
-        self.store.check_members()
         return cast(Answer, await shielded(self._answer(call)))
 
     def _answer(self, call: Call[Any]) -> Awaitable[object]:
@@ -130,7 +129,6 @@ class LocalEnd:
         raise BadRequest("this call needs a stream")
 
     async def pages(self, call: Follow) -> Pages:
-        self.store.check_members()
         end = MirrorEnd(self.store, self.shop, call.rule)
         return Pages(end, await end.watch(call.since), self.page_cache)
 

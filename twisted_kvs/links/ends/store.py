@@ -23,7 +23,6 @@ from twisted_kvs.commands.steps import plan
 from twisted_kvs.commands.table import KEY_COMMANDS
 from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.errors import BadRequest, KVSError, NotServing
-from twisted_kvs.core.formats.protocol import LINKS_PROTOCOL
 from twisted_kvs.core.keys.link_rules import RECORDS
 from twisted_kvs.core.messages.requests import (
     KEYS_MAX,
@@ -114,11 +113,6 @@ class LinkStore:
 
     def __init__(self, node: NodeApi) -> None:
         self.node = node
-
-    def check_members(self) -> None:
-        """Raise ``NotServing`` unless all members' releases support links."""
-        if self.node.protocol.version < LINKS_PROTOCOL:
-            raise NotServing("links need 0.8.0 or later on all members; see kvs status")
 
     async def read(self, key: str, *, asks_all: bool = False) -> Read:
         options = RequestOptions(max_staleness_s=0 if asks_all else None)

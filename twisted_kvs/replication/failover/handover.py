@@ -58,8 +58,6 @@ from .takeover import Takeover
 
 STALLED_S = 20.0
 """A handover fails if it makes no progress for this long."""
-GIVE_WAY_PROTOCOL = 10
-"""From this protocol version on, a successor can show that its disk works."""
 QUICK_S = 0.1
 """A successor that catches up within this time and two round trips is close enough."""
 RETURN_S, RETURN_MAX_S = 15.0, 960.0
@@ -169,10 +167,6 @@ class Handover:
             self._tell_members()
 
     async def _can_commit(self, name: Name) -> bool:
-        # Use the peer's protocol version.  The agreed version may be out of date,
-        # because raising it needs a commit on the stalled disk.
-        if self.members.peer(name).speaks < GIVE_WAY_PROTOCOL:
-            return False
         answer = await self.probes.try_request(name, TryCommit())
         # Replicas in the last tier cannot store the writes of their peers.
         has_room = self.replica_set.of(name).place < 2 * TIER

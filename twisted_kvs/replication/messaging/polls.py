@@ -19,7 +19,6 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import PeerError, PeerTimedOut
@@ -34,7 +33,7 @@ from twisted_kvs.core.messages.peer import (
     Refused,
 )
 
-from .messenger import UNDIALLABLE_PROTOCOL, Messenger
+from .messenger import Messenger
 
 
 @define(eq=False, repr=False, slots=False)
@@ -44,7 +43,6 @@ class Polls:
     _runtime: Runtime
     _members: Members
     _messenger: Messenger
-    _protocol: CommonProtocol
     _answer: Callable[[Name, int, Pull | NextPart], Deferred[PeerAnswer]]
     """Called with a peer, its boot id and its request.  Answers the request as if the
     peer had sent it directly."""
@@ -61,8 +59,7 @@ class Polls:
 
     def expects(self, peer: Name) -> bool:
         """Whether this node wants a peer to poll it."""
-        may_poll = self._protocol.version >= UNDIALLABLE_PROTOCOL
-        return may_poll and peer in self._members.undiallable()
+        return peer in self._members.undiallable()
 
     async def ask(
         self, peer: Name, request: Pull | NextPart, *, connect_s: float, total_s: float

@@ -8,7 +8,6 @@ from typing import NoReturn
 
 from msgspec.structs import replace
 
-from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.meter import RunLater
 from twisted_kvs.commands.node_state.open_values import OpenValues
@@ -25,7 +24,6 @@ def node_parts(
     runtime: Runtime,
     replica: Replica,
     *,
-    protocol: CommonProtocol,
     lua: Lua,
     site_rules: SiteRules,
     may_use: Callable[[str], bool],
@@ -36,7 +34,6 @@ def node_parts(
     return NodeParts(
         rng=runtime.rng,
         wall_us=runtime.wall_us,
-        protocol=lambda: protocol.version,
         lua=lua,
         summaries=replica.antichains.summaries,
         open_values=OpenValues() if has_shortcuts else None,

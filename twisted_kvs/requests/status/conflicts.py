@@ -24,7 +24,6 @@ from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import ANSWER_TRIPS
 from twisted_kvs.cluster.slices import SLICE_S, WAIT_S
@@ -37,7 +36,6 @@ from twisted_kvs.core.keys.databases import database_and_name, is_encoded, range
 from twisted_kvs.core.keys.rows import head_of, is_internal
 from twisted_kvs.core.messages.losses import (
     BYTES_MAX,
-    LOSSES_PROTOCOL,
     AskLosses,
     Loss,
     Losses,
@@ -79,7 +77,6 @@ class Conflicts:
     _replica: Replica
     _storage: SqliteStorage
     _messenger: Messenger
-    _protocol: CommonProtocol
 
     def __attrs_post_init__(self) -> None:
         self._queue = deque[_Work]()
@@ -144,8 +141,7 @@ class Conflicts:
     async def gather(self, request: AskLosses) -> tuple[Losses, list[Name]]:
         """Return the conflicts of all members, and the members that did not answer."""
         members, answers = self._members, {self._members.me: self.answer(request)}
-        may_ask = self._protocol.version >= LOSSES_PROTOCOL
-        peers = sorted(members.peers & members.alive()) if may_ask else []
+        peers = sorted(members.peers & members.alive())
         limit_s = ASK_S + ANSWER_TRIPS * members.sites.longest_delay_s(peers)
         requests = [self._messenger.try_once(peer, request, limit_s) for peer in peers]
         replies = await DeferredList(requests, consumeErrors=True)

@@ -21,6 +21,7 @@ from twisted_kvs.commands.replies import (
     Verbatim,
 )
 from twisted_kvs.core.errors import Unauthorized
+from twisted_kvs.core.release import REDIS_VERSION
 from twisted_kvs.resp.client import Later, RedisClient
 
 from .introspection import help_of
@@ -95,7 +96,7 @@ def hello(client: RedisClient, args: Args) -> Reply:
     client.protocol, client.name = protocol, name
     return {
         b"server": b"redis",
-        b"version": client.shared.version.encode(),
+        b"version": REDIS_VERSION.encode(),
         b"proto": client.protocol,
         b"id": client.number,
         b"mode": client.shared.mode.encode(),

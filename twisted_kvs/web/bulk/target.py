@@ -17,7 +17,6 @@ from twisted_kvs.commands.table import CATALOG, IMPORT
 from twisted_kvs.core.causality import actor_name
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.formats.functions import Library
-from twisted_kvs.core.formats.protocol import LINKS_PROTOCOL
 from twisted_kvs.core.messages.requests import (
     NOTHING_TO_DELETE,
     Hidden,
@@ -103,7 +102,7 @@ class NodeTarget:
         node = self._node
         # Allow writes of keys that belong to a link: head office must be able to
         # restore the keys of connected shops.
-        is_owner = node.protocol.version >= LINKS_PROTOCOL and not node.linked_keys.own
+        is_owner = not node.linked_keys.own
         result = await node.writes.change(
             Operation.BATCH,
             writes,

@@ -115,9 +115,7 @@ async function rowsThatFit(state) {
 
 // Returns when the fields of some rows expire, in milliseconds; below 0 for a field without a TTL.
 async function readExpiries(key, rows) {
-  // A replica of an earlier release lacks the command, and so has no such TTLs.
-  const [times] = await runCommands(key, [["HPEXPIRETIME", "FIELDS", rows.length, ...rows.map(([name]) => name)]])
-    .catch((error) => (error.status === 400 && !/WRONGTYPE/.test(error.message) ? [[]] : Promise.reject(error)));
+  const [times] = await runCommands(key, [["HPEXPIRETIME", "FIELDS", rows.length, ...rows.map(([name]) => name)]]);
   return times;
 }
 
