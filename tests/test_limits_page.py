@@ -12,6 +12,7 @@ from twisted_kvs.commands.families import consumer_groups
 from twisted_kvs.commands.patterns import channel_names, globs
 from twisted_kvs.commands.scripts import catalog, source
 from twisted_kvs.commands.sequences import consumer_group, sequence
+from twisted_kvs.commands.table import KEY_COMMANDS
 from twisted_kvs.core import values
 from twisted_kvs.core.crdt import draft
 from twisted_kvs.core.keys import databases
@@ -153,3 +154,15 @@ class LimitsPageTests(SynchronousTestCase):
             if shown.get(what) != limit
         }
         self.assertEqual(wrong, {})
+
+    def test_commands_with_fewer_arguments_are_named(self) -> None:
+        """The page names each command with keys that takes only 100,000 arguments."""
+        page = (PROJECT / "docs/reference/limits.md").read_text("utf-8")
+        [row] = re.findall(r"(?m)^.* whose options decide where it runs .*", page)
+        limited = {
+            entry.name.upper()
+            for entry in KEY_COMMANDS.values()
+            if entry.arguments_max == command.UNPAUSED_ARGUMENTS_MAX
+            and not entry.name.startswith("kvs.")  # Only nodes send these.
+        }
+        self.assertEqual(set(re.findall(r"`(\w+)`", row)), limited)
