@@ -123,6 +123,9 @@ class SickDisks:
         """
         # Drop the payload: it may name writes of other keys, which no one replica has.
         request = replace(request, payload=EMPTY_PAYLOAD)
+        # Do not let each replica finish a long read.  A result without replies names
+        # its writes, too, and the caller repeats the read once with that payload.
+        request = request.with_options(patient=False)
         sites, peers = self.members.sites, self.replica_set.serving_peers()
         requests = [self._ask(request, [n]) for n in peers if not sites.is_distant(n)]
         results = [await answer for answer in [*map(ensureDeferred, requests)]]
