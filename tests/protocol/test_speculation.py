@@ -252,14 +252,16 @@ class FullDiskTests(SpeculationCase):
         self.slow_down(2, seconds=2)
         self.assertEqual(self.lines[1].ask("INCR", "n", limit_s=0.1), 1)
 
-    def assert_trim_is_shown(self, *, full_s: float) -> None:
+    def assert_trim_is_shown(
+        self, *, full_s: float, slow: tuple[int, ...] = (1, 2)
+    ) -> None:
         """Trim a list while the other disks are slow, and read it after the error."""
         line, injector = self.lines[3], self.simulation.injector
         injector.full(0, False)
         line.ask("RPUSH", "q", *"abcd")
         self.cluster.advance(1)
         injector.full(0, True)
-        self.slow_down(1, 2, seconds=2.3)
+        self.slow_down(*slow, seconds=2.3)
         self.assertEqual(line.ask("LRANGE", "q", 0, 1), [b"a", b"b"])
         self.cluster.clock.callLater(full_s, injector.full, 0, False)
         self.assert_refused(line.ask("LTRIM", "q", 2, -1, limit_s=3), "UNKNOWN")
@@ -272,6 +274,16 @@ class FullDiskTests(SpeculationCase):
     def test_an_unanswered_trim_and_room_again(self) -> None:
         """It also does if the sender is back in the failover order at once."""
         self.assert_trim_is_shown(full_s=0.1)
+
+    def test_only_the_next_primary_has_the_trim(self) -> None:
+        """No other replica objects, so it must wait for its own commit."""
+        self.connect(2).ask("SUBSCRIBE", "__keyspace@0__:x")  # So it declines pushes.
+        self.assert_trim_is_shown(full_s=20, slow=(1,))
+
+    def test_only_a_later_replica_has_the_trim(self) -> None:
+        """That replica objects until the next primary can pull the trim."""
+        self.connect(1).ask("SUBSCRIBE", "__keyspace@0__:x")  # So it declines pushes.
+        self.assert_trim_is_shown(full_s=20, slow=(2,))
 
 
 class EarlyAnswerTests(EarlyCase):

@@ -282,6 +282,22 @@ class RepeatTests(FailoverCase):
         self.cluster.resume(self.process(3))
         self.assert_refused(line.answer(), "UNKNOWN")
 
+    def test_the_next_primary_gets_the_write_without_its_id(self) -> None:
+        """
+        The old primary has restarted in between.  The client must not hear that another
+        one holds its own lock.
+        """
+        line = self.die_with("SETNX lock me")
+        self.cluster.pause(self.process(3))
+        self.simulation.injector.start(self.first)
+        store = self.node(self.other).replica
+        self.cluster.advance(2, until=lambda: store.has_value("lock"))
+        self.simulation.injector.kill(self.first)
+        self.cluster.resume(self.process(3))
+        self.assert_refused(line.answer(), "UNKNOWN")
+        self.assertEqual(self.primaries(), [self.other])
+        self.assertEqual(line.ask("GET", "lock"), b"me")
+
     def test_the_asked_node_is_removed_meanwhile(self) -> None:
         """Its refusal denies no increment that counts."""
         node = self.node(3)

@@ -105,6 +105,22 @@ MUTATIONS = (
         "tests.protocol.test_speculation.FullDiskTests.test_an_unanswered_trim",
     ),
     Mutation(
+        "R38",
+        "a replica takes over while it commits its predecessor's last push",
+        "if not (objectors or self.speculative.awaited_write()):",
+        "if not objectors:",
+        "tests.protocol.test_speculation.FullDiskTests"
+        ".test_only_the_next_primary_has_the_trim",
+    ),
+    Mutation(
+        "R38",
+        "a replica consents to a takeover while it commits the primary's last push",
+        "if (dot := self.speculative.awaited_write()) is not None:",
+        "if (dot := None) is not None:",
+        "tests.protocol.test_speculation.FullDiskTests"
+        ".test_only_a_later_replica_has_the_trim",
+    ),
+    Mutation(
         "R8",
         "a read does not wait for its node's own commit",
         "while replica.is_committing(own_vv) and",
