@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import signal
 import subprocess
@@ -13,23 +14,25 @@ from typing import NoReturn
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
 from tests.simulation.command import ask
 from twisted_kvs.core.messages import peer
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.simulation import histories, runner
+from twisted_kvs.simulation import histories, runner, shrinking
 from twisted_kvs.simulation.checks.buffers import check_buffers
+from twisted_kvs.simulation.control.plans import ComparisonPlan, draw_comparison
 from twisted_kvs.simulation.drawing import DESTRUCTIVE, draw, every_form
 from twisted_kvs.simulation.fault_kinds import FAULTS, MESSAGES, Op
 from twisted_kvs.simulation.histories import Plan, run
 from twisted_kvs.simulation.model.jobs import ID_KEYS
 from twisted_kvs.simulation.modes import MODES
 from twisted_kvs.simulation.notation import parse, spell
-from twisted_kvs.simulation.report import command, mode_lines, violation
+from twisted_kvs.simulation.report import CUT_SHORT, command, mode_lines, violation
 from twisted_kvs.simulation.runner import FailedHistory, RunOptions, explain, run_all
-from twisted_kvs.simulation.shrinking import shrink, shrunk
+from twisted_kvs.simulation.shrinking import ShrinkBudget, shrink, shrunk
 from twisted_kvs.simulation.simulation import FaultMissing, Simulation
 from twisted_kvs.simulation.violation import Violation
 
@@ -265,13 +268,14 @@ class ShrinkTests(SynchronousTestCase):
     def test_a_run_that_ends_well_stays_as_it_is(self) -> None:
         """There is nothing to shrink."""
         plan = draw(3, ["merging"])
-        self.assertEqual(shrink(plan, "sessions"), plan)
+        self.assertEqual(shrink(plan, "sessions", ShrinkBudget(math.inf)), plan)
 
     def test_a_violation_is_told_with_all_that_is_needed(self) -> None:
         """Seed, checker, history, trace, and the command that shows it again."""
         order = RunOptions(seed=3, runs=1, faults=("loss", "views"))
         plan: Plan = draw(3, ["merging"], order.faults)
-        shorter, trace = explain(FailedHistory(plan, "sessions", "something is wrong"))
+        broken = FailedHistory(plan, "sessions", "something is wrong")
+        shorter, trace = explain(broken, ShrinkBudget(math.inf))
         text = "\n".join(violation(shorter, trace, order))
         assert isinstance(shorter.plan, Plan)
         self.assertGreater(len(shorter.plan.history), 0)
@@ -285,6 +289,102 @@ class ShrinkTests(SynchronousTestCase):
         self.assertIn(f"history=parse({spell(*shorter.plan.history)!r}))", text)
         self.assertTrue(any("Hello" in line for line in trace))
         self.assertEqual(command(RunOptions(seed=1, runs=1), 9).split()[-1], "9")
+
+
+class ShrinkLimitTests(SynchronousTestCase):
+    """Each try takes 2 s, and a history fails if it has two certain operations."""
+
+    NEEDED = (("advance", 7), ("advance", 31))
+    PLAN = Plan(
+        seed=3,
+        nodes=3,
+        k=3,
+        knobs=tuple((f"knob{n}", 1) for n in range(8)),
+        history=tuple(("advance", n) for n in range(64)),
+    )
+
+    def setUp(self) -> None:
+        self.clock = Clock()
+        self.told: list[str] = []
+        self.patch(histories, "run", self.fake_run)
+        self.patch(runner, "run", self.fake_run)
+
+    def fake_run(self, plan: Plan, observe: object = None) -> None:
+        self.clock.advance(2)
+        if set(self.NEEDED) <= set(plan.history) and ("knob5", 1) in plan.knobs:
+            raise Violation("sessions", "wrong")
+
+    def explain(self, limit_s: float) -> tuple[Plan, list[str]]:
+        """Return the shrunk plan, and its report."""
+        budget = ShrinkBudget(limit_s, self.told.append, self.clock.seconds)
+        shorter, trace = explain(FailedHistory(self.PLAN, "sessions", ""), budget)
+        self.assertEqual(shorter.what, "sessions: wrong")
+        assert isinstance(shorter.plan, Plan)
+        return shorter.plan, violation(shorter, trace, RunOptions(seed=3, runs=1))
+
+    def test_enough_time(self) -> None:
+        """The report then has no note about the limit."""
+        plan, report = self.explain(1000)
+        self.assertEqual((plan.history, plan.knobs), (self.NEEDED, (("knob5", 1),)))
+        self.assertNotIn(CUT_SHORT, report)
+
+    def test_the_shortest_history_so_far_is_reported(self) -> None:
+        """The report says that a shorter one may exist."""
+        plan, report = self.explain(6)
+        self.assertEqual(plan.history, self.PLAN.history[:32])
+        self.assertIn(CUT_SHORT, report)
+
+    def test_the_limit_holds_in_each_phase(self) -> None:
+        """Operations, arguments and knobs share it.  One more run makes the trace."""
+        self.explain(math.inf)
+        for limit_s in range(0, int(self.clock.seconds()) - 2, 2):
+            began = self.clock.seconds()
+            self.assertIn(CUT_SHORT, self.explain(limit_s)[1])
+            self.assertEqual(self.clock.seconds() - began, limit_s + 2)
+
+    def test_the_limit_holds_for_a_comparison(self) -> None:
+        """The try that finds the wrong key counts, too."""
+        plan = draw_comparison(1, tuple(FAULTS))
+
+        def wrong_key(less: ComparisonPlan) -> str | None:
+            self.clock.advance(2)
+            return next(one.key for one in plan.commands if one.key)
+
+        self.patch(shrinking, "_wrong_key", wrong_key)
+        budget = ShrinkBudget(4, now=self.clock.seconds)
+        shorter = shrinking.shrink_comparison(plan, budget)
+        self.assertLess(len(shorter.commands), len(plan.commands))
+        self.assertEqual((self.clock.seconds(), budget.is_cut_short), (4, True))
+
+    def test_progress_is_shown(self) -> None:
+        """A line comes after the first try that ends 5 s after the last line."""
+        self.explain(18)
+        self.assertEqual(
+            self.told,
+            [
+                "shrinking: 32 operations left after try 3, 6 s",
+                "shrinking: 32 operations left after try 6, 12 s",
+                "shrinking: 16 operations left after try 9, 18 s",
+            ],
+        )
+
+    def test_ctrl_c_reports_the_shortest_history_so_far(self) -> None:
+        """The try under way still counts."""
+        self.clock.callLater(5, signal.raise_signal, signal.SIGINT)
+        plan, report = self.explain(1000)
+        self.assertEqual(plan.history, self.PLAN.history[:32])
+        self.assertIn(CUT_SHORT, report)
+
+    def test_the_command_takes_the_limit(self) -> None:
+        """With no time, it prints the original history."""
+        self.patch(runner, "_prepare_process", lambda: None)
+        self.patch(runner, "plan_of", lambda *_: self.PLAN)
+        for words, length in ((), 2), (("--shrink-minutes", "0"), 64):
+            status, output = ask("--runs", "1", *words)
+            self.assertEqual(status, 1)
+            self.assertEqual(output.count("\n  advance"), length)
+            self.assertEqual(CUT_SHORT in output, bool(words))
+        self.assertEqual(ask("--shrink-minutes", "nan")[0], 2)
 
 
 @slow

@@ -20,6 +20,10 @@ TRACE_SHOWN = 40
 """The number of last lines of a trace that the report of a violation prints."""
 CASES_MIN = 20
 """``too_lenient`` ignores a checker with fewer cases, or a mode in fewer histories."""
+CUT_SHORT = (
+    "shrinking was stopped early, so a shorter history may exist; "
+    "--shrink-minutes gives it more time"
+)
 
 
 def fault_lines() -> list[str]:
@@ -131,6 +135,7 @@ def violation(
     is_checker = broken.checker in (*CHECKERS, CONTROL)
     kind = f"VIOLATION of {broken.checker}" if is_checker else "ERROR"
     headline = [f"{kind}, seed {broken.plan.seed}", broken.what, ""]
+    headline += [CUT_SHORT, ""] * broken.is_cut_short
     rerun = f"to run the original history again: {command(options, broken.plan.seed)}"
     if isinstance(broken.plan, ComparisonPlan):
         return [*headline, rerun]

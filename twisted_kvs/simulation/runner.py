@@ -33,7 +33,7 @@ from .drawing import draw
 from .excuses.events import Event
 from .fault_kinds import FAULTS, MODE_FAULTS
 from .histories import SMALL_HISTORY, Plan, run
-from .shrinking import shrink, shrink_comparison
+from .shrinking import PROGRESS_EVERY_S, ShrinkBudget, shrink, shrink_comparison
 from .simulation import Simulation
 from .small_histories import draw_small
 from .violation import checker_name
@@ -49,8 +49,6 @@ LARGE_EVERY = 8
 COMPARISON_SHARE = 0.1
 """The fraction of large histories that are comparisons, if no mode is given.  They
 take about a fifth of the time."""
-PROGRESS_EVERY_S = 5.0
-"""The time between two progress lines."""
 TRACE_LINES_MAX = 100_000
 INTERRUPTED = 128 + signal.SIGINT
 """Exit status after Ctrl-C."""
@@ -135,6 +133,8 @@ class FailedHistory:
     plan: Plan | ComparisonPlan
     checker: str
     what: str
+    is_cut_short: bool = False
+    """Whether shrinking has stopped before it had tried all shorter histories."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -174,7 +174,11 @@ def run_all(options: RunOptions, tell: Callable[[str], None]) -> Result:
     _prepare_process()
     began = reported_at = time.monotonic()
     result = Result()
-    with _interruptible(tell) as interrupted:
+
+    def interrupt() -> None:
+        result.interrupted = True
+
+    with _interruptible(tell, interrupt):
         for totals, broken in _outcomes(options):
             result.totals.join(totals)
             result.broken += broken
@@ -190,23 +194,22 @@ def run_all(options: RunOptions, tell: Callable[[str], None]) -> Result:
                 break
             if options.seconds is not None and now - began >= options.seconds:
                 break
-            if interrupted():
-                result.interrupted = True
+            if result.interrupted:
                 break
     return result
 
 
 @contextmanager
-def _interruptible(tell: Callable[[str], None]) -> Iterator[Callable[[], bool]]:
+def _interruptible(
+    tell: Callable[[str], None], stop: Callable[[], None]
+) -> Iterator[None]:
     """
-    Turn Ctrl-C into a request to stop.
+    Turn Ctrl-C into a call of ``stop``.
 
     KeyboardInterrupt inside a history would look like an error of its nodes.
-
-    :returns: a function that tells whether Ctrl-C was pressed.
     """
     if threading.current_thread() is not threading.main_thread():
-        yield lambda: False
+        yield
         return
     presses = 0
 
@@ -215,12 +218,13 @@ def _interruptible(tell: Callable[[str], None]) -> Iterator[Callable[[], bool]]:
         presses += 1
         if presses > 1:
             _quit(INTERRUPTED)
+        stop()
         tell("interrupted: finishing the histories under way; Ctrl-C again to quit now")
 
     old_sigint = signal.signal(signal.SIGINT, pressed)
     old_sigterm = signal.signal(signal.SIGTERM, _terminate)
     try:
-        yield lambda: presses > 0
+        yield
     finally:
         signal.signal(signal.SIGINT, old_sigint)
         signal.signal(signal.SIGTERM, old_sigterm)
@@ -330,9 +334,13 @@ def _message_of(error: Exception) -> str:
     return "".join(traceback.format_exception(error))
 
 
-def explain(broken: FailedHistory) -> tuple[FailedHistory, list[str]]:
+def explain(
+    broken: FailedHistory, budget: ShrinkBudget
+) -> tuple[FailedHistory, list[str]]:
     """
     Shrink a failed history to a short one that fails the same checker, and trace it.
+
+    Ctrl-C ends the shrinking after the try under way; a second Ctrl-C quits at once.
 
     :returns: the short history, and a line for everything that happens in it.
     """
@@ -343,11 +351,12 @@ def explain(broken: FailedHistory) -> tuple[FailedHistory, list[str]]:
             trace.append(line)
 
     plan, message = broken.plan, broken.what
-    try:
-        if isinstance(plan, Plan):
-            run(plan := shrink(plan, broken.checker), observe)
-        else:
-            compare(plan := shrink_comparison(plan), observe)
-    except Exception as error:
-        message = _message_of(error)
-    return FailedHistory(plan, broken.checker, message), trace
+    with _interruptible(budget.tell, budget.end):
+        try:
+            if isinstance(plan, Plan):
+                run(plan := shrink(plan, broken.checker, budget), observe)
+            else:
+                compare(plan := shrink_comparison(plan, budget), observe)
+        except Exception as error:
+            message = _message_of(error)
+    return FailedHistory(plan, broken.checker, message, budget.is_cut_short), trace

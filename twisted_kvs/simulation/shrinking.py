@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterator
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import TypeVar
 
@@ -15,8 +16,55 @@ from .histories import Plan, checker_of
 from .small_histories import SMALL_FORMS
 
 _T = TypeVar("_T")
-FAILED_RUNS_MAX = 400
-"""The most tries that are spent on shrinking one history."""
+PROGRESS_EVERY_S = 5.0
+"""The time between two progress lines."""
+
+
+@dataclass(eq=False, repr=False)
+class ShrinkBudget:
+    """
+    Limits the time for shrinking one history, and reports the progress.
+
+    The limit is a time, since one try takes from milliseconds to many seconds.
+    """
+
+    limit_s: float
+    tell: Callable[[str], None] = lambda line: None
+    """Called with lines of progress."""
+    now: Callable[[], float] = time.monotonic
+
+    def __post_init__(self) -> None:
+        self._began_at = self._reported_at = self.now()
+        self._tries = 0
+        self._shortest: int | None = None
+        self.is_cut_short = False
+        """Whether a try was left out, so that a shorter history may exist."""
+
+    def end(self) -> None:
+        """Allow no further try."""
+        self.limit_s = 0
+
+    def fails(self, operations: int, attempt: Callable[[], bool]) -> bool:
+        """
+        Return the result of ``attempt``; False, without calling it, if the time is up.
+
+        :param attempt: runs a history of so many operations, and returns whether it
+            still fails.
+        """
+        if self.now() - self._began_at >= self.limit_s:
+            self.is_cut_short = True
+            return False
+        has_failed = attempt()
+        self._tries += 1
+        if has_failed or self._shortest is None:
+            self._shortest = operations
+        if (now := self.now()) - self._reported_at >= PROGRESS_EVERY_S:
+            self._reported_at = now
+            self.tell(
+                f"shrinking: {self._shortest:,} operations left after try "
+                f"{self._tries:,}, {now - self._began_at:.0f} s"
+            )
+        return has_failed
 
 
 def shrunk(history: list[_T], fails: Callable[[list[_T]], bool]) -> list[_T]:
@@ -35,48 +83,51 @@ def shrunk(history: list[_T], fails: Callable[[list[_T]], bool]) -> list[_T]:
         size //= 2
 
 
-def shrink(plan: Plan, checker: str) -> Plan:
+def shrink(plan: Plan, checker: str, budget: ShrinkBudget) -> Plan:
     """
-    Return a shorter plan that fails the same checker.
+    Return the shortest plan found within the budget that fails the same checker.
 
     Its planned faults need not happen any more.
     """
-    runs = 0
 
-    def tried(history: list[Op]) -> Plan:
+    def fails(one: Plan) -> bool:
+        return budget.fails(len(one.history), lambda: checker_of(one) == checker)
+
+    def with_history(history: list[Op]) -> Plan:
         return replace(plan, faults=(), history=tuple(history))
 
-    def fails(history: list[Op]) -> bool:
-        nonlocal runs
-        runs += 1
-        return runs < FAILED_RUNS_MAX and checker_of(tried(history)) == checker
+    def with_knobs(knobs: list[tuple[str, float]]) -> Plan:
+        return replace(shorter, knobs=tuple(knobs))
 
-    if not fails(list(plan.history)):
+    history = list(plan.history)
+    if not fails(with_history(history)):
         return plan
-    shorter = tried(shrunk(list(plan.history), fails))
-    for simpler in _simplifiers(shorter):
-        plan = simpler(shorter)
-        if plan != shorter and runs < FAILED_RUNS_MAX:
-            runs += 1
-            if checker_of(plan) == checker:
-                shorter = plan
-
-    def fails_with(knobs: list[tuple[str, float]]) -> bool:
-        return checker_of(replace(shorter, knobs=tuple(knobs))) == checker
-
-    return replace(shorter, knobs=tuple(shrunk(list(shorter.knobs), fails_with)))
+    shorter = with_history(shrunk(history, lambda less: fails(with_history(less))))
+    for simplify in _simplifiers(shorter):
+        simpler = simplify(shorter)
+        if simpler != shorter and fails(simpler):
+            shorter = simpler
+    return with_knobs(shrunk(list(shorter.knobs), lambda less: fails(with_knobs(less))))
 
 
-def shrink_comparison(plan: ComparisonPlan) -> ComparisonPlan:
+def shrink_comparison(plan: ComparisonPlan, budget: ShrinkBudget) -> ComparisonPlan:
     """
-    Return a plan with only the commands that make its key fail.  If that key does not
-    fail alone, return the plan unchanged.
+    Return a plan with only the commands that make its key fail, as far as the budget
+    allows.  If that key does not fail alone, return the plan unchanged.
     """
-    key = _wrong_key(plan)
+    key: str | None = None
+
+    def finds_key() -> bool:
+        nonlocal key
+        key = _wrong_key(plan)
+        return key is not None
 
     def fails(commands: list[Command]) -> bool:
-        return _wrong_key(plan.only(commands)) == key
+        less = plan.only(commands)
+        return budget.fails(len(commands), lambda: _wrong_key(less) == key)
 
+    if not budget.fails(len(plan.commands), finds_key):
+        return plan
     of_key = [one for one in plan.commands if one.key == key]
     return plan.only(shrunk(of_key, fails)) if of_key and fails(of_key) else plan
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
@@ -17,6 +19,7 @@ from twisted_kvs.simulation.control.plans import (
 )
 from twisted_kvs.simulation.report import violation
 from twisted_kvs.simulation.runner import FailedHistory, RunOptions, explain, plan_of
+from twisted_kvs.simulation.shrinking import ShrinkBudget
 
 DELETE = ComparisonPlan(
     seed=1,
@@ -49,7 +52,10 @@ class ComparisonTests(SynchronousTestCase):
         self.patch(Compactor, "stable", hasty)
         order = RunOptions(seed=1, runs=1, modes=("control",))
         text = "\n".join(
-            violation(*explain(FailedHistory(DELETE, "control", "")), order)
+            violation(
+                *explain(FailedHistory(DELETE, "control", ""), ShrinkBudget(math.inf)),
+                order,
+            )
         )
         for words in "sides 01|2", "at 0: DEL text-1", "--runs 1 --seed 1 --control":
             self.assertIn(words, text)

@@ -11,9 +11,12 @@ from tests.simulation.mutations.mutation import SEEDS, USUAL, History, Outcome, 
 from twisted_kvs.simulation import runner
 from twisted_kvs.simulation.histories import Plan, run
 from twisted_kvs.simulation.notation import parse, spell
-from twisted_kvs.simulation.shrinking import shrink
+from twisted_kvs.simulation.shrinking import ShrinkBudget, shrink
 from twisted_kvs.simulation.violation import Violation
 from twisted_kvs.simulation.world.sites import Sites
+
+SHRINK_S = 600
+"""A killer is stored and often run, so it is worth a long search."""
 
 
 def plan_of(history: History, seed: int) -> Plan:
@@ -53,7 +56,8 @@ def search(wanted: Search, seeds: range) -> Outcome:
             continue  # A comparison cannot be stored as a history.
         found = _judge(plan := replace(plan, faults=()))
         if found.caught:
-            return Outcome(True, f"{found.what}: {_source(shrink(plan, found.what))}")
+            shorter = shrink(plan, found.what, ShrinkBudget(SHRINK_S))
+            return Outcome(True, f"{found.what}: {_source(shorter)}")
     return Outcome(False)
 
 

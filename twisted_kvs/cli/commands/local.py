@@ -22,6 +22,8 @@ from twisted_kvs.simulation.fault_kinds import FAULTS
 DEMO_REPLICAS = 3
 DEMO_SHOPS = 2
 NODES_MAX = 16
+SHRINK_MINUTES = 3
+"""Enough for a small history, and little beside a search of half an hour."""
 
 
 @click.command()
@@ -124,6 +126,14 @@ _fault_choice = click.Choice(tuple(FAULTS))
     help="Stop after about this many minutes.",
 )
 @click.option(
+    "--shrink-minutes",
+    type=click.FloatRange(0),
+    default=SHRINK_MINUTES,
+    show_default=True,
+    help="After a violation, look for a shorter history for about this many minutes at "
+    "most.",
+)
+@click.option(
     "--jobs",
     type=click.IntRange(1),
     default=1,
@@ -192,8 +202,10 @@ def simulate(
     A seed decides everything: the same seed is the same history.  Ends with status 1 at
     the first history in which a promise is broken, after looking for a shorter one.
     """
-    if minutes is not None and math.isnan(minutes):
-        raise click.BadParameter("nan is no number", param_hint="--minutes")
+    shrink_minutes = cast(float, options["shrink_minutes"])
+    for name, value in ("--minutes", minutes), ("--shrink-minutes", shrink_minutes):
+        if value is not None and math.isnan(value):
+            raise click.BadParameter("nan is no number", param_hint=name)
     from twisted_kvs.simulation.modes import MODES
     from twisted_kvs.simulation.report import (
         fault_lines,
@@ -202,6 +214,7 @@ def simulate(
         violation,
     )
     from twisted_kvs.simulation.runner import INTERRUPTED, RunOptions, explain, run_all
+    from twisted_kvs.simulation.shrinking import ShrinkBudget
 
     if options["list_faults"]:
         click.echo("\n".join(fault_lines()))
@@ -226,15 +239,15 @@ def simulate(
         # Find out now whether the file is writable, not after hours of simulation.
         _write(trace_file, "")
     click.echo(f"seed {order.seed}")
-    result = run_all(order, lambda line: click.echo(line, err=True))
+    result = run_all(order, _tell)
     click.echo("\n".join(summary(result)))
     for broken in result.broken[:1]:
         seed, checker = broken.plan.seed, broken.checker
-        click.echo(
-            f"\nseed {seed} breaks a promise ({checker}): looking for a shorter one",
-            err=True,
+        _tell(
+            f"\nseed {seed} breaks a promise ({checker}): looking for a shorter "
+            f"history, for up to {shrink_minutes:g} min or until Ctrl-C"
         )
-        shorter, trace = explain(broken)
+        shorter, trace = explain(broken, ShrinkBudget(60 * shrink_minutes, _tell))
         click.echo("\n" + "\n".join(violation(shorter, trace, order)))
         if trace_file is not None:
             _write(trace_file, "\n".join(trace) + "\n")
@@ -247,6 +260,10 @@ def simulate(
     if lenient := too_lenient(result.totals, cast(int, options["min_judged"])):
         click.echo("\n" + "\n".join(lenient))
         sys.exit(1)
+
+
+def _tell(line: str) -> None:
+    click.echo(line, err=True)
 
 
 def _write(path: Path, text: str) -> None:
