@@ -54,7 +54,7 @@ FAILOVER_S = 3.0
 TIMEOUT_S = 5.0
 """After this time redis-py 8 and redis-rb send a command again."""
 SCRIPT_S = TIMEOUT_S / 2
-"""Long enough for a long step.  After a timeout, each retry would run it again."""
+"""Long enough for a long step.  Only after 5 s does a retry get ``BUSY``."""
 SLOW = "for _ = 1, ARGV[1] do redis.call('PING') end return redis.call('INCR', KEYS[1])"
 PADDING = "x" * 20_000
 """Makes a pipeline arrive in several pieces."""

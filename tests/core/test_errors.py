@@ -39,7 +39,7 @@ STATUS = {
     errors.SlowDisk: 504,
     errors.WritesLost: 504,
     errors.KeyLocked: 503,
-    errors.SentAgain: 503,
+    errors.ScriptBusy: 503,
     errors.Unanswered: 504,
     errors.StorageFull: 507,
     errors.CapReached: 507,

@@ -7,15 +7,13 @@ from typing import Any
 from twisted.internet.defer import ensureDeferred
 
 from tests.selection import slow
-from twisted_kvs.core.errors import SentAgain
-from twisted_kvs.core.messages.results import Rejected
 from twisted_kvs.limits.deliveries import RESET_S
 from twisted_kvs.simulation.world.redis_client import (
     SimulatedRedisClient,
     encode_command,
 )
 
-from .connections import INCR, SLOW, codes, side_of
+from .connections import INCR, SLOW, side_of
 from .long_steps import SCRIPTS, LongStepCase, outcome, send_together
 from .redis_case import OneNodeCase
 
@@ -49,7 +47,7 @@ class SlowCommandTests(LongStepCase):
         self.assert_everywhere("LRANGE q 0 -1", [b"b"])
 
     def test_equal_call(self) -> None:
-        """It is a new call: another client is not refused for the one that has gone."""
+        """It is a new call after a script of 3 s, although its client has gone."""
         send_together(self.long, *SLOW)
         self.cluster.advance(2)
         self.long.hang_up()
@@ -84,15 +82,6 @@ class SlowCommandTests(LongStepCase):
         self.port_of(3).close(grace_s=1)
         self.cluster.advance(5)
         self.assertEqual(self.lines[0].ask("GET", "n"), b"1")
-
-    def test_older_primary(self) -> None:
-        """The refusal of a primary of 0.7.0 still reaches the client as ``BUSY``."""
-
-        async def refuse(*_: object) -> Rejected:
-            return Rejected.of(SentAgain("this command has just run"))
-
-        self.patch(self.node(0).writes, "execute", refuse)
-        self.assertEqual(codes([self.long.ask("INCR", "n")]), ["BUSY"])
 
 
 class PopTests(OneNodeCase):

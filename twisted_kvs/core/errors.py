@@ -180,12 +180,12 @@ class KeyLocked(Overloaded):
     code = "key_locked"
 
 
-class SentAgain(KVSError):
+class ScriptBusy(KVSError):
     """
-    A primary of release 0.7.0 mistakes a long step for the retry of a client that has
-    timed out.  Nothing was written.  Later releases only pass this error on.
+    An equal call of a script has run for 5 s (R52).  Nothing was written.
     """
 
+    # Nodes of 0.8.0 know this code, and send the error to their clients as BUSY.
     code = "sent_again"
     status = 503
 

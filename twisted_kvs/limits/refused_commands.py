@@ -47,7 +47,9 @@ _UNSUPPORTED = re.compile(
 _REASONS = {
     UNSUPPORTED: "this store does not support these arguments",
     "forbidden": "the access token or a link does not allow it",
-    "unavailable": "the node was overloaded, reached no primary, or had just run it",
+    "unavailable": (
+        "the node was overloaded or reached no primary, or an equal script was running"
+    ),
     "full": "the cap is reached, or the disk is full",
 }
 """These replace the texts of errors that may quote a key or an argument."""

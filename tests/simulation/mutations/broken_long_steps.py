@@ -4,7 +4,44 @@ from __future__ import annotations
 
 from tests.simulation.mutations.mutation import History, Mutation
 
+_SLOW_SCRIPTS = "tests.resp.test_slow_scripts"
+
 MUTATIONS = (
+    Mutation(
+        "R52",
+        "a slow script runs again for a client that has timed out",
+        "if any(not caller or other != caller for other in slow):",
+        "if False:",
+        f"{_SLOW_SCRIPTS}.RefusalTests.test_client_that_has_timed_out",
+    ),
+    Mutation(
+        "R52",
+        "a node's retry of a slow script gets BUSY",
+        "if any(not caller or other != caller for other in slow):",
+        "if slow:",
+        f"{_SLOW_SCRIPTS}.OwnCallTests.test_retry_of_a_node",
+    ),
+    Mutation(
+        "R52",
+        "an equal call does not wait for a running script",
+        "if is_long and not self.runs:",
+        "if False:",
+        f"{_SLOW_SCRIPTS}.RefusalTests.test_all_commands",
+    ),
+    Mutation(
+        "R52",
+        "a short equal call waits for the lock of a running script",
+        "raise RunLong  # Only a long step can wait.",
+        "pass",
+        f"{_SLOW_SCRIPTS}.OwnCallTests.test_retry_of_a_node",
+    ),
+    Mutation(
+        "R52",
+        "a call that has waited in a pipeline runs after the slow one",
+        "slow.append(last_caller)",
+        "pass",
+        f"{_SLOW_SCRIPTS}.WaitingTests.test_behind_a_locked_key",
+    ),
     Mutation(
         "R52",
         "the commands behind a long step are dropped if their client has closed",

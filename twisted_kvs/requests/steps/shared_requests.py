@@ -22,7 +22,7 @@ from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
 from twisted_kvs.commands.replies import Reply
-from twisted_kvs.core.errors import CapReached, SentAgain, ValueDamaged
+from twisted_kvs.core.errors import CapReached, ScriptBusy, ValueDamaged
 from twisted_kvs.core.messages.requests import WRITES_MAX
 from twisted_kvs.requests.request import ClientLeft
 from twisted_kvs.requests.write.coalescer import LONG_WAIT_S
@@ -33,7 +33,7 @@ FEW_PARTS, UNSHARED_MAX = 2, 16
 """A request with at most ``FEW_PARTS`` parts shows that few clients are active.  Then
 the next ``UNSHARED_MAX`` parts are sent at once, each alone.  The part after them waits
 for the end of its turn again, to find out whether more clients have come."""
-_ERRORS_OF_ONE_CLIENT = CapReached, ClientLeft, SentAgain, ValueDamaged
+_ERRORS_OF_ONE_CLIENT = CapReached, ClientLeft, ScriptBusy, ValueDamaged
 _Route = TypeVar("_Route", bound=Hashable)
 _Item = TypeVar("_Item")
 HasLeft: TypeAlias = Callable[[], bool]

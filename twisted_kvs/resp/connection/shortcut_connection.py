@@ -79,6 +79,7 @@ class ShortcutConnection(RedisConnection):
                 answer.addCallback(self._finish_alone)
             return True
         if (batch := PipelineBatch(self.client)).add(args):
+            self.client.input_at = began
             self._begin(began, batch.commands)
             self._interpreter.run_batch(batch).addCallback(self._finish_alone)
         return bool(batch.commands)

@@ -93,6 +93,8 @@ class BlockingCommand:
             outcome = await self._wait()
         finally:
             client.interrupt, client.is_blocked = None, False
+            # As in Redis, the commands behind this one have not waited for a script.
+            client.input_at = self._node.runtime.now()
             self._node.blocked.remove(self._wait_id)
             if self._received is not None:
                 self._node.steps.confirmations.end(self._received[2])

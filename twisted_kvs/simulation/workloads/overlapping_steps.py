@@ -156,7 +156,9 @@ class OverlappingSteps(ScriptedClients):
         commands = self._draw(forms, rng.choice((0, 0, 1)))
         commands += [("SET", self._lock, "long", "NX")] * (is_first and name == "EVAL")
         commands += [("EXISTS", _HTTP_KEY)] * (rng.random() < 0.8)
-        commands.append((name, LUA["slow"], "0", str(computes_s)))
+        # Add the time, so that the calls differ: an equal call would wait, not overlap.
+        sent_at = str(self._cluster.clock.seconds() + after_s)
+        commands.append((name, LUA["slow"], "0", str(computes_s), sent_at))
         commands += self._draw(["MGET keys"], is_first and rng.random() < 0.7)
         self._send(commands + self._draw(forms, rng.randint(1, 2)), after_s, None)
 
