@@ -16,7 +16,7 @@ from tests.resp.sites_case import LOCAL_S
 from tests.selection import slow
 from tests.web.metrics_case import MetricsCase
 from twisted_kvs.cli.admin.status_table import status_table
-from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.members import RESTART_S, Members
 from twisted_kvs.core.errors import PeerTimedOut
 from twisted_kvs.core.messages.peer import NextPart
 from twisted_kvs.node import Node
@@ -301,7 +301,8 @@ class ReportTests(MetricsCase):
         one, _, other = self.names[:3]
         with capturedLogs() as events:
             hide(self.simulation, 2)
-            self.cluster.advance(10)
+            self.assertEqual(self.value("kvs_peer_undiallable", other), 1)
+            self.cluster.advance(RESTART_S + 10)
         said = f"{one} cannot connect to {other}"
         self.assertEqual(sum(said in formatEvent(event) for event in events), 1)
         self.assertEqual(self.value("kvs_peer_undiallable", other), 1)
@@ -322,4 +323,4 @@ class ReportTests(MetricsCase):
                 injector.start(2)
                 injector.heal()
                 self.cluster.advance(10)
-        self.assertNotIn("cannot connect", "".join(map(formatEvent, events)))
+        self.assertNotIn("not reachable", "".join(map(formatEvent, events)))

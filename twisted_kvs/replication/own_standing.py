@@ -30,7 +30,7 @@ from attrs import define
 from twisted.internet.defer import Deferred, DeferredQueue, succeed
 from twisted.logger import Logger
 
-from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.members import RESTART_S, Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.view_changes import ViewChange
 from twisted_kvs.core.causality import Name, VersionVector, actor_name, lacking, leq
@@ -79,6 +79,9 @@ class OwnStanding:
         """Whether this node was a replica when its role was last decided, to notice a
         promotion or demotion; None before the first time."""
         self._alive: frozenset[Name] = frozenset()
+        self._warning_due_at: dict[Name, float] = {}
+        """For each member believed dead that no warning has named yet: when one is
+        due."""
         self._demoted_at: float | None = None
         self._replicated_since: float | None = None
         """A proxy stores its own writes during a partition.  This is the time since
@@ -205,6 +208,8 @@ class OwnStanding:
         """
         members, replica = self._members, self._replica
         self._note_alive(members.alive())
+        if self._warning_due_at:
+            self._warn_of_dead()
         is_replica = members.is_replica and not members.removed
         if not is_replica:
             # Become lagging: a proxy gets no pushes, so no peer may catch up from it.
@@ -233,18 +238,31 @@ class OwnStanding:
     def _note_alive(self, alive: frozenset[Name]) -> None:
         if alive is self._alive:
             return
-        members, liveness = self._members.view.members, self._members.liveness
+        members = self._members.view.members
         for name in sorted((self._alive - alive) & members):
             self._members.believed_dead(name)
-            self._log.warn(
-                "{peer} is believed dead, last heard {seconds:.1f} s ago; check its "
-                "process and the network",
-                peer=name,
-                seconds=liveness.last_heard_s(name, self._runtime.now()) or 0.0,
-            )
+            self._warning_due_at[name] = self._runtime.now()
+            if self._members.peer(name).is_stopping:
+                # Give it time to return, as in a rolling update.
+                self._warning_due_at[name] += RESTART_S
+                self._log.info("{peer} has stopped", peer=name)
         for name in sorted((alive - self._alive) & members):
             self._log.info("{peer} is alive", peer=name)
         self._alive = alive
+
+    def _warn_of_dead(self) -> None:
+        members, now = self._members, self._runtime.now()
+        for name, due_at in list(self._warning_due_at.items()):
+            if name in self._alive or name not in members.peers:
+                del self._warning_due_at[name]
+            elif due_at <= now:
+                del self._warning_due_at[name]
+                self._log.warn(
+                    "{peer} is believed dead, last heard {seconds:.1f} s ago; check "
+                    "its process and the network",
+                    peer=name,
+                    seconds=members.liveness.last_heard_s(name, now) or 0.0,
+                )
 
     def _settle_standing(self) -> None:
         """Choose the standing of a replica that does not serve yet (R15)."""

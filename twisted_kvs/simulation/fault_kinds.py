@@ -344,6 +344,7 @@ MODE_FAULTS = (
     Fault("split", "machines are started with more groups", "split"),
     Fault("move", "a member is moved to the end of the view", "moved"),
     Fault("power-cut", "a node loses its unsynced writes", "power cut"),
+    Fault("slow-dns", "a name leads to a node's old address", "lost by: old address"),
     Fault("site-cut", "a site reaches no other site", "lost by: site cut"),
     Fault("site-nat", "a site dials out, but cannot be dialled", "lost by: NAT"),
     Fault("site-restart", "the nodes of a site restart in order", "site restarted"),

@@ -134,6 +134,12 @@ PLAIN = Mode(
         form("remove_primary", NODE, DRAW, needs="stop views"),
         form("move_primary", NODE, DRAW, needs="stop views"),
         form("restart_slow_primary", DRAW, needs="slow-disk stop"),
+        form(
+            "restart_at_new_address",
+            NODE,
+            (1000, 6000, 12000),
+            needs="stop one-way-cut",
+        ),
         form("copy_without_snapshots", NODE, NODE, needs="lost-disk"),
         form("lose_only_copy", NODE, NODE, (False,), needs="lost-disk destructive"),
         form("lose_only_copy", NODE, NODE, (True,), needs="old-backup lost-disk"),

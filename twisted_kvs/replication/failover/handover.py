@@ -180,6 +180,7 @@ class Handover:
     def begin(self) -> None:
         """Hand over during the drain, if another replica of this site can take over."""
         self._is_stopping = True
+        self.messenger.announce_stop()
         self._role_handover.cancel()
         self._successors.clear()
         others = set(self.primary_order.queue()) - {self.members.me}

@@ -201,7 +201,11 @@ class Exchanges:
         except PeerError as error:
             timed_out = isinstance(error, PeerTimedOut)
             outcome = Outcome.TIMED_OUT if timed_out else Outcome.BAD
-            if peer in self.members.peers:
+            # A node that stops closes its connections, and another node may get its
+            # address.
+            members = self.members
+            has_stop = self.messenger.is_stopping or members.peer(peer).is_stopping
+            if peer in members.peers and not has_stop:
                 self.problems.warn(peer, error)
         self.outcomes[outcome] += 1
         self._pass_on_signs_of_life(peer)
@@ -356,6 +360,7 @@ class Exchanges:
         Learn from a ``Hello``.  If the digests are equal, the sender has the same data
         as this node.  The sender may also announce work that will block its event loop.
         """
+        self.members.heard_gossip(peer)
         if request.blocks:
             self.members.expect_silence(peer)
         if not request.awaits:

@@ -45,6 +45,7 @@ UNDISTURBED = frozenset(
         "stop",
         "restart_at_work",
         "restart_slow_primary",
+        "restart_at_new_address",
         "push_behind_clock",
         "cancel_job",
     }
