@@ -500,18 +500,19 @@ def kubernetes(session: nox.Session) -> None:
     """Run chart and manifests on a new Kubernetes; needs Docker, root, micromamba."""
     # Each test has a namespace of its own, and mostly waits for pods.
     tests = (PYTHON, *TRIAL, "-j3", *(session.posargs or ["tests.kubernetes"]))
+    updates = f"KUBERNETES_UPDATES={os.environ.get('UPDATES', '1')}"
     if not which("helm"):
         install_programs(session, "helm", HELM)
     # Uses the cluster of KUBECONFIG, but not by that alone: it may be for other work.
     if os.environ.get("KUBERNETES_IMAGE"):
-        run_tests(session, *tests)
+        run_tests(session, "env", updates, *tests)
         return
     image(session)
     install_programs(session, "kubernetes", *KUBERNETES)
     haproxy, recipe = "kvs-haproxy:ci", "tests/kubernetes/haproxy.Dockerfile"
     session.run("docker", "build", "-t", haproxy, "-f", recipe, "tests/kubernetes")
     images = f"KUBERNETES_IMAGE={IMAGE}", f"KUBERNETES_HAPROXY_IMAGE={haproxy}"
-    env = ("env", f"PATH={session.env['PATH']}", *images)
+    env = ("env", f"PATH={session.env['PATH']}", updates, *images)
     local = (*AS_ROOT, *env, "tests/kubernetes/local.sh", f"{IMAGE},{haproxy}")
     run_tests(session, *local, *tests)
 

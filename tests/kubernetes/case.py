@@ -2,17 +2,20 @@
 A test in a namespace of its own, in the Kubernetes that ``kubectl`` uses.
 
 ``KUBERNETES_IMAGE`` turns these tests on, and names the image of the nodes.
+``KUBERNETES_UPDATES`` is the number of rolling updates in a row.
 """
 
 from __future__ import annotations
 
 import json
 import os
+import re
 import secrets
 import subprocess
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -22,6 +25,7 @@ from twisted.trial.unittest import FailTest, SynchronousTestCase
 from tests.process.harness import FAULTS, PROJECT
 
 IMAGE = os.environ.get("KUBERNETES_IMAGE", "")
+UPDATES = int(os.environ.get("KUBERNETES_UPDATES", "1"))
 STEP_S = 600
 """Limit for each command, and for each wait."""
 CHART = str(PROJECT / "deploy" / "chart")
@@ -29,6 +33,7 @@ WAIT = ("--wait", "--wait-for-jobs", f"--timeout={STEP_S}s")
 POLL_S = 2.0
 WRITES_MIN = 10
 """Each client must succeed so often after a step."""
+WARNING = re.compile(r"^\S+ (?:warn|error|critical) .*$", re.MULTILINE)
 
 
 class KubernetesCase(SynchronousTestCase):
@@ -145,6 +150,26 @@ class KubernetesCase(SynchronousTestCase):
             raise
         took_s = time.monotonic() - began
         print(f"{name}: {took_s:.0f} s; {len(written)} writes so far, none has failed")
+
+    def rolling_update(self, name: str, value: str, *, nodes: int) -> None:
+        """Change a value; no request fails, and no old or new pod logs a warning."""
+        pods = self.pods()
+        earlier = {pod: self.kubectl("logs", pod) for pod in pods}
+        # Kubernetes deletes a log with its pod, so read it while the pod runs.
+        with self.step(name, nodes=nodes), ThreadPoolExecutor(nodes) as threads:
+            following = {
+                pod: threads.submit(self.kubectl, "logs", "--follow", pod)
+                for pod in pods
+            }
+            self.upgrade(value)
+            self.wait_for_pods()
+        self.assertFalse(pods.items() & self.pods().items(), "a pod was not replaced")
+        for pod, old_log in following.items():
+            self.assertIn("Received SIGTERM", old_log.result())
+            log = old_log.result().removeprefix(earlier[pod]) + self.kubectl(
+                "logs", pod
+            )
+            self.assertFalse(WARNING.findall(log), f"{pod} has warned:\n{log}")
 
     def _written(self) -> set[str]:
         lines = self.kubectl("logs", "load").splitlines()

@@ -66,8 +66,11 @@ class HttpLoad:
             raise
         if not self._keeps:
             self._connection.close()
-        assert response.status in (200, 201), f"{method}: {response.status} {text!r}"
-        assert not response.getheader("KVS-Stale"), f"{method}: stale"
+        # A 404 without the mark breaks a guarantee; with it, the nodes were cut off.
+        is_stale = bool(response.getheader("KVS-Stale"))
+        mark = "marked as stale" if is_stale else "not marked as stale"
+        is_good = response.status in (200, 201) and not is_stale
+        assert is_good, f"{method}: {response.status}, {mark}: {text!r}"
         answer: dict[str, str] = json.loads(text)
         return answer
 

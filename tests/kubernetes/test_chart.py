@@ -6,7 +6,7 @@ from itertools import product
 
 from twisted.trial.unittest import FailTest
 
-from .case import STEP_S, WAIT, KubernetesCase
+from .case import STEP_S, UPDATES, WAIT, KubernetesCase
 
 
 class ChartTests(KubernetesCase):
@@ -18,11 +18,11 @@ class ChartTests(KubernetesCase):
             self.install()
             self.start_load("http", "redis", tls=True)
         self.check_secured()
-        generated, pods = self.secrets(), self.pods()
+        generated = self.secrets()
 
-        with self.step("rolling update", nodes=3):
-            self.upgrade("env.KVS_STREAMS_MAX=500")
-        self.assertFalse(pods.items() & self.pods().items(), "a pod was not replaced")
+        for number in range(1, UPDATES + 1):
+            changed = f"env.KVS_STREAMS_MAX={500 + number}"
+            self.rolling_update(f"rolling update {number}", changed, nodes=3)
         with self.step("deleted pod", nodes=3):
             self.replace_pod("kvs-1")
         with self.step("deleted volume", nodes=3):
@@ -58,8 +58,8 @@ class ChartTests(KubernetesCase):
             self.assertEqual(self.kvs(number, "get", key).strip(), key)
         refused = self.assertRaises(FailTest, self.upgrade, "groups=1")
         self.assertIn("groups cannot be joined", str(refused))
-        with self.step("rolling update with groups", nodes=3):
-            self.upgrade("env.KVS_STREAMS_MAX=500")
+        changed = "env.KVS_STREAMS_MAX=500"
+        self.rolling_update("rolling update with groups", changed, nodes=3)
         with self.step("3 -> 4 nodes with groups", nodes=4):
             self.upgrade("nodes=4")
         refused = self.assertRaises(FailTest, self.upgrade, "nodes=3,replicas=1")
