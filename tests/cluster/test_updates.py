@@ -4,14 +4,22 @@ from __future__ import annotations
 
 from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
+from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.formats.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
+from twisted_kvs.storage.api import STORE_FORMAT
+from twisted_kvs.storage.sqlite.tables.schema import FORMAT_RELEASED
 
 FRESH = parse_name("10.0.0.99:8080")
 NAMES = [parse_name(f"10.0.0.{number}:8080") for number in range(1, 6)]
+
+
+def format_of(cluster: SimulatedCluster, name: Name) -> object:
+    """Return the format of a node's store."""
+    return cluster.disks[name]._connection.pragma("user_version")
 
 
 @slow
@@ -45,6 +53,10 @@ class UpdateTests(ClusterCase):
             self.assertEqual(self.node(index).protocol.held_back_by, older)
             self.assertEqual(
                 self.versions(), {PROTOCOL_MIN if older else PROTOCOL_VERSION}
+            )
+            self.assertEqual(
+                format_of(self.cluster, name),
+                FORMAT_RELEASED if older else STORE_FORMAT,
             )
 
     def test_a_node_is_put_back_while_another_is_older(self) -> None:
@@ -157,6 +169,7 @@ class UpdateTests(ClusterCase):
         self.cluster.start_alone(FRESH)
         self.client().put(FRESH, "k", "v")
         self.cluster.advance(2)
+        self.assertEqual(format_of(self.cluster, FRESH), STORE_FORMAT)
         self.change_view(0, "add", FRESH)
         self.cluster.advance(4)
         self.assertEqual(self.versions(), {PROTOCOL_MIN})
@@ -197,6 +210,7 @@ class NewClusterTests(ClusterCase):
             self.cluster.advance(10)
             self.assert_use(PROTOCOL_VERSION, agreed=PROTOCOL_MIN)
             for name in NAMES[:4]:
+                self.assertEqual(format_of(self.cluster, name), STORE_FORMAT)
                 self.cluster.kill(name)
         self.cluster.start(NAMES)
         self.cluster.advance(4)
@@ -228,12 +242,28 @@ class NewClusterTests(ClusterCase):
         self.cluster.advance(4)
         self.assert_use(PROTOCOL_VERSION, agreed=PROTOCOL_VERSION)
 
-    def test_a_lone_node_is_updated(self) -> None:
-        """Without a view it has no member to wait for."""
+    def update_lone_node(self, *, is_full: bool = False) -> None:
+        """Start today's program on the store of a node that has no view."""
         self.cluster.speaks[FRESH] = PROTOCOL_MIN
         self.cluster.start_alone(FRESH)
         self.client().put(FRESH, "k", "v")
+        self.assertEqual(format_of(self.cluster, FRESH), FORMAT_RELEASED)
         self.cluster.kill(FRESH)
         del self.cluster.speaks[FRESH]
+        self.cluster.disks[FRESH].full = is_full
         self.cluster.start_alone(FRESH)
         self.assert_use(PROTOCOL_VERSION, agreed=PROTOCOL_MIN)
+        self.cluster.advance(2)
+
+    def test_a_lone_node_is_updated(self) -> None:
+        """Without a view it has no member to wait for, also with its store's format."""
+        self.update_lone_node()
+        self.assertEqual(format_of(self.cluster, FRESH), STORE_FORMAT)
+
+    def test_a_lone_node_is_updated_on_a_full_disk(self) -> None:
+        """Its store gets the new format when there is room again."""
+        self.update_lone_node(is_full=True)
+        self.assertEqual(format_of(self.cluster, FRESH), FORMAT_RELEASED)
+        self.cluster.disks[FRESH].full = False
+        self.cluster.advance(10)
+        self.assertEqual(format_of(self.cluster, FRESH), STORE_FORMAT)

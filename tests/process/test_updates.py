@@ -18,7 +18,7 @@ from twisted_kvs.core.formats.protocol import (
 from twisted_kvs.core.release import RELEASE
 from twisted_kvs.storage.api import STORE_FORMAT
 
-from .asking import ask, ask_redis, get, put, status
+from .asking import ask, ask_redis, early_count, get, put, status, update_view
 from .demo import free_port
 from .harness import TWISTD, NodeProcess, free_names, wait_serving, wait_until
 from .released import ReleasedCase
@@ -249,10 +249,7 @@ class UpdateTests(ReleasedCase):
             wait_until("all are updated", lambda: self.uses(PROTOCOL_VERSION))
         self.assert_all_well()
         second.stop()
-        second.settings["PYTHONPATH"] = str(self.released)
-        second.start()
-        self.assertNotEqual(second.ended(), 0)
-        self.assertIn(f"has format {STORE_FORMAT}, this version reads", second.tail())
+        self.assert_release_refuses(second)
         kept = second.data.rename(second.data.with_name("kept"))
         self.start_released(second)
         # Without data it begins with its oldest version.
@@ -298,7 +295,7 @@ class UpdateTests(ReleasedCase):
         self.wait_for_value("v")
 
     def test_a_new_node_that_was_cut_off(self) -> None:
-        """Its writes reach the last release, which can still open all stores."""
+        """Its writes reach the last release, which can take its place, too."""
         first, *older = self.nodes
         self.begin(self.start_released)
         wait_until("the cluster is complete", lambda: self.uses(PROTOCOL_MIN))
@@ -311,8 +308,55 @@ class UpdateTests(ReleasedCase):
         wait_until("it falls back", lambda: self.uses(PROTOCOL_MIN))
         self.wait_for_value("v")
         first.stop()
+        self.assert_release_refuses(first)
+        shutil.rmtree(first.data)
         self.start_released(first)
         self.wait_for_value("v")
+
+    def test_a_node_without_a_view_joins_the_last_release(self) -> None:
+        """It has the newest format and early answers before, and keeps its data."""
+        *older, alone = self.nodes
+        for node in older:
+            node.settings["VIEW"] = ",".join(self.names[:-1])
+        del alone.settings["VIEW"]
+        alone.settings["KVS_REDIS_COMMIT_MS"] = "50"
+        self.start_released(*self.nodes)
+        self.assertEqual(put(alone.name, "k", "v").status, 201)
+        alone.stop()
+        self.start_current(alone)
+        wait_until("it answers early", lambda: self.answers_early(alone))
+        alone.stop()
+        self.assert_release_refuses(alone)
+        self.start_current(alone)
+        wait_serving(older[0].name)
+        self.assertEqual(update_view(older[0].name, "add", alone.name).status, 200)
+        wait_until("all use the older version", lambda: self.uses(PROTOCOL_MIN))
+        self.wait_for_value("v")
+
+    def test_a_new_cluster_without_its_last_member(self) -> None:
+        """It gives early answers, and its stores have the newest format."""
+        first, second, *_ = self.nodes
+        for node in first, second:
+            node.settings["KVS_REDIS_COMMIT_MS"] = "50"
+        self.start_current(first, second)
+        wait_until(
+            "the primary answers early",
+            lambda: any(map(self.answers_early, (first, second))),
+        )
+        second.stop()
+        self.assert_release_refuses(second)
+
+    def answers_early(self, node: NodeProcess) -> bool:
+        """Write a key, and return whether the node has given an early answer."""
+        ask_redis(self.redis_ports[node.name], "SET", "early", "v")
+        return early_count(node.name) > 0
+
+    def assert_release_refuses(self, node: NodeProcess) -> None:
+        """The last release does not start on the store of a stopped node."""
+        node.settings["PYTHONPATH"] = str(self.released)
+        node.start()
+        self.assertNotEqual(node.ended(), 0)
+        self.assertIn(f"has format {STORE_FORMAT}, this version reads", node.tail())
 
     def replace_disk(self, node: NodeProcess) -> None:
         """Start a node with today's program and an empty data directory."""

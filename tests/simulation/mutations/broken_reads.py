@@ -374,4 +374,18 @@ MUTATIONS = (
         "protocol=self._protocol.version,",
         "tests.cluster.test_updates.UpdateTests.test_an_empty_disk_raises_no_version",
     ),
+    Mutation(
+        "R29",
+        "the format of a new store waits for a member that has never started",
+        "max(membership.protocol, membership.assumed)",
+        "membership.protocol",
+        "tests.cluster.test_updates.NewClusterTests.test_a_member_has_never_started",
+    ),
+    Mutation(
+        "R29",
+        "an updated node without a view keeps the format of its store",
+        "            self._assumed = self.speaks\n",
+        "            pass\n",
+        "tests.cluster.test_updates.NewClusterTests.test_a_lone_node_is_updated",
+    ),
 )

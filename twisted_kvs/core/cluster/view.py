@@ -287,8 +287,8 @@ class ViewRecord(msgspec.Struct, frozen=True, kw_only=True):
     """The protocol version that all members have agreed on; it only grows (R29)."""
     assumed: int = 0
     """The protocol version that this node assumes until the members agree on one: the
-    newest version of the program that created the store.  0 once the node has heard of
-    a member that uses an older version (R29)."""
+    newest version of the program that created the store, or that last ran it without a
+    view.  0 once the node has heard of a member that uses an older version (R29)."""
     after_move: bool = False
     """Whether members were moved, or K was raised, while this node had not caught up,
     and it has not served since.  It then waits for the data of all members, silent ones

@@ -74,6 +74,11 @@ class Membership:
         if version > self.record.protocol:
             self._change(protocol=version)
 
+    def assume(self, version: int) -> None:
+        """Assume a newer protocol version, which raises the store's format (R29)."""
+        if version > self.record.assumed:
+            self._change(assumed=version)
+
     def drop_assumption(self) -> None:
         """
         Stop assuming that the cluster speaks the newest protocol version: after a
