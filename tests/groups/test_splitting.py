@@ -216,7 +216,7 @@ class SplitTests(SplitCase):
                     now = run_sql(place, "PRAGMA user_version")
                     self.assertEqual(now, [(max(format_, FORMAT_RELEASED),)])
                     self.assertEqual((place / OPEN_FILE).exists(), format_ == 2)
-        self.assertEqual(formats, {2, 3, 4, 5, 6, 7, 8, 9})
+        self.assertEqual(formats, set(range(2, FORMAT_RELEASED + 1)))
 
 
 class RefusedSplitTests(SplitCase):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shutil
 from collections.abc import Iterator
+from functools import partial
 
 from tests.releases.make_store import (
     ABSENT,
@@ -12,20 +13,27 @@ from tests.releases.make_store import (
     ASSUMING,
     EARLY,
     FORGETTING,
+    LINK_FILE,
+    LINKED,
+    SHOP,
     SINGLES,
     WITH_GROUPS,
+    WITHOUT_VIEW,
+    has_traded,
     prepare_node,
     send_command,
 )
+from tests.storage.sqlite.closed_stores import run_sql
+from twisted_kvs.storage.api import STORE_FORMAT
 
 from .asking import status
-from .harness import PROJECT, NodeProcess
+from .harness import PROJECT, NodeProcess, wait_until
 from .machines import wait_ready
 from .released import ReleasedCase
 
 
 class SingleTests(ReleasedCase):
-    """A machine with groups, and nodes whose other member is away."""
+    """A machine with groups, nodes without another member, and the ends of a link."""
 
     def open(self, name: str) -> Iterator[tuple[NodeProcess, dict[str, str]]]:
         """
@@ -56,7 +64,7 @@ class SingleTests(ReleasedCase):
         self.assertTrue(list(self.open(WITH_GROUPS)))
 
     def test_journal_and_votes(self) -> None:
-        """A write that was only in the journal is there, and majority keys work."""
+        """Writes that only the log or the journal had are there; majority keys work."""
         self.assertTrue(list(self.open(EARLY)))
 
     def test_forgotten_evictions(self) -> None:
@@ -75,3 +83,29 @@ class SingleTests(ReleasedCase):
             wait_ready(node)
             self.assert_replies(ASSUMING, replies)
             node.stop()
+
+    def test_without_view(self) -> None:
+        """Its store, which 0.8.0 has left in format 9, gets the newest format."""
+        formats = {
+            run_sql(node.data, "PRAGMA user_version")[0]
+            for node, _ in self.open(WITHOUT_VIEW)
+        }
+        self.assertEqual(formats, {(STORE_FORMAT,)})
+
+    def test_link(self) -> None:
+        """It goes on without a hold, and sends once what has waited at either end."""
+        judged = 0
+        for packed in sorted(PROJECT.glob("tests/releases/*/singles.tar.xz")):
+            place = self.directory / packed.parent.name
+            shutil.unpack_archive(packed, place / "kvs-data")
+            if not (place / LINK_FILE).exists():
+                continue
+            judged += 1
+            ends = [prepare_node(place, name, **LINKED[name]) for name in LINKED]
+            self.nodes += ends
+            self.start_current(*ends)
+            wait_until("the link catches up", partial(has_traded, "sent", "waiting"))
+            self.assertIn("NOPERM", send_command(SHOP, "SET price:sent 2"))
+            for node in ends:
+                node.stop()
+        self.assertGreater(judged, 0)

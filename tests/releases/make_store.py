@@ -3,7 +3,7 @@ Keeps what the nodes of a release have stored, for the tests of all later releas
 
 ``python -m tests.releases.make_store PROGRAM RELEASE`` writes three files to
 ``tests/releases/RELEASE/``: the data directories of a cluster of four nodes, those of
-the machines that run alone, and what all of them answered.
+the machines that run alone or are joined by a link, and what all of them answered.
 ``PROGRAM`` is the directory from which Python imports the release: a checkout, an
 unpacked wheel, or the ``site-packages`` of a venv.
 
@@ -15,6 +15,7 @@ from __future__ import annotations
 import hashlib
 import json
 import shutil
+import subprocess
 import sys
 import time
 from collections.abc import Mapping, Sequence
@@ -25,8 +26,14 @@ from tempfile import TemporaryDirectory
 from typing import Any
 from urllib.parse import quote
 
-from tests.process.asking import ask, ask_redis, leave_unread, status, update_view
-from tests.process.harness import NodeProcess, start_all, wait_serving, wait_until
+from tests.process.asking import ask, ask_redis, leave_unread, put, status, update_view
+from tests.process.harness import (
+    NodeProcess,
+    clean_environment,
+    start_all,
+    wait_serving,
+    wait_until,
+)
 from tests.process.machines import wait_ready
 from twisted_kvs.simulation.world.redis_client import RefusedCommand
 
@@ -44,6 +51,8 @@ REST_S = 25.0
 """By then nodes agree, and have removed deleted keys and retired unused actors."""
 FAR = "99999999999"
 """In the year 5138."""
+FIELD_FAR = "9999999999"
+"""In the year 2286; a field cannot expire as late as a key."""
 TEXT_MAX = 200
 """A longer value is represented by its hash in the answers."""
 REPLY_MAX = 1000
@@ -119,6 +128,21 @@ CRDT_WRITES = (
     "SETRANGE pieces/bytes 2500000 \xff",
     # While a member is away, this value is freed and its row is hidden.
     f"SET freed/expired {'x' * 5000} PX 400",
+    # TTLs of fields (R63), in a whole hash and in one that has pages.
+    "HSET ttl/whole " + " ".join(f"f{n} {n}" for n in range(8)),
+    "HSET ttl/paged " + " ".join(f"f{n} {n}" for n in range(1000)),
+    *(
+        text.format(key=key)
+        for key in ("ttl/whole", "ttl/paged")
+        for text in (
+            f"HEXPIREAT {{key}} {FIELD_FAR} FIELDS 4 f0 f1 f2 f3",
+            *("HPERSIST {key} FIELDS 1 f1", "HINCRBY {key} f2 5"),
+            f"HSETEX {{key}} EXAT {FIELD_FAR} FIELDS 1 new v",
+            "HPEXPIRE {key} 300 FIELDS 1 f4",
+        )
+    ),
+    f"HSETEX ttl/only EXAT {FIELD_FAR} FIELDS 1 f v",
+    "HSETEX ttl/expired PX 500 FIELDS 1 f v",
 )
 """CRDTs, names of any bytes and other databases; see ``parse_command``."""
 SIDE_WRITES = (
@@ -132,8 +156,11 @@ SIDE_WRITES = (
     "SADD paged/set " + " ".join(f"{{side}}-{n}" for n in range(500)),
     "XREADGROUP GROUP many side{side} COUNT 1 STREAMS stream/long >",
     "XACK stream/long many 2{side}-0",
+    "HEXPIREAT ttl/whole 999999990{side} FIELDS 2 f3 f5",
+    "HEXPIREAT ttl/paged 999999990{side} FIELDS 2 f3 f5",
 )
 """Each side of each partition sends them, with a number of its own."""
+_FIELDS = "f0 f1 f2 f3 f4 f5 new"
 CRDT_READS = (
     *(f"GET crdt/{name}" for name in ("counter", "float", "base", "gone")),
     *(f"PEXPIRETIME crdt/{name}" for name in ("counter", "hash", "set", "expired")),
@@ -152,7 +179,9 @@ CRDT_READS = (
     *(f"XINFO GROUPS stream/{name}" for name in ("long", "short", "empty")),
     *("XPENDING stream/short g", "GET id/jobs", "GET pieces/bytes"),
     *("GET freed/expired", "FCALL kept 0", "4:DBSIZE", "HGETALL cache/hash"),
-    "EXISTS bulk/0",
+    *("EXISTS bulk/0", "EXISTS ttl/expired", "HGETALL ttl/only", "HLEN ttl/paged"),
+    *(f"HMGET ttl/{name} {_FIELDS}" for name in ("whole", "paged")),
+    *(f"HPEXPIRETIME ttl/{name} FIELDS 7 {_FIELDS}" for name in ("whole", "paged")),
     *("LRANGE list/late 0 -1", "DBSIZE", "3:DBSIZE", "15:DBSIZE"),
 )
 CACHED = [f"cache/{number:02}" for number in range(20)]
@@ -164,7 +193,7 @@ UNDELIVERED = "list/undelivered"
 """A list whose element was popped for a client that never read it (R43)."""
 WITH_GROUPS, ASSUMING = "127.0.0.1:21021", "127.0.0.1:21041"
 FORGETTING, ABSENT = "127.0.0.1:21061", "127.0.0.1:21062"
-EARLY = "127.0.0.1:21081"
+EARLY, WITHOUT_VIEW = "127.0.0.1:21081", "127.0.0.1:21101"
 SINGLES = {
     WITH_GROUPS: {"KVS_GROUPS": "4", "K": "1", "VIEW": WITH_GROUPS},
     ASSUMING: {"K": "1", "VIEW": f"{ASSUMING},{REMOVED}"},
@@ -181,11 +210,27 @@ SINGLES = {
         "KVS_REDIS_COMMIT_MS": "500",
         "KVS_MAJORITY_KEYS": "majority/*",
     },
+    WITHOUT_VIEW: {},
 }
 """Settings of a machine with groups, and of a node whose other member never starts: it
-only assumes its protocol version, so its store has the format before (R29).  The third
-has a cap, and forgets evictions because its other member has gone (R46).  The fourth
-has voted (R53), and is killed while a write is only in its journal (R55)."""
+only assumes its protocol version (R29).  The third has a cap, and forgets evictions
+because its other member has gone (R46).  The fourth has voted (R53), and is killed
+while some commits (R62) and an early answer (R55) are not in its database.  The fifth
+has no view.  Up to 0.8.0, the second and the fifth keep the format of the release
+before."""
+OFFICE, SHOP = "127.0.0.1:21121", "127.0.0.1:21141"
+LINK_FILE = "kvs-data/shop37.link"
+LINKED = {
+    OFFICE: {"K": "1", "VIEW": OFFICE},
+    SHOP: {"K": "1", "VIEW": SHOP, "KVS_LINK": LINK_FILE, "KVS_SECRET": "5" * 32},
+}
+"""Settings of a head office and its shop."""
+LINK_WRITES = {
+    OFFICE: ("SET price:{word} 1", "LPUSH shop37:jobs {word}"),
+    SHOP: ("SET sale:{word} 1", "LPUSH orders {word}"),
+}
+"""Each end sends them twice: with the word ``sent`` while the link is live, and with
+``waiting`` while the other end is down."""
 REDIS_OFFSET = 10
 """From the port of a node to its port for Redis clients."""
 STATUS = ("version_vector", "clock", "floor", "versions", "view", "numbers")
@@ -288,13 +333,73 @@ def record_singles(directory: Path, program: str) -> dict[str, object]:
     return replies
 
 
+def record_link(directory: Path, program: str) -> None:
+    """Fill the stores of ``LINKED``; each ends with writes that the other one lacks."""
+    rules = "--pull price: --push sale: --send orders --receive jobs"
+    words = f"link add shop37 {rules} --office {OFFICE} --days 3650 --auth-file="
+    with (directory / LINK_FILE).open("wb") as file:
+        subprocess.run(
+            [sys.executable, "-m", "twisted_kvs", *words.split()],
+            env=clean_environment({"PYTHONPATH": program}),
+            cwd=directory,
+            stdout=file,
+            check=True,
+        )
+    nodes = [
+        prepare_node(directory, name, PYTHONPATH=program, **settings)
+        for name, settings in LINKED.items()
+    ]
+    try:
+        start_all(nodes)
+        for node in nodes:
+            wait_ready(node)
+            _trade(node.name, "sent")
+        wait_until("the link has sent everything", partial(has_traded, "sent"), REST_S)
+        for node in nodes:
+            node.stop()
+        for node in nodes:
+            start_all([node])
+            wait_ready(node)
+            _trade(node.name, "waiting")
+            node.kill()
+    finally:
+        for node in nodes:
+            node.discard()
+
+
+def _trade(name: str, word: str) -> None:
+    for text in LINK_WRITES[name]:
+        print(text, send_command(name, text.format(word=word)))
+
+
+def has_traded(*words: str) -> bool:
+    """Whether the writes with these words, and no others, have crossed the link."""
+    newest_first = [word.encode() for word in reversed(words)]
+    expected = (
+        (SHOP, "EXISTS " + " ".join(f"price:{x}" for x in words), len(words)),
+        (OFFICE, "EXISTS " + " ".join(f"shop37:sale:{x}" for x in words), len(words)),
+        (SHOP, "LRANGE jobs 0 -1", newest_first),
+        (OFFICE, "LRANGE orders 0 -1", newest_first),
+        (SHOP, "LLEN orders", 0),
+        (OFFICE, "LLEN shop37:jobs", 0),
+    )
+    return all(send_command(at, text) == represent(x) for at, text, x in expected)
+
+
 def _answer_early(name: str) -> dict[str, str]:
-    """Write a majority key, and then a key that is not committed; return replies."""
+    """Write a majority key, then keys that only the log has; return replies."""
     send_command(name, "SET majority/lock held")
     replies = read_redis(name)
     replies["GET majority/lock"] = send_command(name, "GET majority/lock")
+    for number in range(3):
+        # An answer over HTTP is never early, so each write is a commit.
+        assert put(name, f"log/{number}", "committed").status == 201
+        replies[f"GET log/{number}"] = represent(b"committed")
+    replies["DBSIZE"] = send_command(name, "DBSIZE")
+    # These come last: a read such as DBSIZE would wait for their commit.
     send_command(name, "14:SET journal/only kept")
-    return replies | {"14:GET journal/only": represent(b"kept")}
+    send_command(name, "SET log/0 early")
+    return replies | {"14:GET journal/only": "b'kept'", "GET log/0": "b'early'"}
 
 
 def _meet_once(node: NodeProcess) -> None:
@@ -321,7 +426,7 @@ def _can_pop(name: str) -> bool:
 
 
 def _has_expired(name: str) -> bool:
-    keys = "crdt/expired", "freed/expired"
+    keys = "crdt/expired", "freed/expired", "ttl/expired"
     return all(send_command(name, f"EXISTS {key}") == "0" for key in keys)
 
 
@@ -564,6 +669,7 @@ def main() -> None:
     answers: dict[str, object] = {}
     with TemporaryDirectory() as place:
         answers["singles"] = record_singles(Path(place), program)
+        record_link(Path(place), program)
         shutil.make_archive(str(target / "singles"), "xztar", f"{place}/kvs-data")
     with TemporaryDirectory() as place:
         recording = Recording(Path(place), program)
