@@ -67,6 +67,7 @@ class Recorded(SynchronousTestCase):
         node = parsed(KVS_DATA_DIR=self.path, KVS_GROUPS=str(self.groups), **environ)
         directory = MachineDirectory(node, given="")
         directory.check()
+        self.warnings = directory.warnings
         if self.groups > 1:
             directory.startService()
             directory.stopService()
@@ -97,6 +98,13 @@ class Recorded(SynchronousTestCase):
         self.assertRaises(BadConfiguration, self.start, KVS_SITE="berlin")
         self.start(KVS_OLD_SITE="paris")
         self.start()
+
+    def test_old_site_without_a_move(self) -> None:
+        """The log says that it has no effect."""
+        self.start(KVS_SITE="berlin")
+        for warns in False, True:
+            self.start(KVS_SITE="paris", KVS_OLD_SITE="berlin")
+            self.assertEqual("KVS_OLD_SITE has no effect" in str(self.warnings), warns)
 
     def test_split(self) -> None:
         """A split into more groups records the site, too."""

@@ -2,7 +2,8 @@
 The warnings at a node's start, about settings that are valid but unsafe.
 
 Each sentence of ``docs/guide/guarantees.md`` holds under each setting, unless that page
-names the setting as an exception, or the node warns of it here.
+names the setting as an exception, or the node warns of it here.  Settings that merely
+have no effect are the subject of ``unused_settings.py``.
 """
 
 from __future__ import annotations
@@ -94,6 +95,13 @@ def start_warnings(
             settings.gossip_interval_s > usual.gossip_interval_s,
             "KVS_GOSSIP_INTERVAL_S is above its default: after a partition, the "
             "replicas can take longer to agree than the guarantees say",
+        ),
+        (
+            # A warning, because this level also drops the lines of unused settings.
+            configuration.log.requests
+            and configuration.log.level not in ("debug", "info"),
+            "KVS_LOG_REQUESTS has no effect, because requests are logged at the level "
+            "info; lower KVS_LOG_LEVEL",
         ),
     )
     return [*(text for applies, text in table if applies), *configuration.warnings]

@@ -33,6 +33,8 @@ class MachineDirectory(Service):
         """:param given: the setting that chose the directory, and its value."""
         self._machine, self._setting = machine, given
         self._lock = ExitStack()
+        self.warnings: list[str] = []
+        """What ``check`` has found for the log."""
 
     def check(self) -> None:
         """
@@ -72,8 +74,28 @@ class MachineDirectory(Service):
         each site has its own primary.
         """
         machine, site = self._machine, self._machine.settings.site
-        if machine.directory is None:
+        stored = self._stored_site()
+        if stored in ("", site):
+            if machine.old_site:
+                self.warnings.append(
+                    f"{OLD_SITE.name} has no effect, because this node does not leave "
+                    "a site at this start; remove it"
+                )
             return
+        if stored == machine.old_site:
+            return
+        got = f": got {site!r}" if site else " is not set"
+        raise BadConfiguration(
+            f"{SITE.shown}{got}, but {machine.directory} belongs to a node of the site "
+            f"{stored!r}; set {SITE.name}={stored}, or, to move the node "
+            f"on purpose, start it once with {OLD_SITE.name}={stored}"
+        )
+
+    def _stored_site(self) -> str:
+        """Return the site that the data directory records; empty if there is none."""
+        machine = self._machine
+        if machine.directory is None:
+            return ""
         with self._naming_the_setting():
             identity = StoreDirectory(
                 Path(machine.directory),
@@ -81,14 +103,7 @@ class MachineDirectory(Service):
                 fingerprints=machine.secrets.fingerprints,
                 may_be_divided=True,
             ).inspect()
-        if identity is None or identity.site in ("", site, machine.old_site):
-            return
-        got = f": got {site!r}" if site else " is not set"
-        raise BadConfiguration(
-            f"{SITE.shown}{got}, but {machine.directory} belongs to a node of the site "
-            f"{identity.site!r}; set {SITE.name}={identity.site}, or, to move the node "
-            f"on purpose, start it once with {OLD_SITE.name}={identity.site}"
-        )
+        return identity.site if identity else ""
 
     def _prepare(self) -> ExitStack:
         machine = self._machine

@@ -150,6 +150,8 @@ class Configuration:
     """``KVS_OLD_SITE``, by which the operator confirms a change of site; or empty."""
     link_file: str | None = None
     """Absolute path of the file that links this shop to its head office."""
+    given: frozenset[str] = frozenset()
+    """The variables of the settings that the operator has set, in whichever way."""
     warnings: tuple[str, ...] = ()
     """Log lines about settings that are accepted, but may be mistakes."""
 
@@ -261,6 +263,7 @@ class Options(usage.Options):
             groups=int(self._choice(GROUPS, list(map(str, COUNTS)), "1")),
             old_site=self._site(OLD_SITE),
             link_file=link_file and os.path.abspath(link_file),
+            given=frozenset(self._given_names()),
             warnings=(*self._warnings, *typos),
         )
         check_cap(self.configuration.settings, self.configuration.groups)
@@ -268,6 +271,15 @@ class Options(usage.Options):
             raise BadConfiguration(
                 f"{LINK.shown} is set, but a cluster with {GROUPS.name} has no links"
             )
+
+    def _given_names(self) -> Iterator[str]:
+        for variable in (*VARIABLES, *LIMITS):
+            if self._raw_value(variable) is not None:
+                yield variable.name
+        for flag in FLAGS:
+            options = flag.option, f"no-{flag.option}"
+            if flag.name in self._environ or any(self[one] for one in options):
+                yield flag.name
 
     def _unknown_variables(self) -> Iterator[str]:
         for name in find_misspelled(self._environ, NAMES):
