@@ -19,7 +19,11 @@ from twisted_kvs.commands import meter
 from twisted_kvs.core.messages.peer import Refused
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.requests.routing.forwarding import Forwarder
-from twisted_kvs.simulation.world.redis_client import RefusedCommand
+from twisted_kvs.simulation.world.redis_client import (
+    RefusedCommand,
+    SimulatedRedisClient,
+    encode_command,
+)
 from twisted_kvs.simulation.world.sites import Sites
 
 
@@ -119,6 +123,49 @@ class SentBackTests(FailoverCase):
         """Nor do they wait a second time for a member that does not answer a pull."""
         self.cluster.network.faults.jams.add((self.names[2], self.names[1]))
         self.assert_shared_reads_in_time()
+
+
+@slow
+class FollowUpTests(FailoverCase):
+    """
+    Node 0, the primary, leaves a pipeline of long steps unanswered.  So each step needs
+    follow-up requests (R33), and only one of them may wait for a silent replica (R58).
+    """
+
+    def send_pipeline(self, line: SimulatedRedisClient) -> None:
+        self.patch(meter, "SHORT_US_MAX", 1)
+        line.write(b"".join(encode_command("MSET", "k", str(n)) for n in range(4)))
+
+    def assert_in_time(self, line: SimulatedRedisClient) -> None:
+        self.cluster.advance(1)
+        self.assertEqual(line.received(), ["OK"] * 4)
+        self.assertEqual(line.ask("GET", "k"), b"3")
+
+    def jam(self, at: int) -> None:
+        """Let a node's connections stay open, but carry nothing."""
+        for other in self.names[:at] + self.names[at + 1 :]:
+            pair = self.names[at], other
+            self.cluster.network.faults.jams.update([pair, pair[::-1]])
+
+    def test_primary_accepts_no_connection(self) -> None:
+        """A pull whose time to connect is up has got no answer either."""
+        self.send_pipeline(self.lines[1])
+        self.cluster.advance(0.001)
+        self.simulation.injector.partition(0b0010)
+        self.assert_in_time(self.lines[1])
+
+    def test_another_replica_is_silent(self) -> None:
+        """Node 1 waits only once for node 2, which the request has not tried."""
+        self.jam(1)
+        self.send_pipeline(self.lines[1])
+        self.assert_in_time(self.lines[1])
+
+    def test_new_connection(self) -> None:
+        """The pull before the first step of a connection is not repeated."""
+        line = self.connect(3)
+        self.jam(0)
+        self.send_pipeline(line)
+        self.assert_in_time(line)
 
 
 @slow

@@ -57,7 +57,7 @@ class SilentReplicaTests(SynchronousTestCase):
         bound = StalenessBound(runtime, members, Fake(), Fake(), pulls=pulls)
 
         def waits(*, conditional: bool) -> bool:
-            options = Fake(tried=(silent,))
+            options = Fake(tried=(silent,), id="")
             request = Fake(options=options, conditional=conditional, deadline=10)
             pulling = Deferred.fromCoroutine(bound.pull_from([silent], request))
             has_ended = pulling.called

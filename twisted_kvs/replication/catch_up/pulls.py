@@ -6,6 +6,7 @@ Rules: R14, read; R41, links between sites.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from dataclasses import dataclass
 
@@ -63,6 +64,7 @@ class Pulls:
     def __post_init__(self) -> None:
         self._running: dict[Name, Waiters[bool]] = {}
         self._queued: dict[Name, Waiters[bool]] = {}
+        self._unanswered_at: dict[Name, float] = {}
         self.pulls = 0
         self.site_lock = SiteFetchLock(self.runtime, self.members, self.messenger)
 
@@ -89,6 +91,13 @@ class Pulls:
         ended = self._running[peer].wait()
         self._start(peer, connect_s, large=large)
         return ended
+
+    def was_unanswered(self, peer: Name, *, since: float) -> bool:
+        """
+        Return whether a pull has ended without an answer since a given time.  A refused
+        connection is an answer: it costs no wait.
+        """
+        return self._unanswered_at.get(peer, -math.inf) >= since
 
     def pull_soon(self, peer: Name) -> None:
         """Pull from a peer soon, unless this node is receiving a large delta."""
@@ -193,6 +202,8 @@ class Pulls:
         except PeerError as error:
             self._log.debug("pull from {peer} failed: {error}", peer=peer, error=error)
             self.members.skip(peer)
+            if not self.members.peer(peer).refused:
+                self._unanswered_at[peer] = self.runtime.now()
             return True
         except DiskFull:
             self._log.debug("no disk space for the data that {peer} sent", peer=peer)

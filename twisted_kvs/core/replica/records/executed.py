@@ -72,6 +72,11 @@ def is_forwarding_id(request_id: str) -> bool:
     return request_id.startswith(" ")
 
 
+def is_follow_up(request_id: str) -> bool:
+    """Return whether an id names the remaining steps of an earlier request."""
+    return "+" in request_id and is_forwarding_id(request_id)
+
+
 class ExecutedRequests:
     """The recently executed requests that one node knows, by id and by first dot."""
 
