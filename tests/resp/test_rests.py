@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import product
+from typing import Any
 
 from twisted.internet.defer import Deferred
 
@@ -48,11 +49,11 @@ class RestTests(FailoverCase):
     def hinder(self, error: Exception, applies: Callable[[Step], bool]) -> None:
         """Let replicas meet an obstacle in some steps."""
 
-        def run(step: Step, keyspace: Keyspace) -> object:
+        def run(step: Step, keyspace: Keyspace, *others: Any) -> object:
             is_possible = not (isinstance(error, RunLong) and keyspace.meter.pause)
             if is_possible and applies(step):
                 raise error
-            return RUN(step, keyspace)
+            return RUN(step, keyspace, *others)
 
         self.patch(steps, "_run", run)
 
