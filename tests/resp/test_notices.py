@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from tests.selection import slow
 from twisted_kvs.commands import meter, steps
 from twisted_kvs.commands.keyspace.keyspace import Keyspace
@@ -51,10 +53,10 @@ class NoticeTests(RedisCase):
         """One notice suffices for a step that takes long until it needs one."""
         primary, run = self.cluster.processes[0], steps._run
 
-        def slowly(step: Step, keyspace: Keyspace) -> object:
+        def slowly(step: Step, keyspace: Keyspace, *others: Any) -> object:
             if step.wait:
                 self.cluster.work(primary, 0.6)
-            return run(step, keyspace)
+            return run(step, keyspace, *others)
 
         self.patch(steps, "_run", slowly)
         self.lines[0].send(*POP)
