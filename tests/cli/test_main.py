@@ -264,11 +264,11 @@ class CommandTests(SynchronousTestCase):
         self.assertEqual(self.node.asked[0].payload, "v1.a.b")
 
     def test_a_payload_of_another_cluster(self) -> None:
-        """The error names the file to delete."""
+        """The error advises a new file, because the old one may still be needed."""
         path = self.mktemp()
         self.node.then(400, {"result": "error", "msg": "no", "code": "bad_payload"})
         result = self.run_kvs("get", "k", "--payload", path)
-        self.assertIn(f"delete {path}", self.assert_one_line(result))
+        self.assertIn(f"name a new file, not {path}", self.assert_one_line(result))
 
     def test_status(self) -> None:
         """The status is a table for people, or JSON for scripts."""

@@ -187,7 +187,9 @@ class ViewTests(ClusterCase):
         self.start(2)
         self.cluster.start([FRESH], view=[FRESH])
         self.cluster.advance(1)
-        self.assertRaises(BadRequest, self.change_view, 0, "add", FRESH)
+        refused = self.assertRaises(BadRequest, self.change_view, 0, "add", FRESH)
+        for advice in ("kvs remove", "kvs export", "they are lost", "without VIEW"):
+            self.assertIn(advice, str(refused))
         self.cluster.advance(3)
         self.assertEqual(self.node(0).members.view.members, frozenset(self.names))
         self.assertEqual(self.cluster.nodes[FRESH].members.view.members, {FRESH})

@@ -275,6 +275,7 @@ class RefusedSplitTests(SplitCase):
         place.mkdir()
         [warning] = self.logged(2)
         self.assertIn(f"{place} is empty: group 1", warning)
+        self.assertIn("if there is none, its keys are lost", warning)
 
     def test_swapped_groups(self) -> None:
         """A restore has mixed up the directories."""

@@ -526,4 +526,5 @@ class Words(SynchronousTestCase):
         end_process(failure, exit_process=lambda status: None)
         [line] = lines
         self.assertIn("this node ends: /data/kvs.sqlite: was removed while in", line)
+        self.assertIn("the writes that no other replica has are then lost", line)
         self.assertEqual(line.count("\n"), 1)

@@ -231,7 +231,9 @@ def with_client(command: Callable[..., None]) -> Callable[..., None]:
             if isinstance(error, Unauthorized):
                 return "kvs sends the one in KVS_TOKEN; to issue one, see: kvs token -h"
             if isinstance(error, BadPayload) and payload_file is not None:
-                return f"to begin a new session, delete {payload_file}"
+                # Do not advise to delete the file: it may be any file of the user, or
+                # the session with another cluster.
+                return f"to begin a new session, name a new file, not {payload_file}"
             return ""
 
         connect: Connect = click.get_current_context().obj

@@ -484,8 +484,10 @@ def end_process(
     try:
         if failure.check(StoreRefused):
             log.critical(
-                "store unusable, this node ends: {error}. Check the disk. If data is "
-                "lost that other replicas have, start with an empty data directory",
+                "store unusable, this node ends: {error}. Check the disk, and start "
+                "the node again with its data. Only if that data is damaged, move the "
+                "data directory away: the writes that no other replica has are then "
+                "lost, and all data if there is no other replica",
                 error=failure.value,
             )
         else:

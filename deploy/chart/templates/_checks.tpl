@@ -115,7 +115,7 @@ replaces.  They stay so: if one entry went, the patch that Helm 3 sends would de
 {{- /* A claim without the label was made by hand, for a first installation. */}}
 {{- $label := dig "metadata" "labels" "app.kubernetes.io/name" "" $claim }}
 {{- if and (hasPrefix "twisted-kvs" $label) (not $claim.metadata.deletionTimestamp) }}
-{{- fail (printf "%s of an earlier installation, such as %s. Name their secret, or delete their claims to start without data" $missing $name) }}
+{{- fail (printf "%s of an earlier installation, such as %s. Name their secret, or delete their claims, and with them all their data" $missing $name) }}
 {{- end }}
 {{- end }}
 

@@ -623,7 +623,7 @@ def _check_added(present: Sequence[Name], added: Sequence[Name]) -> None:
     if added and (total := len(present) + len(added)) > MEMBERS_MAX:
         raise BadConfiguration(
             f"got {total} nodes in all, expected at most {MEMBERS_MAX}; a node that "
-            "was removed counts until you delete its directory"
+            "was removed counts until you delete its directory of settings"
         )
     owners = {directory_name(node): node for node in present}
     for node in added:

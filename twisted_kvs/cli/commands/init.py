@@ -143,12 +143,14 @@ def _libraries(_: object, __: object, texts: Sequence[str]) -> PatternSettings |
 @flag(
     "--update-copies",
     "Give the directories of all nodes the present auth, secret and ca.crt.  "
-    "Needs no NODE.",
+    "Changes made only in a node's copy are lost.  Needs no NODE.",
 )
 @flag(
     "--start-over",
     "After all data is lost: let the nodes that have a directory found a new "
-    "cluster, with a new secret.  Their other settings stay.  Takes no NODE.",
+    "cluster, with a new secret.  Their other settings stay.  The old secret is "
+    "overwritten, and old data directories open only with it: copy it first.  "
+    "Takes no NODE.",
 )
 def init(
     nodes: Sequence[str],
@@ -167,8 +169,12 @@ def init(
 
     The nodes of the first call found the cluster.  A node of a later call joins it when
     it starts.  A later call changes only haproxy.cfg, KVS_JOIN of the first nodes, and
-    added key patterns.  To renew another file, delete it and name its node again.
-    After you have changed auth, secret or ca.crt, use --update-copies.
+    added key patterns.  After you have changed auth, secret or ca.crt, use
+    --update-copies.
+
+    To renew client.env or a file in the directory of a node, delete it and name the
+    node again; your edits in that file are lost.  Keep secret, auth, ca.crt and ca.key
+    at the top of --dir: they cannot be made again.
     """
     given = PatternSettings._make(map(options.pop, PatternSettings._fields))
     if not (nodes or update_copies or start_over or any(given) or needed is not None):

@@ -283,14 +283,16 @@ class _MachineStores:
             # An incomplete copy of the directory must not pass for a whole one.
             if not path.exists():
                 raise StoreRefused(
-                    f"{path}: missing; restore it, or create it as an empty directory "
-                    "so that this group gets its data from the other replicas"
+                    f"{path}: missing; put it back. If it is lost, create it as an "
+                    "empty directory: the group then has only what other replicas "
+                    "have, and no keys if there is no other replica"
                 )
             store = self._store(path, slot_range)
             if self._inspect(store, slot_range) is None:
                 self._log.warn(
                     "{place} is empty: group {group} of this machine has no data "
-                    "until it gets it from the other replicas",
+                    "until it gets it from the other replicas; if there is none, its "
+                    "keys are lost: import a backup",
                     place=path,
                     group=slot_range.number,
                 )

@@ -94,8 +94,10 @@ class SeedJoin:
         if view and seeds and not (self.first_view or any(map(view.knows, seeds))):
             self._log.warn(
                 "KVS_JOIN is ignored, as this node has stored the view of a cluster "
-                "without these nodes: {view}; to join another cluster, start it with "
-                "an empty data directory",
+                "without these nodes: {view}; to join another cluster, first remove "
+                "this node from its own with kvs remove. If it is the only member, "
+                "save its keys with kvs export instead, or they are lost. Then stop "
+                "it, move its data directory away, and start it",
                 view=", ".join(view.order),
             )
         self.beat()

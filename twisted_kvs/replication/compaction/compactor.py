@@ -402,8 +402,8 @@ class Compactor:
             self._log.warn(
                 "compaction has been blocked for {seconds:.0f} s: writes of {actor} up "
                 "to {counter} are missing on every reachable member; start the members "
-                "that are down, with an empty disk if the old one is lost, or remove "
-                "them",
+                "that are down; if the disk of one is lost, start it with an empty "
+                "one or remove it, which gives up the writes that only it had",
                 actor=actor,
                 counter=overdue[actor],
                 seconds=now - self._missing[actor][1],

@@ -469,8 +469,9 @@ class Exchanges:
             if self.problems.may_log("data differs", peer, every_s=60):
                 self._log.error(
                     "{peer} has received the same writes, but its data differs: this "
-                    "is a bug; find out which node is wrong, stop it, empty its data "
-                    "directory and start it again",
+                    "is a bug; find out which node is wrong, save its keys with kvs "
+                    "export --node, stop it, move its data directory away and start "
+                    "it; the cluster then loses what only that node has",
                     peer=peer,
                 )
         # With K=1 accept a proxy, too: no other member stores the data, but every
