@@ -8,6 +8,7 @@ import subprocess
 import sys
 import time
 from pathlib import Path
+from typing import Any
 
 from click.testing import CliRunner, Result
 from twisted.trial.unittest import SynchronousTestCase
@@ -21,7 +22,13 @@ from twisted_kvs.cli.main import COMMANDS, main
 from twisted_kvs.client import Client
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import NotFound
+from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
+from twisted_kvs.core.messages.losses import Losses
+from twisted_kvs.core.queries import listing
+from twisted_kvs.requests import reads
+from twisted_kvs.requests.status.conflicts import Conflicts
 from twisted_kvs.web.api import Answer
+from twisted_kvs.web.messages import listings
 from twisted_kvs.web.messages.bodies import to_json
 
 
@@ -304,6 +311,45 @@ class ConflictTests(_WithNodes):
         self.assertIn("merged from 2", self.kvs("why", *db, "hits").stdout)
         listed = self.kvs("ls", *db, "--conflicts").stdout.split()
         self.assertCountEqual(listed, ["early", "late", r"mixed\xff"])
+
+    def test_keys_that_the_list_lacks(self) -> None:
+        """They take no request each, and a page examines only a few of them."""
+        first, *others = [Name(name) for name in self.names]
+        self.world.cluster.network.partition([first], others)
+        self.world.wait(lambda: False, 5.0)
+        keys = [f"many{number:02}" for number in range(20)]
+        for node in (0, 1):
+            pairs = [word for key in keys for word in (key, f"text{node}")]
+            self.kvs("run", "mset", *pairs, node=node)
+            self.kvs("incr", "merged", node=node)
+        self.world.cluster.network.heal()
+        self.settle()
+        self.patch(Conflicts, "answer", lambda *_: Losses([], dropped_ts=1))
+        self.patch(listing, "CONTESTED_MAX", 10)
+        paths: list[str] = []
+        ask: Any = Client.ask
+
+        def recorded(client: Client, method: str, path: str) -> object:
+            paths.append(path.partition("?")[0])
+            return ask(client, method, path)
+
+        self.patch(Client, "ask", recorded)
+        for node, options in (0, []), (3, ["--kinds"]):
+            paths.clear()
+            listed = self.kvs("ls", "--conflicts", *options, node=node)
+            self.assertEqual(listed.stdout.split(), ["k", *keys])
+            self.assertEqual(paths, ["/kvs/conflicts", *["/v1/keys"] * 3])
+
+        # In a cluster with an older member, each key takes a request.
+        self.patch(reads, "CONFLICTS_PROTOCOL", PROTOCOL_VERSION + 1)
+        self.assertEqual(self.kvs("ls", "--conflicts").stdout.split(), ["k", *keys])
+        self.assertIn("/v1/versions/merged", paths)
+
+    def test_node_without_the_parameter(self) -> None:
+        """A node of 0.8.0 refuses a listing with ``conflicts``."""
+        older = tuple(name for name in listings._PARAMETERS if name != "conflicts")
+        self.patch(listings, "_PARAMETERS", older)
+        self.assertEqual(self.kvs("ls", "--conflicts").stdout, "k\n")
 
     def test_field_and_delete(self) -> None:
         """They stay listed when their siblings are gone, at each node."""

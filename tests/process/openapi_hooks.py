@@ -60,6 +60,7 @@ def map_case(_context: HookContext, case: Any) -> Any:
         if "since" in (case.query or ()):
             case.query["since"] = "now"  # The fuzzer does not always keep to a format.
         if "key" in (case.query or ()):
+            case.query.pop("conflicts", None)
             for name in ("prefix", "after", "limit", "delimiter", "delimiters"):
                 case.query.pop(name, None)
         if case.path == "/v1/bulk":

@@ -19,7 +19,10 @@ from twisted_kvs.core.messages.losses import (
     Losses,
     newest,
 )
+from twisted_kvs.core.messages.requests import Operation, RequestOptions, Selection
+from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.queries.losers import lost_versions
+from twisted_kvs.node import Node
 from twisted_kvs.requests.status import conflicts
 from twisted_kvs.simulation.world.redis_client import RefusedCommand
 
@@ -133,6 +136,26 @@ class KindTests(_Heals):
                 for one in node.conflicts.answer(ALL).losses
             ]
             self.assertEqual(sorted(found), sorted(expected))
+        self.check_marks(self.node(0))
+
+    def check_marks(self, node: Node) -> None:
+        """Check that a listing marks the keys whose versions show a hidden one."""
+
+        def read(operation: Operation, key: str, **selection: Any) -> Any:
+            options = RequestOptions(selection=Selection(**selection))
+            reading = node.reads.route_read(operation, key, EMPTY_PAYLOAD, options)
+            return self.cluster.wait(reading)
+
+        marks = set()
+        for entry in read(Operation.KEYS, "", values=False, conflicts=True).entries:
+            versions = read(Operation.VERSIONS, entry.key)
+            is_hidden = not versions.merged or any(
+                one.value is not None and not one.joined for one in versions.siblings
+            )
+            expected = is_hidden if len(versions.siblings) > 1 else None
+            self.assertEqual(entry.has_conflict, expected, entry.key)
+            marks.add(entry.has_conflict)
+        self.assertLessEqual({True, False}, marks)
 
     def test_one_message(self) -> None:
         """Each replica lists exactly the writes that reads no longer show."""

@@ -223,10 +223,9 @@ def ls(
     conflict_filter = ConflictFilter(client, prefix) if conflicts else None
     cursor: str | None = ""
     while cursor is not None:
-        page = client.ask("GET", f"{query}&after={quote(cursor)}")
+        path = f"{query}&after={quote(cursor)}"
+        page = conflict_filter.get(path) if conflict_filter else client.ask("GET", path)
         cursor = page["next"]
-        if conflict_filter:
-            conflict_filter.apply(page)
         if as_json:
             echo(to_json(page))
             continue

@@ -19,7 +19,9 @@ from twisted_kvs.core.messages.requests import (
 from . import parsing
 from .names import after_cursor, database_of, key_in, prefix_in
 
-_EXCLUDED_BY_KEY = frozenset({"prefix", "after", "limit", "delimiter", "delimiters"})
+_EXCLUDED_BY_KEY = frozenset(
+    {"prefix", "after", "limit", "delimiter", "delimiters", "conflicts"}
+)
 _PARAMETERS = (*sorted(_EXCLUDED_BY_KEY), "values", "db", "causal_payload")
 _FEED_FLAGS = "values", "all", "hidden", "follow"
 _FEED_PARAMETERS = "prefix", "since", *_FEED_FLAGS, "db", "causal_payload"
@@ -65,6 +67,7 @@ def parse_selection(query: bytes) -> tuple[Selection, str]:
         limit=number,
         delimiter=_delimiters(fields, ascii_only=database is not None),
         values=values,
+        conflicts=_boolean(fields, "conflicts", default="false"),
     )
     return selection, payload
 
