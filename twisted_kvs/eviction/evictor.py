@@ -240,7 +240,7 @@ class Evictor:
         may use the freed space at once.
         """
         for key, _, _ in writes if self._cap else ():
-            if any(map(_has_rows, self.replica.antichains.applied(key))):
+            if any(map(_has_rows, self.replica.antichains.outline(key))):
                 self.compactor.rows.changed(key)
 
     def keep_pace(self) -> None:

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from twisted_kvs.core.causality import Dot, VersionVector, covers
 from twisted_kvs.core.replica.reader import Change
 from twisted_kvs.core.values import UNREAD
-from twisted_kvs.core.versions import Antichain
+from twisted_kvs.core.versions import Antichain, Version
 
 State = dict[str, Antichain]
 
@@ -26,6 +26,13 @@ class Disk:
     def versions(self, key: str) -> Antichain:
         """Read a key."""
         return self.state.get(key, ())
+
+    def outline(self, key: str) -> Antichain:
+        """Read a key; no value is long."""
+        return self.versions(key)
+
+    def with_value(self, version: Version) -> Version:
+        return version
 
     def hides_readable(self, wall_us: int) -> bool:
         return False

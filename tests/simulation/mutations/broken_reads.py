@@ -39,8 +39,8 @@ MUTATIONS = (
     Mutation(
         "R24",
         "a page shows what is not on disk",
-        "self._revisions[pending[at]][index][1]",
-        "self._revisions[pending[at]][-1][1]",
+        "from_memory(pending[at])",
+        "self.applied(pending[at])",
         History(
             "slow node=n0 delay_ms=900; put node=n0; list client=1 node=n0; "
             "advance milliseconds=700"

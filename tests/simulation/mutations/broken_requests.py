@@ -403,7 +403,7 @@ MUTATIONS = (
     Mutation(
         "R23",
         "a condition is checked against what is on disk",
-        "siblings = self.antichains.applied(key)\n        return siblings_etag",
+        "siblings = self.antichains.outline(key)\n        return siblings_etag",
         "siblings = self.antichains.durable(key)\n        return siblings_etag",
         "tests.requests.routing.test_policy.RaceTests.test_one_of_several_wins",
     ),

@@ -20,7 +20,7 @@ from tests.simulation.mutations.runner import (
 from twisted_kvs.simulation.histories import SETTINGS
 from twisted_kvs.simulation.testbed import OPERATIONS
 
-RULES = {f"R{number}" for number in range(1, 64)} | {"G2", "G5", "G8", "links"}
+RULES = {f"R{number}" for number in range(1, 65)} | {"G2", "G5", "G8", "links"}
 
 
 def named(words: str) -> Mutation:

@@ -122,7 +122,8 @@ class HidingTests(HidingCase):
         self.put(version(B, 1, "e"))
         self.storage.clean_up_idle()
         self.storage._marks.renew()
-        self.finish(self.commits.of(forget_all=True))
+        assert self.storage._writer is not None
+        self.storage._writer.apply(self.commits.of(forget_all=True))
         self.assertEqual(sum(self.storage._marks.table), 1)
 
     def test_clock_is_set_back(self) -> None:

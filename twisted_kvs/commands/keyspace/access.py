@@ -70,7 +70,7 @@ class Access(Struct, gc=False):
             if key in earlier:
                 growth -= _size(key, earlier[key])
             else:
-                growth -= readable_bytes(context.state.siblings(key), context.wall_us)
+                growth -= readable_bytes(context.state.outline(key), context.wall_us)
         if growth > 0:
             raise context.writes.refusal.with_traceback(None)
 

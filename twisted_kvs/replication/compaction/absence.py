@@ -223,7 +223,7 @@ class AbsenceCompaction:
         antichains.prepare(keys)
         return [
             winner
-            for siblings in map(antichains.applied, keys)
+            for siblings in map(antichains.outline, keys)
             if (winner := winning_eviction(siblings))
             if all(leq(one.upto, upto) for one in siblings)
         ]

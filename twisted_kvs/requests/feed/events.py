@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from collections import defaultdict, deque
 from collections.abc import Callable
+from functools import partial
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -179,7 +180,8 @@ class KeyEvents:
                 self._size_bytes -= _size(self._commits.popleft()[1])
 
     def _changes(self, commit: Commit) -> list[KeyChange]:
-        durable, wall_us = self._replica.antichains.durable, self._runtime.wall_us()
+        durable = partial(self._replica.antichains.outline, durable=True)
+        wall_us = self._runtime.wall_us()
         removed: defaultdict[str, list[Version]] = defaultdict(list)
         for version in commit.removed:
             removed[version.key].append(version)
@@ -267,12 +269,12 @@ class KeyEvents:
         antichains = self._replica.antichains
         expired: dict[str, None] = {}
         for position, key in reversed(found):
-            if _key_expiry(antichains.durable(key)) == position.expires:
+            if _key_expiry(antichains.outline(key, durable=True)) == position.expires:
                 expired[key] = None
         # Check the keys of a running commit, too: the index may already lack the values
         # that it removes.
         for key in antichains.pending_keys():
-            expires = _key_expiry(antichains.durable(key))
+            expires = _key_expiry(antichains.outline(key, durable=True))
             if cursor.is_ahead(expires) and not after.is_ahead(expires):
                 expired[key] = None
         return list(expired), after
@@ -284,9 +286,9 @@ class KeyEvents:
         """
         antichains = self._replica.antichains
         for key in antichains.pending_keys():
-            expires = _key_expiry(antichains.durable(key))
+            expires = _key_expiry(antichains.outline(key, durable=True))
             is_due = cursor.upto_us < expires <= upto_us
-            if is_due and _key_expiry(antichains.applied(key)) != expires:
+            if is_due and _key_expiry(antichains.outline(key)) != expires:
                 upto_us = expires - 1
         return upto_us
 

@@ -54,6 +54,7 @@ def durable_state(replica: Replica) -> StateReader:
     antichains = replica.antichains
     return StateReader(
         siblings=antichains.durable,
+        outline=antichains.durable,  # A read replaces nothing.
         listed=partial(_listed, replica, applied=False),
         search=antichains.search,
         prepare=antichains.prepare,
@@ -68,6 +69,7 @@ def applied_state(replica: Replica) -> StateReader:
     antichains = replica.antichains
     return StateReader(
         siblings=antichains.applied,
+        outline=antichains.peek,
         listed=partial(_listed, replica, applied=True),
         search=partial(antichains.search, applied=True),
         prepare=antichains.prepare,

@@ -81,6 +81,8 @@ class MaintenanceTask(enum.IntEnum):
     ERASE = 10
     """Remove deleted values from the files of a busy store: flush the memtable,
     and schedule ``DELETE_PIECES`` and ``TRUNCATE_WAL``."""
+    DELETE_REPLACED = 11
+    """Delete the rows of long values that commits have removed."""
 
 
 class FileSpace:
@@ -128,6 +130,10 @@ class FileSpace:
         """
         self._wal_pages += PIECE_WEIGHT * size // self._page_bytes
 
+    def count_erased(self, size: int) -> None:
+        """Count the bytes of deleted values, which SQLite overwrites."""
+        self._wal_pages += size // self._page_bytes
+
     @property
     def written(self) -> int:
         """The bytes written to the write-ahead log since the start, estimated."""
@@ -150,6 +156,20 @@ class FileSpace:
         if saves_space != self.saves_space:
             self.saves_space = saves_space
             self._connection.pragma("secure_delete", "FAST" if saves_space else "ON")
+
+    @contextmanager
+    def erasing_by_vacuum(self) -> Iterator[None]:
+        """
+        Let SQLite free pages without overwriting them, and schedule a vacuum of all
+        free pages instead; for a transaction that deletes a whole store.
+        """
+        overwrites = self._connection.pragma("secure_delete") == 1
+        self._connection.pragma("secure_delete", "FAST")
+        self._free_max = 0
+        try:
+            yield
+        finally:
+            self._connection.pragma("secure_delete", "ON" if overwrites else "FAST")
 
     @contextmanager
     def growing_by(self, size: int) -> Iterator[None]:

@@ -38,6 +38,7 @@ from .tables.columns import HASH_MASK
 from .tables.liveness import KEY_HASH
 from .tables.memtable import select_stored
 from .tables.pieces import copy_pieces
+from .tables.replaced import ReplacedRows
 from .tables.schema import (
     START_BUSY_MS,
     Record,
@@ -124,7 +125,7 @@ def narrow_database(
             opened.callback(source.close)
             bring_up_to_date(source)
             source.recover(())  # An earlier release may have left a write buffer.
-            source.flush()
+            source.flush(ReplacedRows(source, count=lambda _: None))
             source.execute("COMMIT")
             parts = []
             for path in copies:

@@ -20,6 +20,7 @@ from twisted_kvs.core.replica.crdt_editor import CrdtEditor
 from twisted_kvs.core.replica.outcomes import Minted, Stage
 from twisted_kvs.core.replica.records.writers import Writer
 from twisted_kvs.core.replica.replica import Replica, new_version
+from twisted_kvs.core.values import merges
 from twisted_kvs.core.versions import Version, shown_among
 
 from .step_snapshot import StepSnapshot
@@ -64,7 +65,7 @@ class LongBatch:
         """
         Add a key's versions to the past; needed only if the snapshot lacks writes.
         """
-        for version in self.snapshot.siblings(key):
+        for version in self.snapshot.siblings(key, as_outline=True):
             self._follow(version.upto)
 
     def begin(self, count: int, *, ts: int, staged: bool) -> None:
@@ -91,7 +92,10 @@ class LongBatch:
         Create the version of the next write, and add it to ``versions``; see
         ``Replica.put_together``.
         """
-        siblings = self.snapshot.siblings(key := write[0])
+        key, past = write[0], self._past
+        # The editor records the values that it replaces.
+        is_recorded = key not in edited and merges(write[1])
+        siblings = self.snapshot.siblings(key, as_outline=not is_recorded)
         version = new_version(
             self._minter,
             write,
@@ -99,9 +103,11 @@ class LongBatch:
             editor=None if key in edited else self._editor,
             ts=self.ts,
             version_ts=renewed.get(key, self.ts),
-            past=self._past,
+            past=past,
         )
-        if concurrent := [old for old in siblings if not covers(self._past, old.dot)]:
+        if not all(covers(past, old.dot) for old in siblings):
+            whole = self.snapshot.siblings(key)
+            concurrent = [old for old in whole if not covers(past, old.dot)]
             version = shown_among(version, concurrent)
         self.versions.append(version)
         self._version, self.size = version, self.size + len(version.value or b"")
@@ -121,6 +127,9 @@ class LongBatch:
         replica, (stage, self._stage) = self._replica, (self._stage, None)
         lamport = max(replica.applied.lamport, self._lamport) + 1
         replica.hear_lamport(lamport)
+        self.snapshot.is_void = (
+            True  # So it does not keep the values that are replaced.
+        )
         if stage is None:
             replica.add_batch(self.versions)
         else:

@@ -25,11 +25,15 @@ from twisted_kvs.core.keys.rows import ROWS, head_of, is_internal, rows_of
 from twisted_kvs.core.pages.tree import RowIndex
 from twisted_kvs.core.replica.pending import KeyFilter, PendingSiblings, size_of, valued
 from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.unread import is_unread
 from twisted_kvs.core.versions import Antichain
 
 FORMER_BYTES_MAX = 256 * 2**20
 """Limit for the former siblings that a snapshot keeps; above it, the snapshot is
 invalid (``is_void``)."""
+LOADED_BYTES_MAX = 64 * 2**20
+"""The same for those that a burst of writes has left unread.  To load them blocks the
+node for about 0.15 s."""
 
 
 class StepSnapshot:
@@ -63,7 +67,7 @@ class StepSnapshot:
             # A read shows the durable state.
             self.frontier = self._replica.durable
             for key in self._present.pending_keys():
-                self._keep_former(key, self._present.durable(key))
+                self._keep_former(key, self._present.outline(key, durable=True))
 
     def resume(self) -> None:
         """
@@ -75,17 +79,22 @@ class StepSnapshot:
     def _advance(self) -> None:
         self.frontier, self.had_all = self._replica.applied, self._replica.has_all()
         self._former.clear()
-        self._former_bytes = 0
+        self._former_bytes = self._loaded_bytes = 0
         self._written_by_steps.clear()
 
     # Reads.
 
-    def siblings(self, key: str) -> Antichain:
-        """Return the siblings of a key, without locking it."""
+    def siblings(self, key: str, *, as_outline: bool = False) -> Antichain:
+        """
+        Return the siblings of a key, without locking it.
+
+        :param as_outline: whether a long value may be unread.
+        """
         if self._locked.get(key):
             return ()
-        former = self._former.get(key)
-        return self._present.applied(key) if former is None else former
+        if (former := self._former.get(key)) is not None:
+            return former
+        return self._present.peek(key) if as_outline else self._present.applied(key)
 
     def has_changed_rows(self, key: str) -> bool:
         """Return whether the rows of a key differ from the present ones."""
@@ -115,14 +124,14 @@ class StepSnapshot:
                 return
             keys = choose([key for key in batch if key.startswith(prefix)])
             self._present.prepare(keys)
-            yield from ((key, self.siblings(key)) for key in keys)
+            yield from ((key, self.siblings(key, as_outline=True)) for key in keys)
             first = batch[-1] + "\0"
 
     # Locks.
 
-    def lock(self, key: str) -> Antichain:
+    def lock(self, key: str, *, as_outline: bool = False) -> Antichain:
         """Return the siblings of a key, and lock it; its rows share the lock."""
-        siblings = self.siblings(key)
+        siblings = self.siblings(key, as_outline=as_outline)
         # Stop advancing if the key has changed while a stage held the snapshot back.
         self.is_behind |= self.locks and key in self._former
         if self.locks and key[0] != ROWS:
@@ -163,9 +172,14 @@ class StepSnapshot:
 
     def _keep_former(self, key: str, before: Antichain) -> None:
         if not self.is_void and key not in self._former:
-            self._former[key] = before
             self._former_bytes += size_of(key, before)
             self.is_void = self._former_bytes > FORMER_BYTES_MAX
+            if any(map(is_unread, before)):
+                # Load the values now: the store erases them after the commit.
+                self._loaded_bytes += size_of(key, before)
+                self.is_void |= self._loaded_bytes > LOADED_BYTES_MAX
+                before = () if self.is_void else self._present.read_unread(before)
+            self._former[key] = before
         self.is_behind = self.is_behind or self.holds(key)
 
     def staging(self, stage: int, keys: Collection[str], *, is_first: bool) -> None:
@@ -175,7 +189,7 @@ class StepSnapshot:
         if stage in self._stages:
             self._present.prepare(keys)
             for key in keys:
-                self._keep_former(key, self._present.applied(key))
+                self._keep_former(key, self._present.outline(key))
 
     def end_stage(self, stage: int, *, is_valid: bool) -> None:
         """Record that a stage has become visible, or was dropped."""

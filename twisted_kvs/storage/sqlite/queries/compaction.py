@@ -20,7 +20,7 @@ from twisted_kvs.core.values import CRDT, FREED
 from twisted_kvs.core.versions import SEAL_TS
 from twisted_kvs.storage.api import STORED_COUNTER_MAX, Cursor
 from twisted_kvs.storage.sqlite.tables.columns import ActorNumbers
-from twisted_kvs.storage.sqlite.tables.liveness import IS_DEAD
+from twisted_kvs.storage.sqlite.tables.liveness import ANY_LIVENESS, IS_DEAD
 from twisted_kvs.storage.sqlite.tables.memtable import insert_rows, select_stored
 from twisted_kvs.storage.sqlite.tables.pieces import IS_PLAIN_REFERENCE, LENGTH
 from twisted_kvs.storage.sqlite.tables.schema import IS_UNCOMPACTED
@@ -59,7 +59,12 @@ def _select(columns: str, where: str) -> str:
 
 _FIRST_BY_DOT = " ORDER BY dot LIMIT ?4"
 _NEXT_DOT = _select("dot", _IS_AFTER) + " ORDER BY dot LIMIT 1"
-_UNCOMPACTED = _select(f"dot, key, {LENGTH}", _IS_WANTED) + _FIRST_BY_DOT
+_SIBLING_SIZES = select_stored(f"{LENGTH} AS size", f"{ANY_LIVENESS} AND key = own.key")
+# Compaction loads all rows of a key, so a tombstone counts with its siblings.
+_UNCOMPACTED = (
+    f"SELECT dot, key, (SELECT sum(size) FROM ({_SIBLING_SIZES}))"  # noqa: S608  # constant
+    f" FROM ({_select('dot, key', _IS_WANTED)}{_FIRST_BY_DOT}) AS own ORDER BY dot"
+)
 _END_DOT = f"SELECT max(dot) FROM ({_select('dot', _IS_WANTED)}{_FIRST_BY_DOT})"  # noqa: S608  # constant
 # With max(), SQLite takes the other columns from that row.
 _LAST_IN_RANGE = (
@@ -138,7 +143,7 @@ class UncompactedRows:
         self, upto: VersionVector, after: Cursor, stages: Sequence[int], limit: int
     ) -> Iterator[tuple[int, str, int]]:
         """
-        Yield primary key, key and value length of the rows that need compaction.
+        Yield the rows that need compaction: primary key, key, and its values' bytes.
 
         :param limit: the most rows for each actor and stage.
         """

@@ -34,6 +34,7 @@ from twisted_kvs.storage.sqlite.tables.columns import (
 from twisted_kvs.storage.sqlite.tables.liveness import IS_DEAD, IS_HIDDEN, IS_LIVE
 from twisted_kvs.storage.sqlite.tables.memtable import select_stored
 from twisted_kvs.storage.sqlite.tables.pieces import IS_CRDT
+from twisted_kvs.storage.sqlite.tables.replaced import NOT_REPLACED
 from twisted_kvs.storage.sqlite.tables.schema import read_meta, store_meta
 
 from .lookups import EXPIRED, EXPIRING, json_list
@@ -49,8 +50,8 @@ _UNEXPIRED_SIBLINGS = select_stored(
 _TO_HIDE = f"{IS_LIVE} AND NOT EXISTS ({_UNEXPIRED_SIBLINGS})"
 _TO_SHOW = f"{IS_DEAD} = 1 AND {IS_HIDDEN} AND NOT {_IS_PASSED}"
 _FLIP = (
-    "UPDATE version AS own SET key_hash = ~key_hash"
-    " WHERE key IN (SELECT value FROM json_each(?1)) AND %s"
+    "UPDATE version AS own SET key_hash = ~key_hash"  # noqa: S608  # constant
+    f" WHERE key IN (SELECT value FROM json_each(?1)) AND {NOT_REPLACED} AND %s"
 )
 # One row of JSON, because SQLite releases the GIL for each row.
 _AS_JSON = """WITH found (expires, dot, key, size) AS (%s)

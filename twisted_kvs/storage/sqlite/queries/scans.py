@@ -28,7 +28,7 @@ from twisted_kvs.storage.api import (
     limit_to_one_query,
 )
 from twisted_kvs.storage.sqlite.tables.columns import COUNTER_BITS, ActorNumbers
-from twisted_kvs.storage.sqlite.tables.memtable import select_stored
+from twisted_kvs.storage.sqlite.tables.memtable import StoreConnection, select_stored
 from twisted_kvs.storage.sqlite.tables.pieces import LENGTH
 from twisted_kvs.storage.sqlite.tables.schema import Record
 from twisted_kvs.storage.tally import ActiveFence, Tally
@@ -59,7 +59,7 @@ def scan(
         return limit_to_one_query(VersionSummary(*row) for row in rows)
 
 
-def with_usage(connection: apsw.Connection, record: Record) -> Record:
+def with_usage(connection: StoreConnection, record: Record) -> Record:
     """Return a record with the size of its versions; measure it if it is missing."""
     visible = {0, *dict(record.valid)}
     usage = record.usage or measure(

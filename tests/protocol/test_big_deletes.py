@@ -1,0 +1,136 @@
+"""A burst of writes does not load the long values that it replaces (R64)."""
+
+from __future__ import annotations
+
+from tests.resp.redis_case import RedisCase
+from twisted_kvs.commands.keyspace.keyspace import Keyspace
+from twisted_kvs.core import unread
+from twisted_kvs.core.replica.state import Commit
+from twisted_kvs.core.settings import Settings
+from twisted_kvs.simulation.knobs import SHORT, turned
+
+COUNT, VALUE = 40, "v" * 10_000
+KEYS = [f"file:{number}" for number in range(COUNT)]
+LOADED_MAX = 4
+"""How many of the values a burst may load."""
+
+
+class BurstCase(RedisCase):
+    """Two replicas have long values on their disks, and none in memory."""
+
+    def setUp(self) -> None:
+        self.patch(unread, "LOADED_BYTES_MAX", LOADED_MAX * len(VALUE))
+        self.start(2, 2)
+        self.cluster.advance(3)
+        self.line, self.injector = self.connect(0), self.simulation.injector
+        for key in KEYS:
+            self.line.ask("SET", key, VALUE)
+        self.cluster.advance(15)
+        self.commits: list[Commit] = []
+        for disk in self.cluster.disks.values():
+            begin = disk._on_commit
+            self.patch(disk, "_on_commit", lambda c, f=begin: self.note(c, f))
+
+    def note(self, commit: Commit, begin: object) -> None:
+        assert callable(begin)
+        self.commits.append(commit)
+        begin(commit)
+
+    def assert_bounded(self, removed_count: int = 2 * COUNT) -> None:
+        """Assert that both replicas have removed all values, few of them loaded."""
+        self.cluster.advance(15)
+        removed = [
+            [one for one in commit.removed if len(one.value or b"") >= len(VALUE)]
+            for commit in self.commits
+        ]
+        self.assertEqual(sum(map(len, removed)), removed_count)
+        loaded = [[v for v in one if not unread.is_unread(v)] for one in removed]
+        self.assertLessEqual(max(map(len, loaded)), LOADED_MAX)
+
+
+class BurstTests(BurstCase):
+    """Each way to replace many values at once."""
+
+    def test_del(self) -> None:
+        """One command deletes all keys, and one push brings the tombstones."""
+        self.assertEqual(self.line.ask("DEL", *KEYS), COUNT)
+        self.assert_bounded()
+
+    def test_mset(self) -> None:
+        """One command overwrites them with short values."""
+        self.line.ask("MSET", *[word for key in KEYS for word in (key, "short")])
+        self.assert_bounded()
+        self.assertEqual(self.line.ask("MGET", *KEYS), [b"short"] * COUNT)
+
+    def test_returning_member(self) -> None:
+        """One small delta brings all tombstones."""
+        self.injector.kill(1)
+        for key in KEYS:
+            self.line.ask("DEL", key, limit_s=10)
+        self.cluster.advance(5)
+        self.injector.start(1)
+        self.assert_bounded()
+
+    def test_flush(self) -> None:
+        """FLUSHDB reads few of the values; its keys are locked meanwhile."""
+        loaded, load = list[str](), Keyspace._load
+
+        def counted(keyspace: Keyspace, key: str) -> None:
+            loaded.append(key)
+            load(keyspace, key)
+
+        self.patch(Keyspace, "_load", counted)
+        self.assertEqual(self.line.ask("FLUSHDB"), "OK")
+        self.assertEqual(len(loaded), LOADED_MAX)
+        self.assert_bounded()
+
+
+class ReadTests(BurstCase):
+    """The values of a burst are unread, and something needs them."""
+
+    def test_read_before_the_commit(self) -> None:
+        """A read shows the old value until the commit is published."""
+        disk, reader = self.cluster.disks[self.names[0]], self.connect(0)
+        disk.is_stalled = True
+        self.line.send("DEL", *KEYS)
+        self.cluster.advance(0.05)
+        assert disk.open_commit is not None and disk.open_commit.has_unread
+        if disk._thread.held is None:
+            disk._write(disk.open_commit)
+        reader.ask("READONLY")
+        self.assertEqual(reader.ask("GET", KEYS[-1]), VALUE.encode())
+
+    def test_long_read(self) -> None:
+        """A read across several turns shows no placeholder."""
+        disk, reader = self.cluster.disks[self.names[0]], self.connect(0)
+        disk.is_stalled = True
+        self.line.send("DEL", *KEYS)
+        self.cluster.advance(0.05)
+        with turned(((SHORT, 1),), Settings()):
+            reader.send("MGET", *KEYS[-2:])
+            self.cluster.advance(0.05)
+            disk.is_stalled = False
+            self.cluster.advance(1)
+        self.assertIn(reader.received(), ([[None] * 2], [[VALUE.encode()] * 2]))
+
+    def test_full_disk(self) -> None:
+        """The values are whole after a rollback."""
+        self.injector.kill(1)
+        self.cluster.advance(5)
+        self.injector.full(0, True)
+        self.assert_refused(self.line.ask("DEL", *KEYS, limit_s=10), "MISCONF")
+        self.assertEqual(self.line.ask("MGET", *KEYS), [VALUE.encode()] * COUNT)
+
+    def test_concurrent_delete(self) -> None:
+        """A later value stays beside the tombstone, and is read whole."""
+        other = self.connect(1)
+        self.injector.partition(1)
+        self.cluster.advance(8)
+        self.line.ask("DEL", *KEYS, limit_s=10)
+        for key in KEYS:
+            other.ask("SET", key, VALUE.upper(), limit_s=10)
+        self.injector.heal()
+        self.cluster.advance(10)
+        for line in self.connect(0), self.connect(1):
+            line.ask("READONLY")
+            self.assertEqual(line.ask("MGET", *KEYS), [VALUE.upper().encode()] * COUNT)

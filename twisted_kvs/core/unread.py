@@ -1,0 +1,72 @@
+"""
+Lets a write replace a long value without loading it.
+
+A replica was away while a client deleted 1,000 values of 2 MiB.  It now gets one small
+delta with 1,000 tombstones.  To merge each, it looks up the version of its key, and
+keeps that until the commit is durable, because reads still show it.  With their values
+these versions would take 2 GB of memory, and seconds of one turn of the event loop.
+
+A merge needs only dots, pasts and timestamps.  So when the writes since the last commit
+have loaded ``LOADED_BYTES_MAX``, further long values stay on disk: their versions have
+an ``UnreadValue``.  Such siblings are called an *outline*.  Only
+``PendingSiblings.outline`` and a ``Commit`` hand them out.  A read of such a key gets
+the value from the store, which keeps it until the commit that removes it is published.
+
+``tests.protocol.test_big_deletes`` plays the case.
+
+Rule: R64, bounded transactions.
+"""
+
+from __future__ import annotations
+
+from itertools import pairwise
+
+from .values import merges
+from .versions import Antichain, Version
+
+LONG_BYTES = 8192
+"""A longer value may stay unread, and the store erases it after its commit."""
+LOADED_BYTES_MAX = 16 * 2**20
+"""How many bytes writes may load between two commits; that takes about 40 ms."""
+
+
+class UnreadValue(bytes):
+    """
+    Stands for a long value that is no CRDT.  It has the length of that value, so sizes
+    are right, but not its content: it equals only itself.
+    """
+
+    _length: int
+
+    def __new__(cls, row: int, length: int) -> UnreadValue:
+        """:param row: identifies the version in its store."""
+        value = super().__new__(cls, b'"unread %d"' % row)
+        value._length = length
+        return value
+
+    def __len__(self) -> int:
+        return self._length
+
+
+def is_unread(version: Version) -> bool:
+    """Return whether a version has an ``UnreadValue``."""
+    return type(version.value) is UnreadValue
+
+
+def needs_values(siblings: Antichain) -> bool:
+    """
+    Return whether it takes their values to tell which sibling wins.  A CRDT is joined
+    with the others, and a freed value is matched by its checksum.
+    """
+    return may_be_renewed(siblings) or any(
+        merges(one.value) or one.is_freed for one in siblings
+    )
+
+
+def may_be_renewed(versions: Antichain) -> bool:
+    """
+    Return whether two versions of a key may be one write with two TTLs.  A change of
+    the TTL keeps the value, and its timestamp within a microsecond.
+    """
+    times = sorted({one.dot: one.ts for one in versions if one.value}.values())
+    return any(later - earlier <= 1 for earlier, later in pairwise(times))
