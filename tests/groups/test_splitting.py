@@ -5,14 +5,12 @@ from __future__ import annotations
 import itertools
 import os
 import shutil
-import struct
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
-from zlib import crc32
 
 from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
@@ -32,10 +30,11 @@ from twisted_kvs.service.configuration.options import directory_name
 from twisted_kvs.service.open_cluster import OPEN_FILE
 from twisted_kvs.slots import SlotRange
 from twisted_kvs.storage.log_records import (
-    JOURNAL_FILE,
     LOG_FILE,
     EarlyRecord,
+    LogRecord,
     encode_early,
+    magic_of,
 )
 from twisted_kvs.storage.sqlite import split_copy
 from twisted_kvs.storage.sqlite.tables.schema import FORMAT_RELEASED
@@ -103,23 +102,21 @@ class SplitTests(SplitCase):
         """The writes that a killed node has answered early are split, too (R55)."""
         early = [version(B, number, f"early {number}") for number in range(1, 9)]
         with self.machine.opened() as store:
-            assert store.log is not None
-            store.log.append_early(EarlyRecord(1, early))
+            assert store.journal is not None
+            store.journal.append(EarlyRecord(1, early))
         self.machine.prepare(2)
         [state] = self.machine.held(2).states
         self.assertEqual(state and state.vv.get(B), len(early))
         self.assert_holds(self.machine, 2, Held([state], self.whole.versions + early))
 
-    def test_journal_of_a_release(self) -> None:
-        """So are those that release 0.7.0 has left in its own file."""
+    def test_early_answers_of_a_release(self) -> None:
+        """So are those that release 0.8.0 has left in the log."""
         early = [version(B, number, f"early {number}") for number in range(1, 9)]
         record = encode_early(EarlyRecord(1, early))
         [(store,)] = run_sql(self.root, "SELECT value FROM meta WHERE name = 'store'")
         assert isinstance(store, bytes)
-        checksum = crc32(record, crc32(store))
-        (self.root / LOG_FILE).unlink(missing_ok=True)
-        head = struct.pack("<II", len(record), checksum)
-        (self.root / JOURNAL_FILE).write_bytes(head + record)
+        logged, _ = LogRecord(0, 0, False, record).encode(magic_of(store.decode()))
+        (self.root / LOG_FILE).write_bytes(logged)
         self.machine.prepare(2)
         [state] = self.machine.held(2).states
         self.assert_holds(self.machine, 2, Held([state], self.whole.versions + early))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import signal
 
-from twisted_kvs.storage.log_records import LOG_FILE
+from twisted_kvs.storage.journal import JOURNAL_FILE
 
 from .asking import early_count, status
 from .harness import free_names, start_all, wait_until
@@ -31,12 +31,12 @@ class EarlyAnswerTests(RealMachinesCase):
             first.write_early()
             self.assertTrue(last.write())
             signal_all(signal.SIGSTOP)
-            logs = machine.data.rglob(LOG_FILE)
+            logs = machine.data.rglob(JOURNAL_FILE)
             return sum(any(one.read_bytes()[:4]) for one in logs) == 2
 
         try:
             with first.connected(), last.connected():
-                wait_until("both logs have records", freeze_with_records)
+                wait_until("both journals have records", freeze_with_records)
         finally:
             signal_all(signal.SIGKILL)
         machine.ended()

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from tests.resp.early_case import EarlyCase
 from twisted_kvs.core.settings import Settings
+from twisted_kvs.metrics import Fallback
 from twisted_kvs.simulation.knobs import SHORT, turned
+from twisted_kvs.storage import early_writes
 
 
 class FullDiskTests(EarlyCase):
@@ -32,20 +34,33 @@ class FullDiskTests(EarlyCase):
 
 
 class PowerCutTests(EarlyCase):
-    """The log is damaged."""
+    """The journal is damaged."""
 
     def test_wrong_length(self) -> None:
-        """The log ends before a record that claims more bytes than the file has."""
+        """The journal ends before a record that claims more bytes than the file has."""
         self.begin(1)
         self.write_early(0, "SET k kept")
-        size = self.disk.log.size
+        size = self.disk.journal.size
         self.write_early(0)
         self.injector.kill(0)
-        with self.disk.log.path.open("r+b") as file:
-            file.seek(size + 28)  # The highest byte of the record's length.
+        with self.disk.journal.path.open("r+b") as file:
+            file.seek(size + 3)  # The highest byte of the record's length.
             file.write(b"\xff")
-        self.disk.log._progress.logged_early(0)  # The machine has restarted.
+        self.disk.journal._progress.logged_early(0)  # The machine has restarted.
         self.simulation.monitor.early_answers.lose(self.names[0], size)
         self.injector.start(0)
-        self.assertEqual(self.disk.log.size, size)
+        self.assertEqual(self.disk.journal.size, size)
         self.assert_everywhere(b"kept")
+
+
+class JournalTests(EarlyCase):
+    """Some early answer is always pending."""
+
+    def test_steady_answers(self) -> None:
+        """An answer waits for its commit when the journal is due to be erased."""
+        self.patch(early_writes, "JOURNAL_AGE_MAX_S", 0.01)
+        self.begin(1)
+        self.write_early(0, "SET k secret")
+        self.cluster.advance(0.02)
+        self.assert_waits("DEL k", Fallback.SIZE)
+        self.assertNotIn(b"secret", self.disk.journal.path.read_bytes())

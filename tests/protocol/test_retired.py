@@ -9,7 +9,7 @@ from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.causality import VersionVector, leq
 from twisted_kvs.core.gc.retired_actors import has_marker
 from twisted_kvs.core.messages.peer import Push
-from twisted_kvs.storage.log_records import LogContents
+from twisted_kvs.storage.journal import Journal
 
 
 def retire_one(case: ClusterCase) -> VersionVector:
@@ -59,14 +59,14 @@ class JournalTests(EarlyCase):
     """A write is answered before its commit (R55)."""
 
     def test_kill(self) -> None:
-        """The log has a marker, and the next process the whole past."""
+        """The journal has a marker, and the next process the whole past."""
         self.begin(2)
         retired = retire_one(self)
         self.write_early(0)
         self.injector.kill(0)
-        left = LogContents(self.disk.log.path.parent, self.disk._store_id, 0)
+        left = Journal(self.disk.journal.path.parent, self.disk._store_id).recovered
         self.injector.start(0)
-        self.assertEqual([has_marker(one.past) for one in left.early.versions], [True])
+        self.assertEqual([has_marker(one.past) for one in left.versions], [True])
         replayed = self.node(0).replica.antichains.applied("k")[-1]
         self.assertTrue(leq(retired, replayed.past))
         self.assert_everywhere(b"new")

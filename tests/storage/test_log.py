@@ -5,50 +5,31 @@ from __future__ import annotations
 import errno
 import os
 import random
-import struct
 import sys
 from contextlib import closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from zlib import crc32
 
 from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.core.causality import Name, make_actor
 from twisted_kvs.core.errors import DiskFull, StoreRefused
-from twisted_kvs.core.versions import Version
 from twisted_kvs.simulation.world.log import PowerCut, SimulatedLog
 from twisted_kvs.storage import log
 from twisted_kvs.storage.log import Log
 from twisted_kvs.storage.log_records import (
-    JOURNAL_FILE,
     LOG_FILE,
-    EarlyRecord,
     LogContents,
+    LogRecord,
     encode_early,
+    magic_of,
 )
 from twisted_kvs.storage.progress import Progress, Written
 
-ACTOR = make_actor(Name("10.0.0.1:8080"), 1)
-STEPS = (
-    "commit",
-    "commit",
-    "early",
-    "early",
-    "flush",
-    "release",
-    "refused",
-    "kill",
-    "cut",
-    "torn",
-)
+from .commits import early
 
-
-def early(counter: int) -> EarlyRecord:
-    """Return the record of an early answer with one write."""
-    return EarlyRecord(counter, [Version(ACTOR, counter, "k", b"1", 1, {})])
+STEPS = ("commit", "commit", "commit", "flush", "refused", "kill", "cut", "torn")
 
 
 def body(serial: int) -> bytes:
@@ -66,123 +47,101 @@ class LogCase(SynchronousTestCase):
 
     def opened(self, stored: int = 0) -> Log:
         opened = self.enterContext(closing(Log(self.place, "store", stored)))
-        opened.open(is_used=True)
+        opened.open()
         return opened
-
-    def counters(self, store: str = "store") -> list[int]:
-        """Return the counters of the early answers that a new process finds."""
-        return [v.counter for v in LogContents(self.place, store, 0).early.versions]
 
 
 class CrashTests(LogCase):
-    """Commits, early answers and flushes, with kills and power cuts between them."""
+    """Commits and flushes, with kills and power cuts between them."""
 
     @given(st.lists(st.sampled_from(STEPS), max_size=30), st.integers(0, 999))
     @example(["refused"], 0)
     def test_recovery(self, steps: list[str], seed: int) -> None:
         """A start finds each durable commit, no refused one, and never any damage."""
-        rng, stored, durable, counter = random.Random(seed), 0, 0, 0
-        pending: list[int] = []
+        rng, stored, durable = random.Random(seed), 0, 0
         with TemporaryDirectory() as name:
             place = Path(name)
             current = SimulatedLog(place, "store", 0)
-            current.open(is_used=True)
+            current.open()
             for step in *steps, "kill":
-                current.refuses, current.loses_power = step == "refused", step == "torn"
+                current.sectors.refuses = step == "refused"
+                current.loses_power = step == "torn"
                 if step == "commit":
                     current.append_commit(body(durable := durable + 1))
                 elif step in ("refused", "torn"):
                     with self.assertRaises((DiskFull, PowerCut)):
                         current.append_commit(body(durable + 1))
-                elif step == "early":
-                    current.append_early(early(counter := counter + 1))
-                    pending.append(counter)
                 elif step == "flush":
                     current.stored(stored := durable)
-                elif step == "release":
-                    current.release_early()
-                    pending.clear()
                 if step not in ("kill", "cut", "torn"):
                     continue
                 if step != "kill":
-                    current.cut_power(rng)
+                    current.sectors.cut_power(rng)
                 current.close()
-                unsynced, current = (
-                    current.unsynced,
-                    SimulatedLog(place, "store", stored),
-                )
-                current.unsynced, found = unsynced, current.recovered
+                current = SimulatedLog(place, "store", stored)
+                found = current.recovered
                 self.assertIn(found.serial, (durable, durable + (step == "torn")))
                 found.check(current._progress.left, place / "wal")
                 durable = found.serial
                 self.assertEqual(
                     found.commits, [*map(body, range(stored + 1, durable + 1))]
                 )
-                kept = [v.counter for v in found.early.versions if v.counter in pending]
-                self.assertEqual(
-                    kept, pending if step == "kill" else pending[: len(kept)]
-                )
-                pending = kept
-                current.open(is_used=True)
+                current.open()
             current.close()
 
 
 class FileTests(LogCase):
     """What a process leaves in the directory."""
 
+    def found(self, store: str = "store") -> LogContents:
+        return LogContents(self.place, store, 0)
+
     def test_another_store(self) -> None:
-        """A new database does not get the writes of the one that it replaces."""
-        self.log.append_early(early(1))
-        self.assertEqual((self.counters(), self.counters("other")), ([1], []))
+        """A new database does not get the commits of the one that it replaces."""
+        self.log.append_commit(body(1))
+        self.assertEqual((self.found().serial, self.found("other").serial), (1, 0))
 
     def test_gap(self) -> None:
-        """A start ignores the records after one that a power cut has taken."""
-        self.log.append_early(early(1))
+        """A start ignores the records after one that is gone."""
+        self.log.append_commit(body(1))
         size = self.log.size
-        self.log.append_early(early(2))
+        self.log.append_commit(body(2))
         self.log.path.write_bytes(bytes(size) + self.log.path.read_bytes()[size:])
-        self.assertEqual(self.counters(), [])
+        self.assertEqual(LogContents(self.place, "store", 1).commits, [])
 
     def test_close(self) -> None:
         """The files stay only while the log has something that the database lacks."""
         self.log.append_commit(body(1))
         self.log.close(is_complete=True)
+        self.assertEqual(self.found().commits, [body(1)])
         self.log = self.opened()
-        self.log.append_early(early(1))
         self.log.stored(1)
-        self.log.close(is_complete=True)
-        self.assertEqual(self.counters(), [1])
-        self.log = self.opened(1)
-        self.log.release_early()
         self.log.close(is_complete=True)
         self.assertEqual([*self.place.iterdir()], [])
 
     def test_unreadable(self) -> None:
-        """A node does not start without writes that it has acknowledged."""
-        (self.place / JOURNAL_FILE).mkdir()
-        self.assertIn(JOURNAL_FILE, str(self.assertRaises(StoreRefused, self.counters)))
+        """A node does not start without commits that it has acknowledged."""
+        self.log.path.unlink()
+        self.log.path.mkdir()
+        self.assertIn(LOG_FILE, str(self.assertRaises(StoreRefused, self.found)))
 
-    def test_journal_of_a_release(self) -> None:
-        """Its writes are read, and its file goes when they are committed."""
-        checksum, data = crc32(b"store"), b""
-        for record in map(encode_early, map(early, (1, 2))):
-            checksum = crc32(record, checksum)
-            data += struct.pack("<II", len(record), checksum) + record
-        (self.place / JOURNAL_FILE).write_bytes(data + b"torn end")
-        self.assertEqual(self.counters(), [1, 2])
-        self.opened().release_early()
-        self.assertFalse((self.place / JOURNAL_FILE).exists())
+    def test_early_answers_of_a_release(self) -> None:
+        """Those of 0.8.0 stay in the log until the first commit, which stores them."""
+        record = LogRecord(0, 0, False, encode_early(early(1)))
+        self.log.path.write_bytes(record.encode(magic_of("store"))[0])
+        self.log = self.opened()
+        self.log.stored(0)
+        self.assertEqual([one.counter for one in self.found().early.versions], [1])
+        self.log.stored(1)
+        self.assertFalse(any(self.log.path.read_bytes()))
 
     def test_syncs(self) -> None:
-        """Each commit is synced, also one that a killed process has left."""
+        """Each commit is synced."""
         synced: list[int] = []
         self.patch(os, "fdatasync", lambda fd: synced.append(os.fstat(fd).st_ino))
         self.patch(sys, "platform", "linux")
-        self.log.append_early(early(1))
-        self.assertEqual(synced, [])
         self.log.append_commit(body(1))
-        self.opened()
-        self.assertEqual(synced, [(self.place / LOG_FILE).stat().st_ino] * 2)
+        self.assertEqual(synced, [(self.place / LOG_FILE).stat().st_ino])
 
     def test_new_file_is_durable(self) -> None:
         """A power cut cannot take the file's name, and its commits with it."""
@@ -219,14 +178,6 @@ class FileTests(LogCase):
         self.opened().stored(0)
         self.assertFalse(any(self.log.path.read_bytes()))
 
-    def test_slow_truncation(self) -> None:
-        """Early answers fall back meanwhile: the reactor must not wait for the disk."""
-        was_full: list[bool] = []
-        self.patch(os, "ftruncate", lambda *_: was_full.append(self.log.is_full))
-        self.log.restart_soon(frees_space=True)
-        self.log.stored(0)
-        self.assertEqual((was_full, self.log.is_full), ([True], False))
-
     def test_short_writes(self) -> None:
         """A record is whole even if the system takes a few bytes at a time."""
         pwrite = os.pwrite
@@ -235,15 +186,3 @@ class FileTests(LogCase):
         found = LogContents(self.place, "store", 0)
         found.check(Written(0, 0, 1), self.place)
         self.assertEqual(found.commits, [body(1)])
-
-    def test_steady_early_answers(self) -> None:
-        """They wait once when the log must be erased, or has reached its limit."""
-        self.log.append_early(early(1))
-        self.log.restart_soon(frees_space=False)
-        self.log.stored(0)
-        self.assertEqual((self.log.is_full, self.counters()), (True, [1]))
-        self.log.release_early()
-        self.assertFalse(self.log.is_full or any(self.log.path.read_bytes()))
-        self.log.append_early(early(2))
-        self.patch(log, "LOG_BYTES_MAX", self.log.size)
-        self.assertTrue(self.log.is_full)

@@ -39,6 +39,7 @@ COMMANDS = {
     "link": "link",
     "init": "init",
     "serve": "serve",
+    "rescue": "rescue",
     "demo": "local",
     "simulate": "local",
 }

@@ -1,12 +1,12 @@
 """
 The writes that Redis clients may see before their commit (R55).
 
-Before an early answer, ``promise`` appends all uncommitted versions to the log.  It
-also schedules their commit within ``KVS_REDIS_COMMIT_MS``.
+Before an early answer, ``promise`` appends all uncommitted versions to the journal.
+It also schedules their commit within ``KVS_REDIS_COMMIT_MS``.
 
-Invariants: all writes that are in the log but not durable were appended within one such
-interval.  No commit succeeds without the writes that were logged before it began, also
-after a rollback or ``kill -9``.  So these writes are in time for compaction (R12).
+Invariants: all writes that are in the journal but not durable were appended within one
+such interval.  No commit succeeds without the writes that were logged before it began,
+also after a rollback or ``kill -9``.  So these writes are in time for compaction (R12).
 
 Rules: R12, stable; R55, early answers.
 """
@@ -35,13 +35,15 @@ from twisted_kvs.core.settings import LARGE_BYTES, MIB, Settings
 from twisted_kvs.core.versions import Version
 from twisted_kvs.metrics import Fallback
 
-from .log import Log
 from .log_records import EarlyRecord
 from .sqlite.store import SqliteStorage
 
 VERSIONS_MAX = 2000
 """Limit for the logged versions of one commit; the queue of pushes holds twice as
 many."""
+JOURNAL_BYTES_MAX, JOURNAL_AGE_MAX_S = 4 * MIB, 30.0
+"""The journal is erased when no early answer is pending, which may never happen under
+steady load.  So at this size or age, the answers wait for one commit."""
 FREE_BYTES_MIN = 64 * MIB
 """With less free disk space no write is answered early: its commit might fail."""
 
@@ -72,7 +74,9 @@ class EarlyWrites:
         """
         Apply the early answers of the last process, also if early answers are off.
         """
-        self._store_log = self._storage.log
+        self._journal = self._storage.journal
+        self._journal_since = 0.0
+        """When the journal got its first record."""
         self.window_s = self._window_ms / 1000
         self._delay_s = self.window_s / 2
         self._has_room, self._has_failed = True, False
@@ -83,8 +87,10 @@ class EarlyWrites:
         self.logged_vv: WireVector = {}
         """The applied VV at the last successful call of ``promise``."""
         self._unlogged = self._replica.log_versions() if self._window_ms else []
-        if self._store_log is not None:
-            self._replay(_recover(self._store_log, self._replica))
+        if self._journal is not None:
+            self._replay(_recover(self._storage, self._replica))
+            if self.window_s:
+                self._journal.create()
         self.check_room()
 
     def promise(self) -> Fallback | None:
@@ -94,7 +100,7 @@ class EarlyWrites:
             return Fallback.REPLICATION
         if versions:
             commit, now = replica.last_commit, self._clock.seconds()
-            if fallback := self._fallback_reason(now) or self._append_to_log():
+            if fallback := self._fallback_reason(now) or self._append_to_journal(now):
                 return fallback
             if not pending or pending[-1].commit < commit:
                 pending.append(_Uncommitted(commit, now, []))
@@ -117,25 +123,26 @@ class EarlyWrites:
             size += len(version.value or b"")
         return Fallback.SIZE if count > VERSIONS_MAX or size > LARGE_BYTES else None
 
-    def _append_to_log(self) -> Fallback | None:
-        if (log := self._store_log) is None:
+    def _append_to_journal(self, now: float) -> Fallback | None:
+        if (journal := self._journal) is None:
             return None
-        if not log.is_enabled:
-            return Fallback.REPLICATION  # The last release would ignore the log.
-        if log.is_full:
+        if not journal.size:
+            self._journal_since = now
+        is_old = now - self._journal_since > JOURNAL_AGE_MAX_S
+        if is_old or journal.size >= JOURNAL_BYTES_MAX:
             return Fallback.SIZE
         replica, versions = self._replica, self._unlogged
         retired = replica.durable.retired
         if retired.head:
             versions = convert_pasts(versions, retired.shortest)
         try:
-            log.append_early(EarlyRecord(replica.lamport, versions))
+            journal.append(EarlyRecord(replica.lamport, versions))
         except OSError as error:
             if not self._has_failed:
                 self._log.warn(
                     "{path} cannot be written ({error}): Redis writes wait for their "
                     "commit until it can; check the disk",
-                    path=log.path,
+                    path=journal.path,
                     error=error.strerror,
                 )
             self._has_failed = True
@@ -166,8 +173,8 @@ class EarlyWrites:
         self._delay_s = self.window_s - margin_s
         if not self.pending:
             self._cancel_timer()
-            if self._store_log is not None:
-                self._store_log.release_early()
+            if self._journal is not None:
+                self._journal.release()
         return True
 
     def rolled_back(self) -> None:
@@ -182,8 +189,8 @@ class EarlyWrites:
                 _Uncommitted(self._replica.last_commit, -math.inf, versions)
             )
             self.logged_vv = self._replica.applied_vv
-        elif self._store_log is not None:
-            self._store_log.release_early()
+        elif self._journal is not None:
+            self._journal.release()
 
     def _cancel_timer(self) -> None:
         if self.timer is not None:
@@ -192,11 +199,11 @@ class EarlyWrites:
 
     def stop(self) -> None:
         """Allow no more early answers; the store is about to be closed."""
-        self.window_s, self._store_log = 0, None
+        self.window_s, self._journal = 0, None
         self._cancel_timer()
 
 
-def _recover(log: Log, replica: Replica) -> list[Version]:
+def _recover(storage: SqliteStorage, replica: Replica) -> list[Version]:
     """
     Take the early answers that the last process has left, and return their versions.
 
@@ -205,22 +212,25 @@ def _recover(log: Log, replica: Replica) -> list[Version]:
     Stop at the first version that names an unknown generation of retired actors: the
     database has lost an earlier commit.
     """
-    record, log.recovered.early = log.recovered.early, EarlyRecord(0, [])
-    replica.hear_lamport(record.lamport)
-    versions = convert_pasts(record.versions, replica.durable.retired.unpack)
+    assert storage.journal is not None and storage.log is not None
+    versions: list[Version] = []
+    for record in storage.journal.recovered, storage.log.recovered.early:
+        replica.hear_lamport(record.lamport)
+        versions += convert_pasts(record.versions, replica.durable.retired.unpack)
+        record.versions = []
     return list(takewhile(lambda version: not has_marker(version.past), versions))
 
 
 def flush_log(storage: SqliteStorage, name: Name) -> None:
     """
-    Put all that the last process has left in the log into the database, without a node.
+    Put the log and the journal that the last process has left into the database.
 
     :param storage: a closed store, which writes on the caller's thread.
     :raises KVSError: if it cannot be opened, or the disk is full.
     """
     with closing(storage):
-        stored, log = storage.open(), storage.log
-        if stored is None or log is None:
+        stored, journal = storage.open(), storage.journal
+        if stored is None or journal is None:
             return
         replica = Replica(
             name=name,
@@ -229,7 +239,7 @@ def flush_log(storage: SqliteStorage, name: Name) -> None:
             rng=random.Random(0),  # It mints nothing.
             graves_min=Settings().graves_min,
         )
-        replica.replay(_recover(log, replica))
+        replica.replay(_recover(storage, replica))
         failures: list[Failure] = []
         # The first commit of a process goes to the database, together with the
         # memtable.
@@ -238,4 +248,4 @@ def flush_log(storage: SqliteStorage, name: Name) -> None:
         stored_all.addErrback(failures.append)
         for failure in failures:
             failure.raiseException()
-        log.release_early()
+        journal.release()

@@ -11,10 +11,12 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
+import secrets
+import shutil
 import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import apsw
@@ -114,6 +116,62 @@ def sync_file(descriptor: int) -> None:
         fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)  # fsync leaves the disk's cache.
     else:
         os.fdatasync(descriptor)
+
+
+def forget_unwritten(path: Path) -> None:
+    """
+    Let the following reads of a file show what the disk has, and nothing else.
+
+    After ``kill -9`` the end of a file may be readable, but not synced; so sync it.
+    That is not enough.  If a write to the disk has failed, Linux keeps its pages in the
+    cache and marks them as clean, so no later sync writes them.  A start would append
+    behind this hole, and a power cut would cut off all that follows.  So drop the
+    cached pages.
+
+    :raises OSError: if the disk fails.  A missing file is no error.
+    """
+    with suppress(FileNotFoundError), path.open("rb") as file:
+        sync_file(file.fileno())
+        if sys.platform != "darwin":  # macOS itself drops the pages of a failed write.
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def write_at(descriptor: int, data: bytes, at: int) -> None:
+    """Write all of ``data`` at an offset of a file."""
+    while (written := os.pwrite(descriptor, data, at)) < len(data):
+        data, at = data[written:], at + written
+
+
+def read_file(path: Path) -> bytes:
+    """
+    Return the content of a store's file; empty if it is missing.
+
+    :raises StoreRefused: if it cannot be read.
+    """
+    try:
+        return path.read_bytes()
+    except FileNotFoundError:
+        return b""
+    except OSError as error:
+        raise StoreRefused(f"{path}: cannot be read: {error.strerror}") from error
+
+
+def keep_copy(path: Path) -> Path:
+    """
+    Copy a damaged file under a new name, durably, and return that.
+
+    :raises OSError: if that fails; no copy is left.
+    """
+    kept = path.with_name(f"{path.name}.damaged-{secrets.token_hex(4)}")
+    try:
+        with Path(shutil.copy(path, kept)).open("rb") as file:
+            sync_file(file.fileno())
+        sync_directory(path.parent)
+    except OSError:
+        with suppress(OSError):
+            kept.unlink()
+        raise
+    return kept
 
 
 def sync_directory(path: Path) -> None:

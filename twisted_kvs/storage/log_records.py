@@ -1,9 +1,9 @@
 """
 The records of a store's log, and what a start recovers from them (R62).
 
-A record holds a commit, or the writes of an early answer (R55).  It names the checksum
-of the record before it.  So whichever pages survive a power cut, a start reads the
-records from the log's beginning, and stops at the first gap.
+A record holds a commit, and names the checksum of the record before it.  So whichever
+pages survive a power cut, a start reads the records from the log's beginning, and stops
+at the first gap.  Release 0.8.0 has also put the writes of early answers here (R55).
 
 A record also says how many commits were durable when it was written.  A valid record
 that names more commits than a start can recover proves damage.  Without such a record,
@@ -14,6 +14,7 @@ Rules: R55, early answers; R62, the log.
 
 from __future__ import annotations
 
+import shlex
 import struct
 from collections.abc import Iterator
 from hashlib import blake2b
@@ -27,17 +28,15 @@ from twisted_kvs.core.causality import as_dict
 from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.core.versions import Version
 
-from .progress import PROGRESS_FILE, Written
+from .faults import read_file
+from .progress import Written
 
 LOG_FILE = "kvs.commits"
 """Not ``*.log``, which tools rotate and backups leave out."""
-JOURNAL_FILE = "kvs.journal"
-"""Where releases up to 0.7.0 kept the writes of early answers."""
 _START = struct.Struct("<8sI")
 """The store's ``magic``, and the checksum of the rest of the record."""
 _HEADER = struct.Struct("<IQ?I")
 """The first three fields of a ``LogRecord``, and the length of its body."""
-_JOURNAL_HEADER = struct.Struct("<II")
 
 
 class LogRecord(NamedTuple):
@@ -67,6 +66,20 @@ encode_early = msgspec.msgpack.Encoder(enc_hook=as_dict).encode
 _decode_early = msgspec.msgpack.Decoder(EarlyRecord).decode
 
 
+def add_early(joined: EarlyRecord, body: bytes, path: Path) -> None:
+    """
+    Append the writes of an encoded record to ``joined``.
+
+    :raises StoreRefused: if it cannot be decoded; the message names ``path``.
+    """
+    try:
+        record = _decode_early(body)
+    except msgspec.MsgspecError as error:
+        raise StoreRefused(f"{path}: cannot be read: {error}") from error
+    joined.lamport = record.lamport
+    joined.versions += record.versions
+
+
 def magic_of(store_id: str) -> bytes:
     """Return the first bytes of a store's records; no client can guess them."""
     return blake2b(store_id.encode(), digest_size=8).digest()
@@ -86,72 +99,50 @@ class LogContents:
         self.serial = self._named_serial = self._stored_serial = stored_serial
         """How many commits the database and the log have together."""
         self.early = EarlyRecord(0, [])
-        """The writes of all early answers, as one record; some may be committed."""
-        self.size = self.checksum = self.journal_size = 0
+        """The early answers of release 0.8.0, as one record; some may be committed."""
+        self.size = self.checksum = 0
         """Where the readable records end, and the checksum of the last one."""
         self._has_gap = False
-        self._read_journal(directory / JOURNAL_FILE, crc32(store_id.encode()))
-        data = _read(self.path)
+        data = read_file(self.path)
         self.file_bytes, self.used_bytes = len(data), len(data.rstrip(b"\0"))
         for start, end, checksum, record in _valid_records(data, magic_of(store_id)):
             self._named_serial = max(self._named_serial, record.serial)
-            if (start, record.previous) == (self.size, self.checksum):
-                self.size, self.checksum = end, checksum
-                self._add(record)
+            if (start, record.previous) != (self.size, self.checksum):
+                continue
+            if record.serial > self.serial:
+                self._has_gap = True  # The database lacks commits before this one.
+                continue
+            self.size, self.checksum = end, checksum
+            if not record.is_commit:
+                add_early(self.early, record.body, self.path)
+            elif record.serial == self.serial:
+                self.commits.append(record.body)
+                self.serial += 1
 
-    def _add(self, record: LogRecord) -> None:
-        self._has_gap |= record.serial > self.serial
-        if not record.is_commit:
-            self._add_early(record.body)
-        elif record.serial == self.serial:
-            self.commits.append(record.body)
-            self.serial += 1
+    def count_missing(self, written: Written) -> int:
+        """
+        Return how many durable commits the store lacks at least.
 
-    def _add_early(self, body: bytes) -> None:
-        try:
-            record = _decode_early(body)
-        except msgspec.MsgspecError as error:
-            raise StoreRefused(f"{self.path}: cannot be read: {error}") from error
-        self.early.lamport = record.lamport
-        self.early.versions += record.versions
-
-    def _read_journal(self, path: Path, checksum: int) -> None:
-        """Read the records of a journal, whose checksums continue each other."""
-        data = _read(path)
-        while (start := self.journal_size + _JOURNAL_HEADER.size) < len(data):
-            length, expected = _JOURNAL_HEADER.unpack_from(data, self.journal_size)
-            body = data[start : start + length]
-            if not 0 < length == len(body) or crc32(body, checksum) != expected:
-                return
-            self._add_early(body)
-            self.journal_size, checksum = start + length, expected
+        :param written: what the progress file says.
+        """
+        durable = max(self._named_serial, written.stored_serial, written.logged_serial)
+        return max(0, durable - self.serial)
 
     def check(self, written: Written, wal: Path) -> None:
         """
-        :param written: what the progress file says.
         :param wal: the path of the WAL.
         :raises StoreRefused: if commits are missing; it names the damaged file.
         """
-        durable = max(self._named_serial, written.stored_serial, written.logged_serial)
-        if self.serial < durable:
+        if missing := self.count_missing(written):
             is_in_wal = self._has_gap or self._stored_serial < written.stored_serial
             path = wal if is_in_wal else self.path
             raise StoreRefused(
                 f"{path}: {'damaged' if path.exists() else 'missing'}: the store lacks "
-                f"at least its last {durable - self.serial} commits, which may have "
-                "been acknowledged; replace this node's data from the other replicas "
-                f"or a backup, or remove {PROGRESS_FILE} and {LOG_FILE} to start "
-                "without them"
+                f"at least its last {missing} commits, which may have been "
+                "acknowledged. The disk has failed, or the files were copied while the "
+                "node ran. Remove no file; this command keeps all earlier commits, and "
+                f"says how to go on: kvs rescue {shlex.quote(str(path.parent))}"
             )
-
-
-def _read(path: Path) -> bytes:
-    try:
-        return path.read_bytes()
-    except FileNotFoundError:
-        return b""
-    except OSError as error:
-        raise StoreRefused(f"{path}: cannot be read: {error.strerror}") from error
 
 
 def _valid_records(

@@ -36,7 +36,7 @@ class Written(NamedTuple):
     stored_serial: int
     """The number of commits in the database."""
     early_bytes: int
-    """Where the last early answer ends in the log."""
+    """Where the last early answer ends in the journal."""
     logged_serial: int
     """The number of all commits, up to the last one that went into the log."""
 
@@ -46,12 +46,12 @@ class Progress:
 
     def __init__(self, directory: Path, store_id: str) -> None:
         """Read the file; nothing is written before ``open``."""
-        self._path = directory / PROGRESS_FILE
+        self.path = directory / PROGRESS_FILE
         self._seed = 1 + crc32(store_id.encode())
         self._boot_seed = self._seed | crc32(_boot_id()) << 32
         self._descriptor: int | None = None
         data = bytearray(3 * _FIELD.size)
-        with suppress(OSError), self._path.open("rb") as file:
+        with suppress(OSError), self.path.open("rb") as file:
             file.readinto(data)
         seeds = self._seed, self._boot_seed, self._seed
         fields = zip(_FIELD.iter_unpack(data), seeds, strict=True)
@@ -59,8 +59,9 @@ class Progress:
 
     def open(self) -> None:
         """Begin to write.  If the disk has no room for the file, go on without it."""
-        with suppress(OSError):
-            self._descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600)
+        if self._descriptor is None:
+            with suppress(OSError):
+                self._descriptor = os.open(self.path, os.O_WRONLY | os.O_CREAT, 0o600)
 
     def stored(self, serial: int) -> None:
         self._write(0, serial, self._seed)
@@ -79,7 +80,7 @@ class Progress:
     def remove(self) -> None:
         """Remove the file, because the database is closed and has all writes."""
         with suppress(OSError):
-            self._path.unlink()
+            self.path.unlink()
 
     def close(self) -> None:
         descriptor, self._descriptor = self._descriptor, None

@@ -30,7 +30,7 @@ class PromiseTests(SynchronousTestCase):
 
     def test_journal(self) -> None:
         """The file counts, not what the node remembers of it."""
-        self.primary.disk.log.path.write_bytes(b"")
+        self.primary.disk.journal.path.write_bytes(b"")
         self.assert_broken("early answers")
 
     def test_acknowledgement(self) -> None:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from tests.simulation.mutations.mutation import History, Mutation
 
+_JOURNAL = "tests.storage.test_journal."
+
 MUTATIONS = (
     Mutation(
         "R55",
         "a start ignores the journal",
-        "_recover(self._store_log, self._replica)",
+        "_recover(self._storage, self._replica)",
         "[]",
         History(
             "advance milliseconds=2000; "
@@ -79,9 +81,30 @@ MUTATIONS = (
     ),
     Mutation(
         "R55",
-        "the last record of a log may have any length",
-        "if crc32(data[header:end]) == checksum:",
-        "if crc32(data[header:end]) == checksum or end > len(data):",
-        "tests.protocol.test_early_answers.PowerCutTests.test_wrong_length",
+        "the last record of a journal may have any length",
+        "0 < length == len(body) or crc32(body, self._checksum) != checksum",
+        "length or (length == len(body) and crc32(body, self._checksum) != checksum)",
+        _JOURNAL + "FileTests.test_wrong_length",
+    ),
+    Mutation(
+        "R55",
+        "the zeros of the journal complete a refused record",
+        "self._write(bytes(_HEADER.size), self.size)",
+        "pass",
+        _JOURNAL + "FileTests.test_refused_record",
+    ),
+    Mutation(
+        "R55",
+        "the journal keeps deleted values",
+        "        if self._used_bytes:\n",
+        "        if False:\n",
+        "tests.storage.sqlite.test_files.ErasureTests.test_early_answers",
+    ),
+    Mutation(
+        "R55",
+        "steady early answers keep a deleted value in the journal",
+        "if is_old or journal.size",
+        "if journal.size",
+        "tests.protocol.test_early_answers.JournalTests.test_steady_answers",
     ),
 )

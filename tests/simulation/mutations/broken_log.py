@@ -6,6 +6,7 @@ from tests.simulation.mutations.mutation import History, Mutation
 
 _LOG = "tests.storage.test_log."
 _FILES = "tests.storage.sqlite.test_files."
+_RESCUE = "tests.storage.test_rescue.RescueTests."
 _MEMTABLE = "tests.storage.sqlite.test_memtable."
 _POWER_CUT = History(
     "advance milliseconds=2000; put node=n0; advance milliseconds=100; put node=n0; "
@@ -23,36 +24,36 @@ MUTATIONS = (
     Mutation(
         "R62",
         "a start ignores the commits of the log",
-        "self.log.recovered.commits if self.log else ()",
-        "()",
+        "writing.recover(logged)",
+        "writing.recover(())",
         _POWER_CUT,
     ),
     Mutation(
         "R62",
         "a start does not sync what a killed process has written",
-        "        if self._has_commits:\n            # After",
-        "        if False:\n            # After",
-        _LOG + "FileTests.test_syncs",
+        "        forget_unwritten(path.with_name(LOG_FILE))\n",
+        "",
+        _FILES + "DamageTests.test_start_trusts_only_the_disk",
     ),
     Mutation(
         "R62",
-        "the log begins anew while the database lacks its commits",
-        "if self._has_commits or self._has_early:\n            return",
-        "if self._has_early:\n            return",
-        _LOG + "CrashTests.test_recovery",
+        "a stop removes the log while the database lacks its commits",
+        "        self._needed_until = self._serial\n",
+        "",
+        _LOG + "FileTests.test_close",
     ),
     Mutation(
         "R62",
         "a flush erases early answers that are not committed",
-        "if self._has_commits or self._has_early:\n            return",
-        "if self._has_commits:\n            return",
-        _LOG + "CrashTests.test_recovery",
+        "found.serial + bool(found.early.versions)",
+        "found.serial",
+        _LOG + "FileTests.test_early_answers_of_a_release",
     ),
     Mutation(
         "R62",
         "a start reads records after a gap",
-        "(start, record.previous) == (self.size, self.checksum)",
-        "True",
+        "(start, record.previous) != (self.size, self.checksum)",
+        "False",
         _LOG + "FileTests.test_gap",
     ),
     Mutation(
@@ -79,9 +80,9 @@ MUTATIONS = (
     Mutation(
         "R62",
         "the log keeps deleted values",
-        "self._write(bytes(self._used_bytes), 0)",
-        "pass",
-        _FILES + "ErasureTests.test_early_answers",
+        "elif self._used_bytes and self.is_open:",
+        "elif False:",
+        _LOG + "FileTests.test_torn_record_is_erased",
     ),
     Mutation(
         "R62",
@@ -123,14 +124,49 @@ MUTATIONS = (
         "the write buffer of a release is ignored",
         "chain(buffered, map(",
         "chain(map(",
-        _MEMTABLE + "ReleaseTests.test_write_buffer_with_only_a_removal",
+        _MEMTABLE + "ReleaseTests.test_write_buffer",
     ),
     Mutation(
         "R62",
         "a start trusts a flush that is not synced",
-        "sync_file(file.fileno())",
+        "        forget_unwritten(wal)\n",
+        "",
+        _FILES + "DamageTests.test_start_trusts_only_the_disk",
+    ),
+    Mutation(
+        "R62",
+        "a start trusts pages that the disk has failed to write",
+        "os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)",
         "pass",
-        _FILES + "DamageTests.test_start_syncs_the_database",
+        _FILES + "DamageTests.test_start_trusts_only_the_disk",
+    ),
+    Mutation(
+        "R62",
+        "a start appends to the WAL of the last process",
+        "                writer.space.truncate_wal()\n",
+        "                pass\n",
+        _FILES + "DamageTests.test_start_begins_a_new_wal",
+    ),
+    Mutation(
+        "R62",
+        "a rescue drops the intact beginning of the log",
+        "os.ftruncate(file.fileno(), self.logged.size)",
+        "os.ftruncate(file.fileno(), 0)",
+        _RESCUE + "test_damaged_log",
+    ),
+    Mutation(
+        "R62",
+        "a rescue puts the beginning of a damaged WAL over its checkpoint",
+        "for uses_wal in True, False:",
+        "for uses_wal in (True,):",
+        _RESCUE + "test_damaged_wal_after_its_checkpoint",
+    ),
+    Mutation(
+        "R62",
+        "a rescue accepts rows of different commits",
+        "if (count, joined_hash) != expected:",
+        "if False:",
+        _RESCUE + "test_rows_that_do_not_match",
     ),
     Mutation(
         "R62",

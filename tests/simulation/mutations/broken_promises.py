@@ -8,11 +8,11 @@ MUTATIONS = (
     Mutation(
         "R55",
         "a commit clears the journal although later promises are owed",
-        "            if self._store_log is not None:\n"
-        "                self._store_log.release_early()\n"
+        "            if self._journal is not None:\n"
+        "                self._journal.release()\n"
         "        return True",
-        "        if self._store_log is not None:\n"
-        "            self._store_log.release_early()\n"
+        "        if self._journal is not None:\n"
+        "            self._journal.release()\n"
         "        return True",
         History(
             "advance milliseconds=2000; race apart=False; "

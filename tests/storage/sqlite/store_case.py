@@ -18,6 +18,7 @@ from tests.storage.commits import (
     A,
     version,
 )
+from twisted_kvs.storage.journal import Journal
 from twisted_kvs.storage.log import Log
 from twisted_kvs.storage.log_records import EarlyRecord
 from twisted_kvs.storage.sqlite.file_space import WAL_BYTES_MAX
@@ -113,9 +114,14 @@ class FilesCase(SqliteCase):
         assert self.storage.log is not None
         return self.storage.log
 
+    @property
+    def journal(self) -> Journal:
+        assert self.storage.journal is not None
+        return self.storage.journal
+
     def answer_early(self) -> None:
         for n in range(1, 11):
-            self.log.append_early(EarlyRecord(n, [version(A, n, value=SECRET)]))
+            self.journal.append(EarlyRecord(n, [version(A, n, value=SECRET)]))
 
     def logged_at_start(self) -> str:
         with capturedLogs() as events:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+from collections.abc import Callable
 from contextlib import closing
 from itertools import product
 from pathlib import Path
@@ -13,21 +14,22 @@ from twisted.logger import capturedLogs, formatEvent
 
 from tests.storage.commits import A, version
 from twisted_kvs.core.errors import StoreRefused
-from twisted_kvs.storage import progress
+from twisted_kvs.storage import faults, progress
+from twisted_kvs.storage.journal import JOURNAL_FILE
 from twisted_kvs.storage.log_records import LOG_FILE
 from twisted_kvs.storage.progress import PROGRESS_FILE
+from twisted_kvs.storage.rescue import examined
 from twisted_kvs.storage.sqlite.cleanup_timer import ERASE_S, READER_WARNING_S
 from twisted_kvs.storage.sqlite.reserve import BALLAST_FILE
-from twisted_kvs.storage.sqlite.tables import schema
 from twisted_kvs.storage.sqlite.tables.memtable import SMALL_BYTES
 
 from .store_case import SECRET, WAL, FilesCase
 
 
 def flip(path: Path, share: float) -> None:
-    """Change one byte of a file; the zeros at the end of the log do not count."""
+    """Change one byte of a file; the zeros at the end of a log do not count."""
     content = bytearray(path.read_bytes())
-    used = content.rstrip(b"\0") if path.name == LOG_FILE else content
+    used = content.rstrip(b"\0") if path.name != WAL else content
     content[int(share * len(used))] ^= 0xFF
     path.write_bytes(content)
 
@@ -41,14 +43,15 @@ class DamageTests(FilesCase):
             self.write()
 
     def assert_refused(self, name: str, how: str = "damaged") -> None:
-        """Assert that the store does not start until the operator says so."""
+        """Assert that the store does not start until it is rescued."""
         files = filter(Path.exists, (self.path / WAL, self.path / LOG_FILE))
         before = {file: file.read_bytes() for file in files}
         error = self.assertRaises(StoreRefused, self.storage.open)
         self.assertIn(f"{name}: {how}", str(error))
         self.assertEqual(before, {file: file.read_bytes() for file in before})
-        for other in PROGRESS_FILE, LOG_FILE:
-            (self.path / other).unlink(missing_ok=True)
+        with examined(self.path) as rescue:
+            assert rescue is not None
+            rescue.carry_out()
         self.storage.open()
         self.storage.clean_up_idle()  # Else the WAL keeps its unused end.
 
@@ -100,14 +103,30 @@ class DamageTests(FilesCase):
         commit = self.commits.of(insert=[version(A, 99)])
         self.failureResultOf(self.storage.commit(commit), StoreRefused)
 
-    def test_start_syncs_the_database(self) -> None:
-        """Else a power cut could undo a flush after the start has erased the log."""
-        self.storage.flush_memtable()
+    def test_start_trusts_only_the_disk(self) -> None:
+        """A start syncs both logs, and drops their pages: a write may have failed."""
+        self.write_to_both()
         self.kill()
-        synced: list[int] = []
-        self.patch(schema, "sync_file", lambda fd: synced.append(os.fstat(fd).st_ino))
+        names = {(self.path / name).stat().st_ino: name for name in (WAL, LOG_FILE)}
+        calls: list[tuple[str, str | None]] = []
+
+        def noting(call: str) -> Callable[..., None]:
+            return lambda fd, *_: calls.append((call, names.get(os.fstat(fd).st_ino)))
+
+        self.patch(faults, "sync_file", noting("sync"))
+        self.patch(os, "posix_fadvise", noting("drop"))
         self.storage.open()
-        self.assertEqual(synced, [(self.path / WAL).stat().st_ino])
+        expected = [
+            (call, name) for name in names.values() for call in ("sync", "drop")
+        ]
+        self.assertEqual(calls, expected)
+
+    def test_start_begins_a_new_wal(self) -> None:
+        """No commit of the new process comes behind bytes that the disk may lack."""
+        self.write_to_both()
+        self.kill()
+        self.storage.open()
+        self.assertEqual((self.storage.wal_bytes, self.storage.count()), (0, 24))
 
     def test_torn_commit(self) -> None:
         """A commit that a crash has interrupted was not acknowledged."""
@@ -131,12 +150,12 @@ class DamageTests(FilesCase):
         self.storage.flush_memtable()
         self.answer_early()
         self.kill()
-        flip(self.path / LOG_FILE, 0.55)
-        damaged = (self.path / LOG_FILE).read_bytes()
-        self.assertIn("kvs.commits is damaged", self.logged_at_start())
+        flip(self.path / JOURNAL_FILE, 0.55)
+        damaged = (self.path / JOURNAL_FILE).read_bytes()
+        self.assertIn("kvs.journal is damaged", self.logged_at_start())
         [kept] = self.path.glob("*.damaged-*")
         self.assertEqual(kept.read_bytes(), damaged)
-        self.assertEqual(len(self.log.recovered.early.versions), 5)
+        self.assertEqual(len(self.journal.recovered.versions), 5)
         self.kill()
         self.assertEqual(self.logged_at_start(), "")
 
@@ -146,7 +165,7 @@ class DamageTests(FilesCase):
             self.storage.flush_memtable()
             self.answer_early()
             self.kill()
-            (self.path / LOG_FILE).unlink()
+            (self.path / JOURNAL_FILE).unlink()
             self.patch(progress, "_boot_id", lambda found=boot_id: found)
             self.assertEqual("missing" in self.logged_at_start(), says)
 
@@ -168,7 +187,7 @@ class ErasureTests(FilesCase):
         """Committed records are overwritten."""
         self.write()
         self.answer_early()
-        self.log.release_early()
+        self.journal.release()
         self.assertEqual(self.holders(), [])
 
     def test_busy_store(self) -> None:

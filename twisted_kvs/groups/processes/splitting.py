@@ -39,7 +39,8 @@ from twisted_kvs.service.open_cluster import FORMAT_WITHOUT_TOKENS, OPEN_FILE, r
 from twisted_kvs.slots import COUNTS, WHOLE, SlotRange, slot_of_key
 from twisted_kvs.storage.early_writes import flush_log
 from twisted_kvs.storage.faults import database_files, sync_directory
-from twisted_kvs.storage.log_records import JOURNAL_FILE, LOG_FILE
+from twisted_kvs.storage.journal import JOURNAL_FILE
+from twisted_kvs.storage.log_records import LOG_FILE
 from twisted_kvs.storage.progress import PROGRESS_FILE
 from twisted_kvs.storage.sqlite.directory import (
     DATABASE_FILE,

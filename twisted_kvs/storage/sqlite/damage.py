@@ -70,7 +70,8 @@ class DamagedValues:
             self._dots.add(dot)
             self._log.error(
                 "{database}: the value of write {actor}:{counter} is damaged; this "
-                "node asks other replicas for it. Check the disk, and replace the data",
+                "node asks other replicas for it. Check the disk, and see 'A value is "
+                "damaged' under Troubleshooting",
                 database=self._database,
                 actor=dot[0],
                 counter=dot[1],
