@@ -537,8 +537,11 @@ def absence(session: nox.Session) -> None:
 
 @with_tools
 def overload(session: nox.Session) -> None:
-    """Overload nodes and fill their disks; needs root and a quiet machine."""
-    modules = ("test_overload", "test_full_disk", "test_file_systems")
+    """Overload nodes, fill and fail their disks; needs root and a quiet machine."""
+    modules = (
+        *("test_overload", "test_big_deletes"),
+        *("test_full_disk", "test_file_systems", "test_failed_write"),
+    )
     paths = [f"tests.process.worst.{module}" for module in modules]
     run_tests(session, "env", "KVS_WORST_TESTS=1", TIMED, PYTHON, *TRIAL, *paths)
 

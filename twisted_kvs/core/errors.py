@@ -337,6 +337,10 @@ class StoreRefused(KVSError):
     code = "store_refused"
 
 
+class CommitsMissing(StoreRefused):
+    """A store lacks its last commits, and needs a rescue."""
+
+
 class DiskFull(KVSError):
     """A commit failed because the disk is full; nothing of it is stored."""
 

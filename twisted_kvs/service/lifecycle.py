@@ -44,7 +44,7 @@ from twisted.internet.task import LoopingCall, deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twisted_kvs.core.errors import KVSError, StoreRefused
+from twisted_kvs.core.errors import CommitsMissing, KVSError, StoreRefused
 from twisted_kvs.core.release import RELEASE
 from twisted_kvs.core.replica.state import ReplicaState
 from twisted_kvs.timer import Timer
@@ -434,6 +434,8 @@ def not_usable(directory_given: str, error: StoreRefused) -> str:
 
     :param directory_given: the setting that chose the directory, and its value.
     """
+    if isinstance(error, CommitsMissing):
+        return one_line(error)  # It ends with the command to run.
     expected = "expected a directory that this node can write: its own or a new one"
     return f"{directory_given} ({one_line(error)}), {expected}"
 

@@ -39,6 +39,7 @@ _MAYBE_FULL = frozenset(
 )
 FULL = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 """The errno values that mean a full disk, an exceeded quota or a file size limit."""
+_REWRITE_BYTES = 2**20
 _PROBE_BYTES = 64 * 1024
 """Size of the test write that detects a full disk.  A smaller write might still fit
 into the last block of a file."""
@@ -118,22 +119,36 @@ def sync_file(descriptor: int) -> None:
         os.fdatasync(descriptor)
 
 
-def forget_unwritten(path: Path) -> None:
+def make_durable(path: Path) -> None:
     """
-    Let the following reads of a file show what the disk has, and nothing else.
+    Put on the disk all that a read of a file shows; for what the last process has left.
 
-    After ``kill -9`` the end of a file may be readable, but not synced; so sync it.
-    That is not enough.  If a write to the disk has failed, Linux keeps its pages in the
-    cache and marks them as clean, so no later sync writes them.  A start would append
-    behind this hole, and a power cut would cut off all that follows.  So drop the
-    cached pages.
+    After ``kill -9`` the end of a file may be readable, but not synced.  A sync is not
+    enough, though.  If a write to the disk has failed, Linux keeps its pages in the
+    cache and marks them as clean, so no sync writes them.  The node would append behind
+    this hole, and a power cut would cut off all that follows.  So write each byte
+    again.
 
-    :raises OSError: if the disk fails.  A missing file is no error.
+    :raises StoreRefused: if the disk fails.  A missing file is no error.
     """
-    with suppress(FileNotFoundError), path.open("rb") as file:
-        sync_file(file.fileno())
-        if sys.platform != "darwin":  # macOS itself drops the pages of a failed write.
-            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+    try:
+        with suppress(FileNotFoundError), path.open("r+b", buffering=0) as file:
+            _rewrite(file.fileno())
+            sync_file(file.fileno())
+    except OSError as error:
+        raise StoreRefused(f"{path}: the disk fails: {error.strerror}") from error
+
+
+def _rewrite(descriptor: int) -> None:
+    at = 0
+    try:
+        while data := os.pread(descriptor, _REWRITE_BYTES, at):
+            write_at(descriptor, data, at)
+            at += len(data)
+    except OSError as error:
+        # With copy on write this needs space, and a full disk must not stop the start.
+        if error.errno not in FULL:
+            raise
 
 
 def write_at(descriptor: int, data: bytes, at: int) -> None:

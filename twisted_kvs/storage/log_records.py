@@ -25,7 +25,7 @@ from zlib import crc32
 import msgspec
 
 from twisted_kvs.core.causality import as_dict
-from twisted_kvs.core.errors import StoreRefused
+from twisted_kvs.core.errors import CommitsMissing, StoreRefused
 from twisted_kvs.core.versions import Version
 
 from .faults import read_file
@@ -131,12 +131,12 @@ class LogContents:
     def check(self, written: Written, wal: Path) -> None:
         """
         :param wal: the path of the WAL.
-        :raises StoreRefused: if commits are missing; it names the damaged file.
+        :raises CommitsMissing: if commits are missing; it names the damaged file.
         """
         if missing := self.count_missing(written):
             is_in_wal = self._has_gap or self._stored_serial < written.stored_serial
             path = wal if is_in_wal else self.path
-            raise StoreRefused(
+            raise CommitsMissing(
                 f"{path}: {'damaged' if path.exists() else 'missing'}: the store lacks "
                 f"at least its last {missing} commits, which may have been "
                 "acknowledged. The disk has failed, or the files were copied while the "

@@ -31,7 +31,7 @@ MUTATIONS = (
     Mutation(
         "R62",
         "a start does not sync what a killed process has written",
-        "        forget_unwritten(path.with_name(LOG_FILE))\n",
+        "            make_durable(path.with_name(LOG_FILE))\n",
         "",
         _FILES + "DamageTests.test_start_trusts_only_the_disk",
     ),
@@ -129,23 +129,16 @@ MUTATIONS = (
     Mutation(
         "R62",
         "a start trusts a flush that is not synced",
-        "        forget_unwritten(wal)\n",
+        '            make_durable(path.with_name(f"{DATABASE_FILE}-wal"))\n',
         "",
         _FILES + "DamageTests.test_start_trusts_only_the_disk",
     ),
     Mutation(
         "R62",
         "a start trusts pages that the disk has failed to write",
-        "os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)",
+        "_rewrite(file.fileno())",
         "pass",
         _FILES + "DamageTests.test_start_trusts_only_the_disk",
-    ),
-    Mutation(
-        "R62",
-        "a start appends to the WAL of the last process",
-        "                writer.space.truncate_wal()\n",
-        "                pass\n",
-        _FILES + "DamageTests.test_start_begins_a_new_wal",
     ),
     Mutation(
         "R62",

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Callable
 from contextlib import closing
 from itertools import product
 from pathlib import Path
@@ -104,29 +103,24 @@ class DamageTests(FilesCase):
         self.failureResultOf(self.storage.commit(commit), StoreRefused)
 
     def test_start_trusts_only_the_disk(self) -> None:
-        """A start syncs both logs, and drops their pages: a write may have failed."""
+        """A start writes both logs again, and syncs them: a write may have failed."""
         self.write_to_both()
         self.kill()
-        names = {(self.path / name).stat().st_ino: name for name in (WAL, LOG_FILE)}
-        calls: list[tuple[str, str | None]] = []
+        files = {(self.path / name).stat().st_ino: name for name in (WAL, LOG_FILE)}
+        expected = {name: (self.path / name).read_bytes() for name in files.values()}
+        written, synced = dict.fromkeys(expected, b""), dict[str, bytes]()
 
-        def noting(call: str) -> Callable[..., None]:
-            return lambda fd, *_: calls.append((call, names.get(os.fstat(fd).st_ino)))
+        def write(descriptor: int, data: bytes, at: int) -> None:
+            written[files[os.fstat(descriptor).st_ino]] += data
 
-        self.patch(faults, "sync_file", noting("sync"))
-        self.patch(os, "posix_fadvise", noting("drop"))
+        def sync(descriptor: int) -> None:
+            name = files[os.fstat(descriptor).st_ino]
+            synced[name] = written[name]
+
+        self.patch(faults, "write_at", write)
+        self.patch(faults, "sync_file", sync)
         self.storage.open()
-        expected = [
-            (call, name) for name in names.values() for call in ("sync", "drop")
-        ]
-        self.assertEqual(calls, expected)
-
-    def test_start_begins_a_new_wal(self) -> None:
-        """No commit of the new process comes behind bytes that the disk may lack."""
-        self.write_to_both()
-        self.kill()
-        self.storage.open()
-        self.assertEqual((self.storage.wal_bytes, self.storage.count()), (0, 24))
+        self.assertEqual(synced, expected)
 
     def test_torn_commit(self) -> None:
         """A commit that a crash has interrupted was not acknowledged."""
