@@ -25,7 +25,7 @@ from twisted_kvs.storage.log_records import (
     encode_early,
     magic_of,
 )
-from twisted_kvs.storage.progress import Progress, Written
+from twisted_kvs.storage.progress import LastProgress, Progress
 
 from .commits import early
 
@@ -184,5 +184,5 @@ class FileTests(LogCase):
         self.patch(os, "pwrite", lambda fd, data, at: pwrite(fd, data[:20], at))
         self.log.append_commit(body(1))
         found = LogContents(self.place, "store", 0)
-        found.check(Written(0, 0, 1), self.place)
+        found.check(LastProgress(0, 0, 1), self.place)
         self.assertEqual(found.commits, [body(1)])

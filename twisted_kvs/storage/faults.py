@@ -23,7 +23,7 @@ import apsw
 
 from twisted_kvs.core.errors import DiskFull, KVSError, StoreLocked, StoreRefused
 
-_CODE_MASK = 0xFF
+_PRIMARY_CODE_MASK = 0xFF
 _DAMAGED = apsw.CorruptError, apsw.NotADBError
 _UNREADABLE = frozenset({apsw.SQLITE_IOERR_READ, apsw.SQLITE_IOERR_SHORT_READ})
 _LOCKED = frozenset({apsw.SQLITE_BUSY, apsw.SQLITE_LOCKED})
@@ -53,7 +53,7 @@ def explain(error: Exception, path: Path) -> KVSError | None:
     :returns: an error whose one line says what is wrong; None if the cause is a bug.
     """
     code = code_of(error)
-    primary_code = code & _CODE_MASK
+    primary_code = code & _PRIMARY_CODE_MASK
     if is_damage(error):
         return StoreRefused(f"{path}: damaged: {error}")
     if primary_code in _LOCKED:
@@ -97,7 +97,9 @@ def is_damage(error: Exception) -> bool:
 
 def is_of_the_machine(error: Exception) -> bool:
     """Whether an error comes from disk, memory or locks; it may end a transaction."""
-    is_of_query = code_of(error) & _CODE_MASK in _QUERY_ERRORS or code_of(error) <= 0
+    is_of_query = (
+        code_of(error) & _PRIMARY_CODE_MASK in _QUERY_ERRORS or code_of(error) <= 0
+    )
     return is_damage(error) or isinstance(error, MemoryError) or not is_of_query
 
 

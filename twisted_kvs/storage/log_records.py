@@ -29,7 +29,7 @@ from twisted_kvs.core.errors import CommitsMissing, StoreRefused
 from twisted_kvs.core.versions import Version
 
 from .faults import read_file
-from .progress import Written
+from .progress import LastProgress
 
 LOG_FILE = "kvs.commits"
 """Not ``*.log``, which tools rotate and backups leave out."""
@@ -119,7 +119,7 @@ class LogContents:
                 self.commits.append(record.body)
                 self.serial += 1
 
-    def count_missing(self, written: Written) -> int:
+    def count_missing(self, written: LastProgress) -> int:
         """
         Return how many durable commits the store lacks at least.
 
@@ -128,7 +128,7 @@ class LogContents:
         durable = max(self._named_serial, written.stored_serial, written.logged_serial)
         return max(0, durable - self.serial)
 
-    def check(self, written: Written, wal: Path) -> None:
+    def check(self, written: LastProgress, wal: Path) -> None:
         """
         :param wal: the path of the WAL.
         :raises CommitsMissing: if commits are missing; it names the damaged file.

@@ -30,7 +30,7 @@ _FIELD = struct.Struct("<QQ")
 another seed reads as 0."""
 
 
-class Written(NamedTuple):
+class LastProgress(NamedTuple):
     """What the last process has written at least; 0 if that is not known."""
 
     stored_serial: int
@@ -55,7 +55,9 @@ class Progress:
             file.readinto(data)
         seeds = self._seed, self._boot_seed, self._seed
         fields = zip(_FIELD.iter_unpack(data), seeds, strict=True)
-        self.left = Written(*[n if n ^ seed == xor else 0 for (n, xor), seed in fields])
+        self.left = LastProgress(
+            *[n if n ^ seed == xor else 0 for (n, xor), seed in fields]
+        )
 
     def open(self) -> None:
         """Begin to write.  If the disk has no room for the file, go on without it."""

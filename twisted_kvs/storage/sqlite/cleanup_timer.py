@@ -42,7 +42,7 @@ class CleanupTimer:
     def __post_init__(self) -> None:
         self._timer: IDelayedCall | None = None
         self._has_committed = False
-        self._unerased_s = self._pinned_s = 0.0
+        self._since_erase_s = self._pinned_s = 0.0
 
     def start(self, *, wrote: bool = False) -> None:
         """:param wrote: whether there was a commit, so that the store is not idle."""
@@ -58,9 +58,9 @@ class CleanupTimer:
 
     def _tick(self) -> None:
         self._timer = None
-        self._unerased_s += IDLE_AFTER_S
+        self._since_erase_s += IDLE_AFTER_S
         self._pinned_s = (
-            self._pinned_s + IDLE_AFTER_S if self.writer.space.pinned_since else 0.0
+            self._pinned_s + IDLE_AFTER_S if self.writer.space.wal_pinned_since else 0.0
         )
         if self._pinned_s == READER_WARNING_S:
             self._log.warn(
@@ -70,11 +70,11 @@ class CleanupTimer:
                 seconds=READER_WARNING_S - IDLE_AFTER_S,
             )
         if not (self._has_committed or self.is_maintaining() or self.snapshots):
-            self._unerased_s = 0.0
+            self._since_erase_s = 0.0
             self.rest()
             return
-        if (self._unerased_s >= ERASE_S or self._pinned_s) and not self.snapshots:
-            self._unerased_s = 0.0
+        if (self._since_erase_s >= ERASE_S or self._pinned_s) and not self.snapshots:
+            self._since_erase_s = 0.0
             self.writer.erase_soon()
         self._has_committed = False
         self.start()

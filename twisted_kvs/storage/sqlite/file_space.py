@@ -36,8 +36,8 @@ CAPPED_WAL_BYTES_MIN = 20 * 2**20
 """The lowest limit for the WAL of a store with a cap; above the WAL's usual size."""
 FREE_PAGES = 128
 """A busy store keeps up to this many free pages for new rows; see
-``FREE_DIVISOR``."""
-FREE_DIVISOR = 10
+``FREE_PAGES_DIVISOR``."""
+FREE_PAGES_DIVISOR = 10
 """A busy store vacuums free pages only if they are more than one in this many pages of
 the file, and more than ``FREE_PAGES``, because new rows would use them again.  An idle
 store returns all of them to the file system."""
@@ -106,11 +106,11 @@ class FileSpace:
         self._removed_rows = removed
         """Rows that were removed or became smaller since the file was rewritten;
         decides whether a ``VACUUM`` is worth it."""
-        self._must_vacuum = self._must_truncate = self._is_idle_cleanup = False
+        self._wants_full_vacuum = self._wants_truncation = self._is_idle_cleanup = False
         self._checkpointed_pages = 0
         """The pages written before the last checkpoint, estimated."""
         self._copied_pages = -1
-        self.pinned_since: float | None = None
+        self.wal_pinned_since: float | None = None
         """Since when a reader has kept the WAL from being reused; None if none does."""
         self.saves_space = False
 
@@ -186,13 +186,13 @@ class FileSpace:
         if self._wal_pages * self._page_bytes >= CHECKPOINT_BYTES:
             return MaintenanceTask.CHECKPOINT
         # While a reader holds the WAL, a vacuum would only make it longer.
-        if self._free_max is not None and not self.pinned_since:
+        if self._free_max is not None and not self.wal_pinned_since:
             return MaintenanceTask.INCREMENTAL_VACUUM
-        if self._must_vacuum and not self.pinned_since:
+        if self._wants_full_vacuum and not self.wal_pinned_since:
             return MaintenanceTask.FULL_VACUUM
         return (
             MaintenanceTask.TRUNCATE_WAL
-            if self._must_truncate
+            if self._wants_truncation
             else MaintenanceTask.NOTHING
         )
 
@@ -210,19 +210,23 @@ class FileSpace:
             self._set_pinned(self._copied_pages == copied < wal_pages)
             self._copied_pages = copied
         free, pages = self._free_and_total_pages()
-        if free > FREE_PAGES and free * FREE_DIVISOR > pages and self._free_max is None:
+        if (
+            free > FREE_PAGES
+            and free * FREE_PAGES_DIVISOR > pages
+            and self._free_max is None
+        ):
             self._free_max = FREE_PAGES // 2
         return wal_pages * self._page_bytes
 
     def _set_pinned(self, is_pinned: bool) -> None:
-        self.pinned_since = (
-            (self.pinned_since or time.monotonic()) if is_pinned else None
+        self.wal_pinned_since = (
+            (self.wal_pinned_since or time.monotonic()) if is_pinned else None
         )
 
     def schedule_truncation(self) -> None:
         """Schedule a checkpoint, which commits do not wait for, and a truncation."""
         self._wal_pages = max(self._wal_pages, CHECKPOINT_BYTES // self._page_bytes + 1)
-        self._must_truncate = True
+        self._wants_truncation = True
 
     def schedule_idle_cleanup(self, rows: int) -> None:
         """
@@ -231,8 +235,8 @@ class FileSpace:
         :param rows: the number of all rows.
         """
         self._free_max = 0
-        self._must_vacuum = self._removed_rows * FULL_VACUUM_DIVISOR > rows
-        self._must_truncate = self._is_idle_cleanup = True
+        self._wants_full_vacuum = self._removed_rows * FULL_VACUUM_DIVISOR > rows
+        self._wants_truncation = self._is_idle_cleanup = True
 
     def vacuum_incrementally(self) -> None:
         """
@@ -244,7 +248,7 @@ class FileSpace:
         """
         wanted, (free, _) = self._free_max, self._free_and_total_pages()
         if wanted is None or free <= wanted:
-            self._must_truncate |= wanted == 0
+            self._wants_truncation |= wanted == 0
             self._free_max = None
             return
         pages = min(free - wanted, self._vacuum_pages)
@@ -267,7 +271,7 @@ class FileSpace:
 
         :raises DiskFull: if the disk is full.
         """
-        self._must_vacuum = False
+        self._wants_full_vacuum = False
         if self._free_and_total_pages()[1] * self._page_bytes <= FULL_VACUUM_BYTES_MAX:
             with report_full_disk(self._connection):
                 self._connection.execute("VACUUM")
@@ -279,7 +283,7 @@ class FileSpace:
 
         :raises DiskFull: if the disk is full.
         """
-        self._must_truncate = False
+        self._wants_truncation = False
         self.truncate_wal()
         if self._is_idle_cleanup:
             self._is_idle_cleanup = False

@@ -92,10 +92,12 @@ class Reserve:
         self._ballast = database.with_name(BALLAST_FILE)
         self.near_bytes = 0
         """With less free space ``tend`` has work to do."""
-        self.has_ballast = self.must_truncate = False
-        """Whether there is a ballast, and whether the WAL is too long for the disk."""
-        self.had_ballast = False
-        """``has_ballast`` at the last ``tend``; a commit may have found room
+        self.is_nearly_full = self.is_wal_too_long = False
+        """
+        Whether the disk is full enough for a ballast, and the WAL too long for it.
+        """
+        self.was_nearly_full = False
+        """``is_nearly_full`` at the last ``tend``; a commit may have found room
         since."""
         self.missing_bytes = 0
         """By how much the usable space must grow; above 0 while it is low."""
@@ -141,7 +143,7 @@ class Reserve:
                     )
                 self._cleaned_at = self._space.written
             self._space.set_saves_space(bool(self.missing_bytes))
-        self.had_ballast = self.has_ballast
+        self.was_nearly_full = self.is_nearly_full
         return self._writer.next_task
 
     def run(self, write: Callable[[], T], commit: Commit | None = None) -> T:
@@ -151,7 +153,7 @@ class Reserve:
         :param commit: what it writes; None for maintenance.
         :raises DiskFull: if it does not fit, or would leave too little room.
         """
-        if not self.has_ballast:
+        if not self.is_nearly_full:
             return write()
         size = 0 if commit is None else _commit_bytes(commit)
         if self._space.written + size >= self._measure_at:
@@ -196,18 +198,19 @@ class Reserve:
         self._measure()
         is_long = file_bytes(self._wal_path) > self._full_size // SHRINK_PARTS
         must_truncate = (
-            self.has_ballast and self._after_checkpoint - 2 * size < 2 * self._full_size
+            self.is_nearly_full
+            and self._after_checkpoint - 2 * size < 2 * self._full_size
         )
-        self.must_truncate = is_long and must_truncate
+        self.is_wal_too_long = is_long and must_truncate
         # A commit may fill the disk unforeseen, as compaction rewrites large values.
         outgrows_ballast = (
-            self.has_ballast and self._growth + size > self._full_size // 2
+            self.is_nearly_full and self._growth + size > self._full_size // 2
         )
-        if truncates or self.must_truncate or outgrows_ballast:
+        if truncates or self.is_wal_too_long or outgrows_ballast:
             self._truncate_wal()
             self._measure()
         limit = RECOVERED_BALLASTS if self.missing_bytes else LOW_BALLASTS
-        is_low = self.has_ballast and self._usable < limit * self._full_size
+        is_low = self.is_nearly_full and self._usable < limit * self._full_size
         missing = max(1, int(RECOVERED_BALLASTS * self._full_size) - self._usable)
         if not self.missing_bytes:
             self._peak_usable, self._least_used = 0, self._used
@@ -248,11 +251,14 @@ class Reserve:
             used,
         )
         # Some file systems report no size.
-        self.has_ballast = bool(total) and free < self.near_bytes * (
-            1 + self.has_ballast
+        self.is_nearly_full = bool(total) and free < self.near_bytes * (
+            1 + self.is_nearly_full
         )
-        pinned_since = self._space.pinned_since
-        if pinned_since is None or time.monotonic() - pinned_since < WAL_PINNED_S:
+        wal_pinned_since = self._space.wal_pinned_since
+        if (
+            wal_pinned_since is None
+            or time.monotonic() - wal_pinned_since < WAL_PINNED_S
+        ):
             self._usable += file_bytes(self._wal_path)
 
     def _disk(self) -> tuple[int, int]:
@@ -319,7 +325,9 @@ class Reserve:
 
     def _resize_ballast(self) -> None:
         size = file_bytes(self._ballast)
-        wanted = min(self._full_size, size + self._disk()[0]) if self.has_ballast else 0
+        wanted = (
+            min(self._full_size, size + self._disk()[0]) if self.is_nearly_full else 0
+        )
         # If another program was faster, the next call tries again.
         with suppress(OSError):
             if wanted > size:

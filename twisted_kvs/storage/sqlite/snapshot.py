@@ -49,7 +49,9 @@ _VALUE = select_stored("value", "dot = ?1")
 class SnapshotOwner(DatabaseReader, Protocol):
     """The methods of a store that its snapshots use."""
 
-    def unregister(self, snapshot: SqliteSnapshot, connection: StoreConnection) -> None:
+    def release_snapshot(
+        self, snapshot: SqliteSnapshot, connection: StoreConnection
+    ) -> None:
         """Unregister a closed snapshot and take back its connection."""
 
 
@@ -229,4 +231,4 @@ class SqliteSnapshot:
         """Release the snapshot; safe to call twice."""
         connection, self._connection = self._connection, None
         if connection is not None:
-            self._storage.unregister(self, connection)
+            self._storage.release_snapshot(self, connection)

@@ -79,7 +79,7 @@ def read_hidden_until(connection: apsw.Connection) -> Expiry:
     return Expiry(EMPTIED, END)
 
 
-def can_hide_more(
+def has_rows_to_hide(
     connection: apsw.Connection, hidden_until: Expiry, upto_us: int
 ) -> bool:
     """Whether a value after ``hidden_until`` has expired by ``upto_us``."""

@@ -287,7 +287,7 @@ class PieceWriter:
             self._execute(_SCHEMA[-1])
 
 
-def read_ahead(connect: Callable[[], apsw.Connection], key: str) -> Prefetched:
+def read_concurrently(connect: Callable[[], apsw.Connection], key: str) -> Prefetched:
     """Read the large values of a key on a connection of its own."""
     try:
         with closing(connect()) as connection:
