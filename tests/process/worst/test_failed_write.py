@@ -28,7 +28,7 @@ class Ext4Tests(WayOutCase):
     fails while that tmpfs is full.
     """
 
-    mkfs = "mkfs.ext4", "-b", "4096"
+    mkfs: tuple[str, ...] = "mkfs.ext4", "-b", "4096"
 
     def mount(self, disk_bytes: int) -> None:
         if os.geteuid() or not shutil.which(self.mkfs[0]):
