@@ -54,6 +54,11 @@ class RollingUpdateTests(ClusterCase):
         self.start(4)
         self.update(dns_s=20)
 
+    def test_with_local_redis_commands(self) -> None:
+        """Each node is then a site of its own for Redis clients, but not for others."""
+        self.start(3, redis_local=True)
+        self.update(dns_s=30)
+
     def test_in_the_protocol_of_the_last_release(self) -> None:
         """The wait needs no new message."""
         self.older = True

@@ -31,8 +31,8 @@ MUTATIONS = (
     Mutation(
         "R15",
         "a restarted node waits for a dead member",
-        "sorted(filter(members.sites.is_local, members.alive() & members.peers))",
-        "sorted(filter(members.sites.is_local, members.peers))",
+        "members.sites.is_remote, members.alive() & members.peers",
+        "members.sites.is_remote, members.peers",
         f"{_TESTS}.AvailabilityTests.test_a_dead_member",
     ),
     Mutation(

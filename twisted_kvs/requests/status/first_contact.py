@@ -26,6 +26,7 @@ Rule: R15, roles.
 from __future__ import annotations
 
 import math
+from itertools import filterfalse
 
 from attrs import define
 
@@ -56,7 +57,9 @@ class FirstContact:
         if self._runtime.now() >= self._waits_until:
             return None
         members = self._members
-        names = sorted(filter(members.sites.is_local, members.alive() & members.peers))
+        names = sorted(
+            filterfalse(members.sites.is_remote, members.alive() & members.peers)
+        )
         first = self._primary_order.of(members.sites.own).first
         if first is None:
             # No other node is known to be ready, so wait only for messages under way.
