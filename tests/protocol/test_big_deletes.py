@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from tests.resp.notifications import PATTERN, told
 from tests.resp.redis_case import RedisCase
 from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.core import unread
+from twisted_kvs.core.messages.losses import AskLosses
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.simulation.knobs import SHORT, turned
@@ -134,3 +136,35 @@ class ReadTests(BurstCase):
         for line in self.connect(0), self.connect(1):
             line.ask("READONLY")
             self.assertEqual(line.ask("MGET", *KEYS), [VALUE.upper().encode()] * COUNT)
+
+
+class ComparisonTests(BurstCase):
+    """Equal values are found equal, although a placeholder equals only itself."""
+
+    def test_event_of_a_new_ttl(self) -> None:
+        """EXPIRE sends no event "set"."""
+        subscriber = self.connect(0)
+        subscriber.ask("PSUBSCRIBE", PATTERN)
+        self.cluster.advance(1)
+        self.line.ask("MULTI")
+        for key in KEYS:
+            self.line.ask("EXPIRE", key, 1000)
+        self.line.ask("EXEC")
+        self.cluster.advance(1)
+        self.assertEqual(sorted(told(subscriber)), sorted(f"{k} expire" for k in KEYS))
+
+    def test_equal_concurrent_values(self) -> None:
+        """Both sides of a partition write the same value: that is no conflict."""
+        lines = self.line, self.connect(1)
+        self.injector.partition(1)
+        self.cluster.advance(8)
+        for key in KEYS[:10]:
+            for line in lines:
+                line.ask("SET", key, VALUE.upper(), limit_s=10)
+        self.cluster.advance(15)  # The values leave the memtable.
+        self.injector.heal()
+        self.cluster.advance(10)
+        self.assertTrue(any(commit.contested for commit in self.commits))
+        for at in range(2):
+            conflicts = self.node(at).conflicts
+            self.assertEqual(conflicts.answer(AskLosses()).losses, [])

@@ -80,4 +80,18 @@ MUTATIONS = (
         "",
         _CLUSTER + "BurstTests.test_flush",
     ),
+    Mutation(
+        "R64",
+        "a keyspace event compares a value with a placeholder",
+        "if any(map(is_unread, after)) and may_be_renewed((*after, *removed[key])):",
+        "if False:",
+        _CLUSTER + "ComparisonTests.test_event_of_a_new_ttl",
+    ),
+    Mutation(
+        "R64",
+        "the list of conflicts compares a value with a placeholder",
+        "return self.antichains.read_unread(siblings)",
+        "return siblings",
+        _CLUSTER + "ComparisonTests.test_equal_concurrent_values",
+    ),
 )

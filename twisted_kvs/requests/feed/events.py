@@ -37,6 +37,7 @@ from twisted_kvs.core.queries.feed import EXAMINED_MAX, FeedPage
 from twisted_kvs.core.replica.operations.eviction import is_eviction
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit
+from twisted_kvs.core.unread import is_unread, may_be_renewed
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import Antichain, Version, has_crdt, visible, winner
 from twisted_kvs.storage.api import START, Cursor, Expiry
@@ -197,6 +198,8 @@ class KeyEvents:
                 changes.append(KeyChange(version.dot, key))
                 continue
             keys.add(key)
+            if any(map(is_unread, after)) and may_be_renewed((*after, *removed[key])):
+                after = self._replica.antichains.read_unread(after)  # To compare them.
             before = (*[one for one in after if one.dot not in new_dots], *removed[key])
             change = describe(version.dot, before, after, wall_us)
             if not version.is_seal and version.ts < change.lapsed:
