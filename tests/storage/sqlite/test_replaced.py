@@ -12,6 +12,7 @@ import apsw
 from msgspec.structs import replace
 
 from tests.storage.commits import A, B, dots, hash_of, listed, tombstone, version
+from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.unread import is_unread
 from twisted_kvs.core.values import CRDT
 from twisted_kvs.core.versions import Version
@@ -183,6 +184,19 @@ class OutlineTests(ReplacedCase):
         self.writer.flush()
         self.assertEqual({self.storage.with_value(v).value for v in unread}, {VALUE})
         self.assertEqual(self.writer.tally.live_hash, hash_of(self.tombstones))
+
+    def test_failed_commit_holds_nothing(self) -> None:
+        """On a full disk, the values of earlier deletes are still erased."""
+        self.writer.apply(self.commits.of(remove=dots(self.old[1:])))
+        self.writer.flush()
+
+        def fail(*_: object) -> None:
+            raise DiskFull("no room")
+
+        self.patch(CommitWriter, "_change", fail)
+        commit = replace(self.commits.of(remove=dots(self.old[:1])), has_unread=True)
+        self.assertRaises(DiskFull, self.writer.apply, commit)
+        self.assertTrue(self.writer.replaced.can_erase)
 
     def test_crdt(self) -> None:
         """The value of a CRDT is read, because a write is derived from it."""
