@@ -14,6 +14,7 @@ from twisted_kvs.cli.main import main
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.cluster.view import Member
 from twisted_kvs.core.errors import StoreRefused
+from twisted_kvs.storage.journal import JOURNAL_FILE
 from twisted_kvs.storage.log_records import LOG_FILE
 from twisted_kvs.storage.sqlite.directory import DATABASE_FILE
 from twisted_kvs.storage.sqlite.file_space import checkpoint_concurrently
@@ -77,6 +78,17 @@ class RescueTests(FilesCase):
         self.assertIn("loses at least the 3 after them", self.assert_rescues(297))
         [copy] = self.path.glob(f"{LOG_FILE}.damaged-*")
         self.assertEqual(copy.read_bytes(), damaged)
+
+    def test_early_answers_behind_the_damage(self) -> None:
+        """The start cannot apply them, so the rescue says that, and keeps a copy."""
+        self.write_numbered(5)
+        assert self.storage.journal is not None
+        self.storage.journal.append(commits.early(99))
+        self.damage(LOG_FILE, 5)
+        journal = self.files()[JOURNAL_FILE]
+        self.assertIn("maybe the last early answers", self.assert_rescues(4))
+        [copy] = self.path.glob(f"{JOURNAL_FILE}.damaged-*")
+        self.assertEqual(copy.read_bytes(), journal)
 
     def test_damaged_wal(self) -> None:
         """The log's commits build on the lost ones, so they are not applied."""

@@ -34,6 +34,7 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import StoreRefused
 
 from .faults import keep_copy, sync_directory, sync_file
+from .journal import Journal
 from .log_records import LogContents
 from .progress import Progress
 from .sqlite.directory import StoreDirectory
@@ -57,6 +58,7 @@ class Rescue(NamedTuple):
     wal: Path
     uses_wal: bool
     progress: Progress
+    journal: Journal
     newest_us: int
     """The timestamp of the newest write that is kept; 0 if there is none."""
     peers: list[Name]
@@ -67,15 +69,22 @@ class Rescue(NamedTuple):
         """How many commits are lost at least."""
         return self.logged.count_missing(self.progress.left)
 
+    @property
+    def may_lose_early_answers(self) -> bool:
+        """Whether the journal has writes; a start erases those behind a gap (R55)."""
+        return bool(self.lost_commits and self.journal.size)
+
     def carry_out(self) -> list[Path]:
         """
         Cut off the damage; after a crash, a second rescue finishes the work.
 
-        :returns: the copies of the log and the WAL as they were.
+        :returns: the copies of the files as they were.
         :raises OSError: if the disk is full or fails; no commit is lost by that.
         """
         log = self.logged.path
         copies = [keep_copy(one) for one in (self.wal, log) if one.exists()]
+        if self.may_lose_early_answers:
+            copies.append(keep_copy(self.journal.path))
         if not self.uses_wal:
             self.wal.unlink(missing_ok=True)
         with suppress(FileNotFoundError), log.open("r+b") as file:
@@ -145,6 +154,7 @@ def _read(database: Path, store_id: str, me: Name, *, uses_wal: bool) -> Rescue:
         database.with_name(f"{database.name}-wal"),
         uses_wal,
         Progress(database.parent, store_id),
+        Journal(database.parent, store_id),
         newest_us,
         sorted(name for name, member in view.items() if member.present and name != me),
     )

@@ -75,6 +75,8 @@ def _rescue_store(store: Path, *, force: bool) -> None:
             outcome += f", whose newest write is of {newest:%Y-%m-%d %H:%M:%S} UTC"
         if found.lost_commits:
             outcome += f", and loses at least the {found.lost_commits} after them"
+        if found.may_lose_early_answers:
+            outcome += ", and maybe the last early answers"
         if found.peers and not force:
             raise Refused(
                 f"{store}: nothing was changed, because the cluster has other members: "
