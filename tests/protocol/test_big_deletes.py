@@ -64,6 +64,17 @@ class BurstTests(BurstCase):
         self.assert_bounded()
         self.assertEqual(self.line.ask("MGET", *KEYS), [b"short"] * COUNT)
 
+    def test_hashes(self) -> None:
+        """The delete of a hash is derived from its value, which is not kept."""
+        for key in KEYS:
+            self.line.ask("DEL", key)
+            self.line.ask("HSET", key, "field", VALUE)
+        self.cluster.advance(15)
+        self.commits.clear()
+        self.assertEqual(self.line.ask("DEL", *KEYS), COUNT)
+        self.assert_bounded()
+        self.assertEqual(self.line.ask("EXISTS", *KEYS), 0)
+
     def test_returning_member(self) -> None:
         """One small delta brings all tombstones."""
         self.injector.kill(1)

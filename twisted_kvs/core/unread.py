@@ -21,6 +21,7 @@ from __future__ import annotations
 
 from itertools import pairwise
 
+from .crdt.contents import has_field_ttls, has_rows
 from .values import merges
 from .versions import Antichain, Version
 
@@ -28,24 +29,38 @@ LONG_BYTES = 8192
 """A longer value may stay unread, and the store erases it after its commit."""
 LOADED_BYTES_MAX = 16 * 2**20
 """How many bytes writes may load between two commits; that takes about 40 ms."""
+KIND_BYTES = 2
+"""The first bytes of a value tell its kind."""
 
 
 class UnreadValue(bytes):
     """
-    Stands for a long value that is no CRDT.  It has the length of that value, so sizes
-    are right, but not its content: it equals only itself.
+    Stands for a long value.  It has the length and the kind of that value, but not its
+    content: it equals only itself.
     """
 
     _length: int
 
-    def __new__(cls, row: int, length: int) -> UnreadValue:
-        """:param row: identifies the version in its store."""
-        value = super().__new__(cls, b'"unread %d"' % row)
+    def __new__(cls, row: int, length: int, start: bytes = b"") -> UnreadValue:
+        """
+        :param row: identifies the version in its store.
+        :param start: the first ``KIND_BYTES`` of the value.
+        """
+        kind = start if merges(start) else b""
+        value = super().__new__(cls, b'%b"unread %d"' % (kind, row))
         value._length = length
         return value
 
     def __len__(self) -> int:
         return self._length
+
+
+def may_stay_unread(start: bytes) -> bool:
+    """
+    Return whether a value that begins so may be replaced unread.  The sweep of rows and
+    keyspace events decode the old value if it has rows or TTLs of fields.
+    """
+    return not (has_rows(start) or has_field_ttls(start))
 
 
 def is_unread(version: Version) -> bool:

@@ -12,6 +12,7 @@ import apsw
 from msgspec.structs import replace
 
 from tests.storage.commits import A, B, dots, hash_of, listed, tombstone, version
+from twisted_kvs.core.crdt.contents import ValueKind, kind_of
 from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.unread import is_unread
 from twisted_kvs.core.values import CRDT
@@ -199,6 +200,11 @@ class OutlineTests(ReplacedCase):
         self.assertTrue(self.writer.replaced.can_erase)
 
     def test_crdt(self) -> None:
-        """The value of a CRDT is read, because a write is derived from it."""
-        self.put(version(A, 99, "hash", value=CRDT + VALUE))
-        self.assertEqual(self.storage.outline("hash")[0].value, CRDT + VALUE)
+        """An unread CRDT shows its kind, also if it is in pieces; a list is read."""
+        for counter, value in enumerate((VALUE, VALUE * 30), 98):
+            self.put(version(A, counter, f"h{counter}", value=CRDT + b"h" + value))
+            [found] = self.storage.outline(f"h{counter}")
+            self.assertTrue(is_unread(found))
+            self.assertIs(kind_of(found.value or b""), ValueKind.HASH)
+        self.put(version(A, 100, "list", value=CRDT + b"l" + VALUE))
+        self.assertFalse(is_unread(self.storage.outline("list")[0]))

@@ -111,6 +111,12 @@ def read_pieces(
     return value.getvalue() if value.tell() == length else None
 
 
+def first_piece(connection: apsw.Connection, reference: int) -> int:
+    """Return the rowid of the first piece of a value; 0 if there is none."""
+    query = "SELECT rowid FROM piece WHERE reference = ? AND position = 0"
+    return int(connection.execute(query, (reference,)).get or 0)
+
+
 def read_values_of(connection: apsw.Connection, key: str) -> Prefetched:
     """Return the values of a key that are stored in pieces."""
     values = {}
