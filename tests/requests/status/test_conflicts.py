@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any
 
 from twisted.internet.defer import ensureDeferred
@@ -22,6 +23,8 @@ from twisted_kvs.core.messages.losses import (
 from twisted_kvs.core.messages.requests import Operation, RequestOptions, Selection
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.queries.losers import lost_versions
+from twisted_kvs.core.replica.pending import PendingSiblings
+from twisted_kvs.core.versions import Version
 from twisted_kvs.node import Node
 from twisted_kvs.requests.status import conflicts
 from twisted_kvs.simulation.world.redis_client import RefusedCommand
@@ -263,6 +266,24 @@ class ListTests(_Heals):
         self.do(0, "SET k 0; SET k 1; HSET h f 1; HSET h f 2; DEL k")
         self.cluster.advance(10)
         self.assertEqual(self.listed(), Losses([]))
+
+    def test_large_delta_loads_only_contested_keys(self) -> None:
+        """The search for conflicts does not load the keys that a delta overwrites."""
+        self.start(2, k=2, delta_part_versions_max=2)
+        loaded: set[str] = set()
+        load = PendingSiblings.durable_versions
+
+        def noting(antichains: PendingSiblings, keys: list[str]) -> Iterator[Version]:
+            loaded.update(keys)
+            return load(antichains, keys)
+
+        self.patch(conflicts, "SCANNED_MAX", 2)
+        self.patch(PendingSiblings, "durable_versions", noting)
+        self.diverge("MSET a 0 b 0 c 0 d 0", "SET k 1", "SET a 1; DEL b c d; SET k 2")
+        loaded.clear()
+        self.cluster.advance(5)
+        self.assertEqual(loaded, {"k"})
+        self.assertEqual(len(self.node(0).conflicts.answer(ALL).losses), 1)
 
 
 class LimitTests(RedisCase):

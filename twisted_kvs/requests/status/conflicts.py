@@ -27,7 +27,7 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import ANSWER_TRIPS
 from twisted_kvs.cluster.slices import SLICE_S, WAIT_S
-from twisted_kvs.core.causality import Name, VersionVector, actor_name, join
+from twisted_kvs.core.causality import Name, VersionVector, actor_name
 from twisted_kvs.core.crdt.cells import STAMP_BYTES, TAG_BYTES
 from twisted_kvs.core.crdt.contents import content_of, is_paged, kind_of
 from twisted_kvs.core.crdt.state import State
@@ -50,6 +50,7 @@ from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.values import DAMAGED, merges
 from twisted_kvs.core.versions import Antichain, winner
 from twisted_kvs.replication.messaging.messenger import Messenger
+from twisted_kvs.storage.api import START, Cursor
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 
 UNITS_MAX, SCANNED_MAX = 100, 200
@@ -190,16 +191,13 @@ class Conflicts:
     def _scan(self, done: VersionVector, upto: VersionVector) -> _Work:
         """Examine the keys of a delta in parts, which has bypassed memory (R7)."""
         antichains, storage = self._replica.antichains, self._storage
-        while True:
-            found, last = storage.changed(done, upto, examined_max=SCANNED_MAX)
-            keys = sorted({key for _, key in found})
+        at: Cursor | None = START
+        while at is not None:
+            keys, at = storage.contested(done, upto, at, examined_max=SCANNED_MAX)
             counts = Counter([one.key for one in antichains.durable_versions(keys)])
             yield ()
             for key in [key for key, count in counts.items() if count > 1]:
                 yield from self._examine(key, antichains.durable(key))
-            if last is None:
-                return
-            done = join(done, dict([*[dot for dot, _ in found], last]))
 
     def _examine(self, key: str, siblings: Antichain) -> _Work:
         if len(siblings) < 2 or DAMAGED in (values := [one.value for one in siblings]):

@@ -10,13 +10,14 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterable
 from contextlib import closing
+from functools import lru_cache
 from itertools import accumulate
 
 import apsw
 import msgspec
 from msgspec.structs import replace
 
-from twisted_kvs.core.causality import Dot
+from twisted_kvs.core.causality import Dot, covers
 from twisted_kvs.core.gc.usage import measure
 from twisted_kvs.core.keys.rows import CATALOG
 from twisted_kvs.core.replica.reader import Change
@@ -28,6 +29,7 @@ from twisted_kvs.storage.api import (
     limit_to_one_query,
 )
 from twisted_kvs.storage.sqlite.tables.columns import COUNTER_BITS, ActorNumbers
+from twisted_kvs.storage.sqlite.tables.liveness import ANY_LIVENESS
 from twisted_kvs.storage.sqlite.tables.memtable import StoreConnection, select_stored
 from twisted_kvs.storage.sqlite.tables.pieces import LENGTH
 from twisted_kvs.storage.sqlite.tables.schema import Record
@@ -49,6 +51,17 @@ BY_KEY = (
     select_stored(_SUMMARY_COLUMNS, f"{LIVE_FROM_KEY} AND +stage = 0") + " ORDER BY key"
 )
 _SIZES = select_stored(f"CAST(key AS BLOB), {LENGTH}, expires, stage", "1")
+_SLICE = (
+    select_stored("dot, key, past", "dot > ?1 AND dot <= ?2") + " ORDER BY dot LIMIT ?3"
+)
+_OTHER_DOTS = select_stored(
+    "dot", f"{ANY_LIVENESS} AND key = own.key AND dot != own.dot"
+)
+_WITH_OTHER_DOTS = (
+    f"SELECT dot, key, past, (SELECT json_group_array(dot) FROM ({_OTHER_DOTS}))"  # noqa: S608  # constant
+    f" FROM ({_SLICE}) AS own ORDER BY dot"
+)
+_decode_dots = msgspec.json.Decoder(list[int]).decode
 
 
 def scan(
@@ -113,6 +126,31 @@ def changed_keys(
         if not left:
             return changes, named(rows[-1][0])
     return changes, None
+
+
+def contested_keys(
+    connection: apsw.Connection,
+    actors: ActorNumbers,
+    spans: Iterable[tuple[int, int]],
+    after: Cursor,
+    examined_max: int,
+) -> tuple[list[str], Cursor | None]:
+    """Implement ``SqliteStorage.contested`` for some ranges of primary keys."""
+    keys, left = set[str](), examined_max
+    # The versions of a batch share one past.
+    unpack_past = lru_cache(maxsize=1)(actors.unpack_past)
+    for above, upto in spans:
+        rows = list(
+            connection.execute(_WITH_OTHER_DOTS, (max(above, after), upto, left))
+        )
+        for _, key, packed, others in rows:
+            for other in _decode_dots(others):
+                if not covers(unpack_past(packed)[0], actors.named(other)):
+                    keys.add(key)
+        left -= len(rows)
+        if not left:
+            return sorted(keys), Cursor(rows[-1][0])
+    return sorted(keys), None
 
 
 def find_excluded(
