@@ -68,6 +68,14 @@ def is_unread(version: Version) -> bool:
     return type(version.value) is UnreadValue
 
 
+def has_long_value(siblings: Antichain) -> bool:
+    """Return whether a sibling has a value that may stay unread."""
+    for one in siblings:  # noqa: SIM110  # asked for each key; a generator takes longer
+        if len(one.value or b"") > LONG_BYTES:
+            return True
+    return False
+
+
 def needs_values(siblings: Antichain) -> bool:
     """
     Return whether it takes their values to tell which sibling wins.  A CRDT is joined

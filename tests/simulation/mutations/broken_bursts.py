@@ -13,8 +13,8 @@ MUTATIONS = (
     Mutation(
         "R64",
         "a commit erases all values that it removes",
-        "WHERE {_LISTED} AND {LENGTH} <= :long;",
-        "WHERE {_LISTED} AND :long;",
+        "WHERE {_LISTED} AND {LENGTH} <= :long",
+        "WHERE {_LISTED} AND :long",
         _STORE + "BoundTests.test_log_of_the_last_process",
     ),
     Mutation(

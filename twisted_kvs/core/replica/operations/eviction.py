@@ -151,8 +151,9 @@ def is_evicting(version: Version) -> bool:
 
 def has_deferred_delete(value: bytes | None) -> bool:
     """Return whether a delete of a stored value would remove an evicted CRDT, too."""
-    with suppress(ValueDamaged):
-        return merges(value) and bool(State.of(value).history.deferred)
+    if merges(value):
+        with suppress(ValueDamaged):
+            return bool(State.of(value).history.deferred)
     return False
 
 

@@ -35,9 +35,8 @@ from .pieces import LENGTH
 
 NOT_REPLACED = "dot NOT IN replaced"
 _LISTED = "dot IN (SELECT value FROM json_each(:dots))"
-_REMOVE = f"""
-DELETE FROM version WHERE {_LISTED} AND {LENGTH} <= :long;
-INSERT OR IGNORE INTO replaced SELECT dot FROM version WHERE {_LISTED}"""  # noqa: S608  # constant
+_ERASE_SHORT = f"DELETE FROM version WHERE {_LISTED} AND {LENGTH} <= :long"  # noqa: S608  # constant
+_NOTE = f"INSERT OR IGNORE INTO replaced SELECT dot FROM version WHERE {_LISTED}"  # noqa: S608  # constant
 _ERASE = f"DELETE FROM version WHERE {_LISTED}; DELETE FROM replaced WHERE {_LISTED}"  # noqa: S608  # constant
 # Release 0.7.0 has also noted dots that have no row.
 _SIZES = """SELECT dot, ifnull(length(value), 0)
@@ -52,6 +51,7 @@ class ReplacedRows:
     ) -> None:
         """:param count: gets the bytes of the long values that are erased."""
         self._execute, self._count_bytes = connection.execute, count
+        self._changes = connection.changes
         self.are_held = False
         """Whether no row may be erased, because the replica may still read the values
         that the last commit has removed."""
@@ -67,9 +67,13 @@ class ReplacedRows:
 
     def remove(self, dots: Sequence[int]) -> None:
         """Remove the rows of these dots: erase the short ones, and note the others."""
-        if dots:
-            self._execute(_REMOVE, {"dots": _json(dots), "long": unread.LONG_BYTES})
-            self._any |= bool(self._execute("SELECT changes()").get)
+        if not dots:
+            return
+        listed = _json(dots)
+        self._execute(_ERASE_SHORT, {"dots": listed, "long": unread.LONG_BYTES})
+        if self._changes() < len(dots):
+            self._execute(_NOTE, {"dots": listed})
+            self._any |= bool(self._changes())
 
     def erase(self, size: int) -> None:
         """Erase rows until their values have ``size`` bytes, or none is left."""
