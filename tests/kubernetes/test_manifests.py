@@ -66,11 +66,14 @@ class ManifestTests(KubernetesCase):
                 if re.match(r"twisted_kvs/(simulation|cli/transfer)/", entry.filename):
                     continue
                 content = whole.read(entry)
+                # The test opens no page in a browser, and uninstalls nothing.
+                if re.search(r"/web/ui/|\.dist-info/RECORD", entry.filename):
+                    content = b""
                 if entry.filename.endswith(".py"):
                     content = ast.unparse(
                         _NoDocstrings().visit(ast.parse(content))
                     ).encode()
-                copy.writestr(entry, content)
+                copy.writestr(entry, content, compresslevel=9)
         return smaller
 
     def apply(self, manifests: str) -> None:
