@@ -455,7 +455,9 @@ class StartTests(SynchronousTestCase):
             result = self.complete(f"{shell}_source")
             self.assertIn("_KVS_COMPLETE", result.stdout)
         result = self.complete("bash_complete", COMP_WORDS="kvs re", COMP_CWORD="1")
-        self.assertEqual(result.stdout, "plain,resolve\nplain,remove\nplain,revoke\n")
+        self.assertEqual(
+            result.stdout, "plain,resolve\nplain,remove\nplain,revoke\nplain,rescue\n"
+        )
 
     def complete(self, instruction: str, **environ: str) -> Result:
         """Request a completion as a shell does."""

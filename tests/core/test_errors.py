@@ -49,6 +49,7 @@ STATUS = {
     errors.InternalError: 500,
     errors.BadConfiguration: 500,
     errors.StoreRefused: 500,
+    errors.CommitsMissing: 500,
 }
 
 

@@ -340,6 +340,8 @@ class StoreRefused(KVSError):
 class CommitsMissing(StoreRefused):
     """A store lacks its last commits, and needs a rescue."""
 
+    code = "commits_missing"
+
 
 class DiskFull(KVSError):
     """A commit failed because the disk is full; nothing of it is stored."""
