@@ -44,7 +44,7 @@ class DamagedValueTests(RedisServersCase):
         self.assertEqual([key["value"] for key in listed["keys"]], [VALUE])
         with Client(one.name) as kvs:
             self.assertIn(VALUE.encode(), b"".join(backup.export(kvs)))
-        self.assertEqual(one.log_text.count("is damaged"), 1)
+        self.assertEqual(one.log_text.count("is damaged;"), 1)
         self.assertIn("\nkvs_damaged_values 1", scrape(one.name))
 
     def test_a_new_replica(self) -> None:
