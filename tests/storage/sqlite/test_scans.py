@@ -7,7 +7,6 @@ from contextlib import closing
 import apsw
 import msgspec
 
-from tests.storage.commits import A, B, tombstone
 from twisted_kvs.core.causality import Actor, Dot
 from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.gc.key_counts import KeyCount
@@ -112,18 +111,3 @@ class SqliteScanTests(SqliteCase):
             update = "UPDATE meta SET value = ? WHERE name = 'record'"
             database.execute(update, (msgspec.msgpack.encode(record),))
         self.reopen()
-
-
-class UncompactedTests(SqliteCase):
-    """A replica that writes no seals searches for work."""
-
-    def test_lone_tombstones_are_left_out(self) -> None:
-        """To load them would only show that they wait for another replica's seal."""
-        self.put(
-            tombstone(A, 1, "lone"), tombstone(A, 2, "two"), tombstone(B, 1, "two")
-        )
-        for seals, expected in (True, ["lone", "two"]), (False, ["two"]):
-            keys, _ = self.storage.uncompacted(
-                {A: 2, B: 1}, START, versions_max=9, bytes_max=999, seals=seals
-            )
-            self.assertEqual(keys, expected)

@@ -44,9 +44,9 @@ _MAY_NAME_EVICTED = f"(length(value) = 0 OR substr(value, 1, 1) = x'{FREED.hex()
 _EVICTION_ROWS = select_stored(
     "1", f"{IS_DEAD} = 1 AND key = own.key AND {_MAY_NAME_EVICTED}"
 )
-_HAS_EVICTIONS = "EXISTS (SELECT 1 FROM meta WHERE name = 'evictions')"
 _NO_EVICTION = (
-    f"CASE WHEN {_HAS_EVICTIONS} THEN NOT EXISTS ({_EVICTION_ROWS}) ELSE 1 END"
+    "CASE WHEN EXISTS (SELECT 1 FROM meta WHERE name = 'evictions')"  # noqa: S608  # constant
+    f" THEN NOT EXISTS ({_EVICTION_ROWS}) ELSE 1 END"
 )
 """The SQL condition that the key of the row ``own`` has no row that might name evicted
 versions: a tombstone (R45) or a freed value (R46).  A store that never had an eviction
@@ -60,16 +60,10 @@ def _select(columns: str, where: str) -> str:
 _FIRST_BY_DOT = " ORDER BY dot LIMIT ?4"
 _NEXT_DOT = _select("dot", _IS_AFTER) + " ORDER BY dot LIMIT 1"
 _SIBLING_SIZES = select_stored(f"{LENGTH} AS size", f"{ANY_LIVENESS} AND key = own.key")
-_IS_DELETE = (
-    f"(length(value) = 0 AND expires = 0 AND ts != {SEAL_TS} AND NOT {_HAS_EVICTIONS})"
-)
-# Compaction loads all rows of a key, so a row counts with its siblings.  The size is
-# NULL for the tombstone of a client's delete that has none.
+# Compaction loads all rows of a key, so a tombstone counts with its siblings.
 _UNCOMPACTED = (
-    "SELECT dot, key, (SELECT CASE WHEN count(*) > 1 OR NOT is_delete"  # noqa: S608  # constant
-    f" THEN sum(size) END FROM ({_SIBLING_SIZES}))"
-    f" FROM ({_select(f'dot, key, {_IS_DELETE} AS is_delete', _IS_WANTED)}"
-    f"{_FIRST_BY_DOT}) AS own ORDER BY dot"
+    f"SELECT dot, key, (SELECT sum(size) FROM ({_SIBLING_SIZES}))"  # noqa: S608  # constant
+    f" FROM ({_select('dot, key', _IS_WANTED)}{_FIRST_BY_DOT}) AS own ORDER BY dot"
 )
 _END_DOT = f"SELECT max(dot) FROM ({_select('dot', _IS_WANTED)}{_FIRST_BY_DOT})"  # noqa: S608  # constant
 # With max(), SQLite takes the other columns from that row.
@@ -129,8 +123,6 @@ class UncompactedRows:
         after: Cursor,
         versions_max: int,
         bytes_max: int,
-        *,
-        seals: bool,
     ) -> tuple[list[str], Cursor | None]:
         """Implement ``SqliteStorage.uncompacted``."""
         assert versions_max > 0
@@ -139,20 +131,17 @@ class UncompactedRows:
         # One row more than wanted, to know whether there is another part.
         rows = self._rows(upto, after, (0, *tally.valid), versions_max + 1)
         for dot, key, length in rows:
-            bytes_left -= len(key.encode()) + (length or 0)
+            bytes_left -= len(key.encode()) + length
             if examined and (bytes_left < 0 or examined == versions_max):
                 return list(keys), last
-            is_excluded = tally.active_fences and tally.excludes(
-                self._actors.named(dot)
-            )
-            if (seals or length is not None) and not is_excluded:
+            if not (tally.active_fences and tally.excludes(self._actors.named(dot))):
                 keys[key] = None
             examined, last = examined + 1, Cursor(dot)
         return list(keys), None
 
     def _rows(
         self, upto: VersionVector, after: Cursor, stages: Sequence[int], limit: int
-    ) -> Iterator[tuple[int, str, int | None]]:
+    ) -> Iterator[tuple[int, str, int]]:
         """
         Yield the rows that need compaction: primary key, key, and its values' bytes.
 
