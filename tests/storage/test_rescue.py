@@ -134,7 +134,8 @@ class RescueTests(FilesCase):
         self.write_numbered(5)
         self.damage(LOG_FILE, 9)
         before, result = self.files(), rescue(self.path)
-        self.assertEqual((result.exit_code, self.files()), (3, before))
+        self.assertEqual(result.exit_code, 3)
+        self.assertTrue(self.files() == before, "the files have changed")
         self.assertIn("the writes since that backup are lost", result.output)
 
     def test_member_of_a_cluster(self) -> None:

@@ -182,6 +182,7 @@ class OutlineTests(ReplacedCase):
         self.assertTrue(all(map(is_unread, unread)))
         commit = self.commits.of(insert=self.tombstones, remove=dots(unread))
         self.writer.apply(replace(commit, removed=tuple(unread), has_unread=True))
+        self.assertFalse(self.writer.replaced.can_erase)
         self.writer.flush()
         self.assertEqual({self.storage.with_value(v).value for v in unread}, {VALUE})
         self.assertEqual(self.writer.tally.live_hash, hash_of(self.tombstones))
