@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from itertools import repeat
+
 from tests.resp.notifications import PATTERN, told
 from tests.resp.redis_case import RedisCase
 from twisted_kvs.commands.keyspace.keyspace import Keyspace
 from twisted_kvs.core import unread
 from twisted_kvs.core.messages.losses import AskLosses
+from twisted_kvs.core.replica.operations.step_snapshot import StepSnapshot
 from twisted_kvs.core.replica.state import Commit
-from twisted_kvs.core.settings import Settings
-from twisted_kvs.simulation.knobs import SHORT, turned
+from twisted_kvs.core.versions import Version
+from twisted_kvs.storage.sqlite.store import SqliteStorage
 
 COUNT, VALUE = 40, "v" * 10_000
 KEYS = [f"file:{number}" for number in range(COUNT)]
@@ -37,6 +40,14 @@ class BurstCase(RedisCase):
         assert callable(begin)
         self.commits.append(commit)
         begin(commit)
+
+    def store_hashes(self) -> None:
+        """Replace each value by a hash of about the same size."""
+        for key in KEYS:
+            self.line.ask("DEL", key)
+            self.line.ask("HSET", key, "field", VALUE)
+        self.cluster.advance(15)
+        self.commits.clear()
 
     def assert_bounded(self, removed_count: int = 2 * COUNT) -> None:
         """Assert that both replicas have removed all values, few of them loaded."""
@@ -66,11 +77,7 @@ class BurstTests(BurstCase):
 
     def test_hashes(self) -> None:
         """The delete of a hash is derived from its value, which is not kept."""
-        for key in KEYS:
-            self.line.ask("DEL", key)
-            self.line.ask("HSET", key, "field", VALUE)
-        self.cluster.advance(15)
-        self.commits.clear()
+        self.store_hashes()
         self.assertEqual(self.line.ask("DEL", *KEYS), COUNT)
         self.assert_bounded()
         self.assertEqual(self.line.ask("EXISTS", *KEYS), 0)
@@ -114,17 +121,34 @@ class ReadTests(BurstCase):
         self.assertEqual(reader.ask("GET", KEYS[-1]), VALUE.encode())
 
     def test_long_read(self) -> None:
-        """A read across several turns shows no placeholder."""
-        disk, reader = self.cluster.disks[self.names[0]], self.connect(0)
+        """A read across several turns shows a value that the store erases meanwhile."""
+        disk = self.cluster.disks[self.names[0]]
         disk.is_stalled = True
         self.line.send("DEL", *KEYS)
         self.cluster.advance(0.05)
-        with turned(((SHORT, 1),), Settings()):
-            reader.send("MGET", *KEYS[-2:])
-            self.cluster.advance(0.05)
-            disk.is_stalled = False
-            self.cluster.advance(1)
-        self.assertIn(reader.received(), ([[None] * 2], [[VALUE.encode()] * 2]))
+        self.assertTrue(self.node(0).replica.antichains.has_unread)
+        snapshot = StepSnapshot(self.node(0).replica, locks=False)
+        disk.is_stalled = False
+        self.cluster.advance(15)
+        values = {one.value for key in KEYS for one in snapshot.siblings(key)}
+        self.assertEqual([type(value) for value in values], [bytes])
+        self.assertIn(VALUE.encode(), values.pop())
+
+    def test_subscriber(self) -> None:
+        """The search for expired keys looks at all pending keys, and loads none."""
+        self.store_hashes()
+        self.connect(0).ask("PSUBSCRIBE", PATTERN)
+        self.cluster.advance(1)
+        self.cluster.disks[self.names[0]].is_stalled = True
+        self.line.send("DEL", *KEYS)
+        self.cluster.advance(0.05)
+        loaded, load = list[Version](), SqliteStorage.with_value
+        self.patch(
+            SqliteStorage, "with_value", lambda s, v: loaded.append(v) or load(s, v)
+        )
+        self.cluster.advance(0.5)
+        self.assertEqual(len(loaded), 0)
+        self.cluster.disks[self.names[0]].is_stalled = False
 
     def test_full_disk(self) -> None:
         """The values are whole after a rollback."""
@@ -164,8 +188,8 @@ class ComparisonTests(BurstCase):
         self.cluster.advance(1)
         self.assertEqual(sorted(told(subscriber)), sorted(f"{k} expire" for k in KEYS))
 
-    def test_equal_concurrent_values(self) -> None:
-        """Both sides of a partition write the same value: that is no conflict."""
+    def write_equal_values(self) -> None:
+        """Write the same values on both sides of a partition, and heal it."""
         lines = self.line, self.connect(1)
         self.injector.partition(1)
         self.cluster.advance(8)
@@ -176,6 +200,23 @@ class ComparisonTests(BurstCase):
         self.injector.heal()
         self.cluster.advance(10)
         self.assertTrue(any(commit.contested for commit in self.commits))
+
+    def assert_no_conflicts(self) -> None:
         for at in range(2):
             conflicts = self.node(at).conflicts
             self.assertEqual(conflicts.answer(AskLosses()).losses, [])
+
+    def test_equal_concurrent_values(self) -> None:
+        """Equal values are no conflict."""
+        self.write_equal_values()
+        self.assert_no_conflicts()
+
+    def test_equal_values_are_deleted_during_a_scan(self) -> None:
+        """While the search for conflicts is busy, it examines what a commit removes."""
+        self.write_equal_values()
+        self.cluster.advance(10)
+        for at in range(2):
+            self.node(at).conflicts._queue.append(repeat((), 100_000))
+        self.line.ask("DEL", *KEYS)
+        self.cluster.advance(0.5)
+        self.assert_no_conflicts()

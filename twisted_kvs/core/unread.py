@@ -86,6 +86,15 @@ def needs_values(siblings: Antichain) -> bool:
     )
 
 
+def may_be_equal(siblings: Antichain) -> bool:
+    """Return whether an unread value has the length of another sibling's value."""
+    lengths = [len(one.value or b"") for one in siblings]
+    return any(
+        is_unread(one) and lengths.count(length) > 1
+        for one, length in zip(siblings, lengths, strict=True)
+    )
+
+
 def may_be_renewed(versions: Antichain) -> bool:
     """
     Return whether two versions of a key may be one write with two TTLs.  A change of

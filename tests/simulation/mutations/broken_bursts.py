@@ -94,4 +94,18 @@ MUTATIONS = (
         "return siblings",
         _CLUSTER + "ComparisonTests.test_equal_concurrent_values",
     ),
+    Mutation(
+        "R64",
+        "the list of conflicts compares the placeholders of removed values",
+        "if not may_be_equal(siblings := tuple(removed)):",
+        "if siblings := tuple(removed):",
+        _CLUSTER + "ComparisonTests.test_equal_values_are_deleted_during_a_scan",
+    ),
+    Mutation(
+        "R64",
+        "the search for expired keys loads the hashes that a burst deletes",
+        " or (durable and len(siblings) == 1):",
+        ":",
+        _CLUSTER + "ReadTests.test_subscriber",
+    ),
 )

@@ -47,6 +47,7 @@ from twisted_kvs.core.queries.losers import ITEMS, lost_items, lost_versions
 from twisted_kvs.core.replica.crdt_editor import process_of, writer_of
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit
+from twisted_kvs.core.unread import may_be_equal
 from twisted_kvs.core.values import DAMAGED, merges
 from twisted_kvs.core.versions import Antichain, winner
 from twisted_kvs.replication.messaging.messenger import Messenger
@@ -94,9 +95,10 @@ class Conflicts:
         queue = self._queue
         if queue and not commit.lone:
             # Examine the removed siblings now: they are gone before a scan reaches
-            # them.
+            # them.  Equal values are no conflict, and unread ones cannot be compared.
             for key, removed in groupby(commit.removed, lambda one: one.key):
-                queue.append(self._examine(key, tuple(removed)))
+                if not may_be_equal(siblings := tuple(removed)):
+                    queue.append(self._examine(key, siblings))
         if covered := commit.validate and commit.validate.covered:
             queue.appendleft(self._scan(covered, self._replica.durable.vv))
         for key, siblings in commit.contested.items():
