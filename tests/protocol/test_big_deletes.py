@@ -143,9 +143,12 @@ class ReadTests(BurstCase):
         self.line.send("DEL", *KEYS)
         self.cluster.advance(0.05)
         loaded, load = list[Version](), SqliteStorage.with_value
-        self.patch(
-            SqliteStorage, "with_value", lambda s, v: loaded.append(v) or load(s, v)
-        )
+
+        def counted(storage: SqliteStorage, version: Version) -> Version:
+            loaded.append(version)
+            return load(storage, version)
+
+        self.patch(SqliteStorage, "with_value", counted)
         self.cluster.advance(0.5)
         self.assertEqual(len(loaded), 0)
         self.cluster.disks[self.names[0]].is_stalled = False
