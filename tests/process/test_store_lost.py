@@ -28,7 +28,7 @@ class StoreLostTests(harness.ProcessCase):
         self.assertEqual(self.one.ended(), 1)
         said = [line for line in self.one.log_text.splitlines() if "node ends" in line]
         self.assertEqual(len(said), 1, said)
-        self.assertIn(f"{self.one.data}/kvs.sqlite: {why}", said[0])
+        self.assertIn(f"{self.one.data}/{why}", said[0])
         self.assertNotIn("Traceback", self.one.log_text)
         self.one.log.unlink()
 
@@ -36,7 +36,7 @@ class StoreLostTests(harness.ProcessCase):
         """No write is acknowledged that no start would find again."""
         shutil.rmtree(self.one.data)
         self.assertRaises(OSError, put, self.one.name, "k0", "new")
-        self.assert_ended("was removed while in use")
+        self.assert_ended("kvs.commits: was removed while in use")
         harness.start_all([self.one])
         self.assertEqual(get(self.one.name, "k0").status, 404)
 
@@ -52,7 +52,7 @@ class StoreLostTests(harness.ProcessCase):
         with self.assertRaises(OSError):
             for n in range(KEYS):
                 get(self.one.name, f"k{n}")
-        self.assert_ended("damaged")
+        self.assert_ended("kvs.sqlite: damaged")
         self.one.start()
         self.assertNotEqual(self.one.ended(), 0)
         self.assertIn("kvs.sqlite", self.one.log_text)
