@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tests.simulation.cluster_case import ClusterCase
+from twisted_kvs.core.settings import Settings
 from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.excuses.fault_log import FaultLog
 from twisted_kvs.simulation.excuses.promises import NO_ANSWER, NO_ORDER
@@ -12,6 +13,8 @@ from twisted_kvs.simulation.excuses.reply_limits import (
     REPLY_S,
     reply_limit_s,
 )
+from twisted_kvs.simulation.model.jobs import ID_KEYS
+from twisted_kvs.simulation.notation import parse
 from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world.sites import Sites
 
@@ -85,6 +88,15 @@ class BystanderTests(ClusterCase):
         assert asked is not None
         found = [may_be_stale(now, asked, [writer]) for writer in self.names[1:]]
         self.assertEqual(found, [None, Cause.PAUSE])
+
+    def test_stale_listing(self) -> None:
+        """A page needs a write that died with its node, although no session does."""
+        settings = Settings(id_keys=ID_KEYS, ordered_keys=("r?", "x?"))
+        sites = Sites("abb", 20, named=True)
+        simulation = Simulation(settings, seed=204, nodes=3, k=2, keys=1, sites=sites)
+        history = "take_ids; kill node=n1; race apart=False; list_crdts node=n0"
+        simulation.run(parse(history), brief=True)
+        self.assertGreater(simulation.events["read stale"], 0)
 
     def test_sites(self) -> None:
         """The primary of a site counts for that site, and another replica for none."""

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from twisted.python.failure import Failure
 
-from twisted_kvs.core.causality import Name, actor_name, covers
+from twisted_kvs.core.causality import Name, actor_name, covers, lacking
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.gc.bulk_seals import BULK_KEYS_MIN
 from twisted_kvs.core.messages.requests import (
@@ -434,6 +434,10 @@ class Clients:
         if not isinstance(result, Failure):
             needed = request.given.vector.items()
             new = [actor_name(dot[0]) for dot in needed if not covers(request.had, dot)]
+            if request.operation is Operation.KEYS:
+                # A page also needs the writes that its keys come after (R24).
+                durable = request.node.replica.durable
+                new += map(actor_name, lacking(durable.clock, durable.vv))
             if request.options.max_staleness_s is not None:
                 new += request.node.members.peers  # Any of them may have taken writes.
             request.may_be_stale = self.may_be_stale(request.sent, request.process, new)
