@@ -91,6 +91,19 @@ class BurstTests(BurstCase):
         self.injector.start(1)
         self.assert_bounded()
 
+    def test_member_returns_to_freed_values(self) -> None:
+        """A freed value has the timestamp of its original, yet is no new TTL (R46)."""
+        for key in KEYS:
+            self.line.ask("SET", key, VALUE, "EX", 30)
+        self.cluster.advance(15)
+        self.injector.kill(1)
+        self.line.ask("SET", "other", "1", limit_s=10)
+        self.cluster.advance(60)
+        self.assertTrue(self.node(0).replica.antichains.durable(KEYS[0])[0].is_freed)
+        self.commits.clear()
+        self.injector.start(1)
+        self.assert_bounded(COUNT)
+
     def test_flush(self) -> None:
         """FLUSHDB reads few of the values; its keys are locked meanwhile."""
         loaded, load = list[str](), Keyspace._load

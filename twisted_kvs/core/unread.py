@@ -98,7 +98,9 @@ def may_be_equal(siblings: Antichain) -> bool:
 def may_be_renewed(versions: Antichain) -> bool:
     """
     Return whether two versions of a key may be one write with two TTLs.  A change of
-    the TTL keeps the value, and its timestamp within a microsecond.
+    the TTL keeps the value, and its timestamp within a microsecond.  A freed value
+    keeps only the timestamp.
     """
-    times = sorted({one.dot: one.ts for one in versions if one.value}.values())
+    whole = {one.dot: one.ts for one in versions if one.value and not one.is_freed}
+    times = sorted(whole.values())
     return any(later - earlier <= 1 for earlier, later in pairwise(times))

@@ -61,6 +61,13 @@ MUTATIONS = (
     ),
     Mutation(
         "R64",
+        "a member that returns loads all values that were freed meanwhile",
+        "if one.value and not one.is_freed}",
+        "if one.value}",
+        _CLUSTER + "BurstTests.test_member_returns_to_freed_values",
+    ),
+    Mutation(
+        "R64",
         "a read shows the placeholder of an unread value",
         "return self._with_values(key, revisions[0][1])",
         "return revisions[0][1]",
