@@ -54,6 +54,13 @@ MUTATIONS = (
     ),
     Mutation(
         "R64",
+        "a read loads the values that a stage hides",
+        "if self._tally.valid and (outline :=",
+        "if False and (outline :=",
+        _STORE + "OutlineTests.test_values_that_a_stage_hides",
+    ),
+    Mutation(
+        "R64",
         "a burst loads all values that it replaces",
         'self._loaded_bytes += len(version.value or b"")',
         "pass",

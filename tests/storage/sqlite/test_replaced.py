@@ -18,7 +18,7 @@ from twisted_kvs.core.unread import is_unread
 from twisted_kvs.core.values import CRDT
 from twisted_kvs.core.versions import Version
 from twisted_kvs.storage.api import START
-from twisted_kvs.storage.sqlite import writing
+from twisted_kvs.storage.sqlite import store, writing
 from twisted_kvs.storage.sqlite.tables import memtable
 from twisted_kvs.storage.sqlite.writing import CommitWriter
 
@@ -186,6 +186,16 @@ class OutlineTests(ReplacedCase):
         self.writer.flush()
         self.assertEqual({self.storage.with_value(v).value for v in unread}, {VALUE})
         self.assertEqual(self.writer.tally.live_hash, hash_of(self.tombstones))
+
+    def test_values_that_a_stage_hides(self) -> None:
+        """A read gets the staged tombstone, and does not load the value behind it."""
+        self.stage(1, *self.tombstones[1:])
+        self.finish(self.commits.validate(1, {B: COUNT}))
+        self.assertTrue(self.storage.versions(self.old[0].key)[0].value == VALUE)
+        # The query that loads the values now finds nothing.
+        self.patch(store, "STORED_OF_KEY", "SELECT ? WHERE false")
+        found = [self.held(one.key) for one in self.old[1:]]
+        self.assertEqual(found, [[one.dot] for one in self.tombstones[1:]])
 
     def test_failed_commit_holds_nothing(self) -> None:
         """On a full disk, the values of earlier deletes are still erased."""
