@@ -17,7 +17,7 @@ reads the store with and without the WAL, checks all rows, and takes the better 
 ``kvs rescue`` calls this on the directory of a stopped node.
 ``tests.storage.test_rescue`` plays the cases.
 
-Rule: R62, the log.
+Rules: R55, early answers; R62, the log.
 """
 
 from __future__ import annotations

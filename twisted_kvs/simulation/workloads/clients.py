@@ -3,7 +3,7 @@ HTTP clients: they change nodes, keep their causal payload, and retry.
 
 The ``Monitor`` checks every answer.
 
-Rules: R3, write; R21, batches; R22, repeated requests.
+Rules: R3, write; R21, batches; R22, repeated requests; R24, lists.
 """
 
 from __future__ import annotations
