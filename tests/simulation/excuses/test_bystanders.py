@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from tests.simulation.cluster_case import ClusterCase
-from twisted_kvs.core.settings import Settings
 from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.excuses.fault_log import FaultLog
 from twisted_kvs.simulation.excuses.promises import NO_ANSWER, NO_ORDER
@@ -13,8 +12,6 @@ from twisted_kvs.simulation.excuses.reply_limits import (
     REPLY_S,
     reply_limit_s,
 )
-from twisted_kvs.simulation.model.jobs import ID_KEYS
-from twisted_kvs.simulation.notation import parse
 from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world.sites import Sites
 
@@ -91,12 +88,18 @@ class BystanderTests(ClusterCase):
 
     def test_stale_listing(self) -> None:
         """A page needs a write that died with its node, although no session does."""
-        settings = Settings(id_keys=ID_KEYS, ordered_keys=("r?", "x?"))
-        sites = Sites("abb", 20, named=True)
-        simulation = Simulation(settings, seed=204, nodes=3, k=2, keys=1, sites=sites)
-        history = "take_ids; kill node=n1; race apart=False; list_crdts node=n0"
-        simulation.run(parse(history), brief=True)
-        self.assertGreater(simulation.events["read stale"], 0)
+        simulation = Simulation(nodes=2, k=2, sites=Sites("ab", 80))
+        clients, writer = simulation.clients, simulation.clients.sessions[0]
+        for _ in range(2):  # The second push waits for the answer to the first.
+            clients.put(0, 1, 0)
+            clients.until_answered(writer)
+        simulation.injector.kill(1)
+        clients.put(0, 0, 1)
+        clients.until_answered(writer)
+        clients.list(1, 0, 0)
+        simulation.cluster.advance(1)
+        self.assertEqual(simulation.cluster.errors, [])
+        self.assertEqual(simulation.events["read stale"], 1)
 
     def test_sites(self) -> None:
         """The primary of a site counts for that site, and another replica for none."""
