@@ -62,8 +62,10 @@ class AloneTests(WorstCase):
     def store_values(self, options: str = "") -> None:
         for key in KEYS:
             self.assertEqual(self.client.ask(f"SET {key} {VALUE} {options}"), [b"OK"])
-        vectors = lambda: {str(status(one)["version_vector"]) for one in self.names}  # noqa: E731 # one use
-        wait_until("all replicas have the values", lambda: len(vectors()) == 1)
+        wait_until("all replicas have the values", self.have_same_writes)
+
+    def have_same_writes(self) -> bool:
+        return len({str(status(one)["version_vector"]) for one in self.names}) == 1
 
     @contextmanager
     def other_client(self, name: str, command: str) -> Iterator[None]:

@@ -297,8 +297,10 @@ class ScriptTimer:
 
 def _caller(request: KeyRequest, step: Step) -> str:
     """
-    Return who has made the calls of a step; empty if that is unknown.  A node of 0.8.0
-    names no connection, but all tries of its request share the first part of their id.
+    Return an id for the client connection that sent a step; empty if it is unknown.
+
+    A node of 0.8.0 does not send that id.  The first part of the request id is used
+    instead, because it is the same in all retries of a request.
     """
     if step.caller is None:
         return request.options.id.partition("+")[0]
