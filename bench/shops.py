@@ -31,8 +31,20 @@ from typing import Any
 from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.errors import KVSError, PeerUnreachable, error_of
 from twisted_kvs.core.keys.link_rules import LinkRules
-from twisted_kvs.links import calls, gzip_messages
-from twisted_kvs.links.calls import Call, Follow, Page, Stored
+from twisted_kvs.links import gzip_messages
+from twisted_kvs.links.calls.base import Call
+from twisted_kvs.links.calls.ends import ANSWERS, Closed
+from twisted_kvs.links.calls.mirrors import (
+    Apply,
+    Follow,
+    ListNames,
+    Load,
+    Names,
+    Page,
+    Stored,
+)
+from twisted_kvs.links.calls.queues import Batch, LastReceived, Offer, Offered
+from twisted_kvs.links.calls.reports import Report, Reported
 from twisted_kvs.links.dialling import ANSWER_S, CONNECT_S
 from twisted_kvs.links.link import Link
 from twisted_kvs.links.transfer import World
@@ -73,7 +85,7 @@ class _Feed(asyncio.Queue[Page | KVSError]):
         return page
 
     def close(self) -> None:
-        self.put_nowait(calls.Closed())
+        self.put_nowait(Closed())
         self.on_close()
 
 
@@ -85,18 +97,20 @@ class _Shop:
 
     async def ask(self, call: Call[Any]) -> Any:
         match call:
-            case calls.Apply():
+            case Apply():
                 # The value of a price is the time of its write.
                 if call.record.sweep is None:
                     values = (json.loads(bytes(one.write)) for one in call.changes)
                     self.lags += [time.monotonic() - float(x["value"]) for x in values]
                 self.stored = Stored([call.record], call.record.id)
-            case calls.ListNames():
-                return calls.Names([])
-            case calls.LastReceived():
-                return [calls.Batch()]
-            case calls.Offer():
-                return calls.Offered(0)
+            case Report():
+                return Reported()
+            case ListNames():
+                return Names([])
+            case LastReceived():
+                return [Batch()]
+            case Offer():
+                return Offered(0)
         return self.stored
 
     async def follow(self, call: Follow) -> _Feed:
@@ -119,7 +133,7 @@ class _Office:
     def cut(self, seconds: float) -> None:
         """Close all connections, and refuse new ones for a time."""
         self._cut_until, self._idle = time.monotonic() + seconds, None
-        self.awaited: set[object] = {Page, calls.Load, calls.Offer, calls.LastReceived}
+        self.awaited: set[object] = {Page, Load, Offer, LastReceived}
         """What is missing until each rule has caught up, and has reported that."""
         for writer in [*self._open]:
             self._close(writer)
@@ -166,9 +180,9 @@ class _Office:
     async def ask(self, call: Call[Any]) -> Any:
         [text] = gzip_messages.Splitter().feed((await self._send(call))[1])
         self.awaited.discard(type(call))
-        if isinstance(call, calls.Report) and {x.state for x in call.rules} != {"live"}:
-            self.awaited.add(calls.Report)
-        return gzip_messages.decode(text, calls.ANSWERS[type(call)])
+        if isinstance(call, Report) and {x.state for x in call.rules} != {"live"}:
+            self.awaited.add(Report)
+        return gzip_messages.decode(text, ANSWERS[type(call)])
 
     async def follow(self, call: Follow) -> _Feed:
         (reader, writer), _ = await self._send(call)
@@ -200,10 +214,8 @@ async def _run(address: str, count: int) -> None:
     for number in range(count):
         token = token_of(f"shop{number}")
         ends.append((shop := _Shop(), office := _Office(address, token, tls)))
-        link = Link(token.rules, shop, office, world, office.use_token, print)
-        to_office, to_shop, *rules = link.loops()
-        to_shop.close()
-        tasks += map(asyncio.create_task, [to_office, *rules])
+        link = Link(token.rules, shop, office, world, office.use_token, id)
+        tasks += map(asyncio.create_task, link.loops())
         while sum(bool(office.awaited) for _, office in ends) >= NEW_MAX:
             await asyncio.sleep(0.1)
     while command := (await asyncio.to_thread(input)).strip():

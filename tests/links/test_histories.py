@@ -28,7 +28,8 @@ from twisted_kvs.core.errors import ConditionFailed
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.links import mirrors, queues
-from twisted_kvs.links.calls import Call, Choice, Hold, Report
+from twisted_kvs.links.calls.base import Call
+from twisted_kvs.links.calls.reports import Choice, Hold, Report
 from twisted_kvs.links.ends import mirrors as mirror_end
 from twisted_kvs.links.ends import queues as queue_end
 from twisted_kvs.links.ends import store

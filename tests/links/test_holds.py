@@ -7,7 +7,7 @@ from twisted.internet.defer import ensureDeferred
 from tests.links.chain import Chain, ChainCase, Cluster
 from tests.selection import slow
 from twisted_kvs.core.errors import ConditionFailed
-from twisted_kvs.links.calls import Hold
+from twisted_kvs.links.calls.reports import Hold
 from twisted_kvs.web.link_api import Resume
 
 

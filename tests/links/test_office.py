@@ -12,7 +12,24 @@ from msgspec.structs import replace
 from tests.groups.machines import MachinesCase, Reply
 from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
 from twisted_kvs.core.keys.link_rules import KINDS, Rule
-from twisted_kvs.links import calls, gzip_messages
+from twisted_kvs.links import gzip_messages
+from twisted_kvs.links.calls.base import RuleCall
+from twisted_kvs.links.calls.ends import ANSWERS
+from twisted_kvs.links.calls.mirrors import (
+    NAMES_MAX,
+    Apply,
+    Change,
+    FindMissing,
+    Follow,
+    ListNames,
+    Load,
+    Progress,
+    Publish,
+    ReadPart,
+    Stored,
+)
+from twisted_kvs.links.calls.queues import Accept, Batch, LastReceived, Offer
+from twisted_kvs.links.calls.reports import Report
 from twisted_kvs.links.node_links import SURVEY_S
 from twisted_kvs.web.link_api import BODY_BYTES_MAX
 
@@ -29,27 +46,27 @@ from .shops import (
 )
 
 PULL, PUSH, SEND, RECEIVE = RULES.rules()
-NO_RECORD = calls.Stored([], "")
-HASH = calls.Change("a", Raw(b'{"kind":"hash"}'), is_large=True)
-CALLS: list[tuple[calls.RuleCall[Any], set[Rule]]] = [
-    (calls.Follow(PUSH), {PULL, PUSH, RECEIVE}),
-    (calls.ReadPart(PUSH, "", HASH), {PULL, PUSH}),
-    (calls.FindMissing(PUSH, "", ["a"]), {PULL, PUSH}),
-    (calls.ListNames(PUSH), {PUSH}),
-    (calls.Load(PUSH), {PUSH}),
-    (calls.Apply(PUSH, NO_RECORD, calls.Progress(), []), {PUSH}),
-    (calls.Publish(PUSH, "", "a"), {PUSH}),
-    (calls.Offer(PUSH, [], "id"), {RECEIVE}),
-    (calls.LastReceived(PUSH), {SEND}),
-    (calls.Accept(PUSH, calls.Batch("id", 1, 1), [b"e"]), {SEND}),
+NO_RECORD = Stored([], "")
+HASH = Change("a", Raw(b'{"kind":"hash"}'), is_large=True)
+CALLS: list[tuple[RuleCall[Any], set[Rule]]] = [
+    (Follow(PUSH), {PULL, PUSH, RECEIVE}),
+    (ReadPart(PUSH, "", HASH), {PULL, PUSH}),
+    (FindMissing(PUSH, "", ["a"]), {PULL, PUSH}),
+    (ListNames(PUSH), {PUSH}),
+    (Load(PUSH), {PUSH}),
+    (Apply(PUSH, NO_RECORD, Progress(), []), {PUSH}),
+    (Publish(PUSH, "", "a"), {PUSH}),
+    (Offer(PUSH, [], "id"), {RECEIVE}),
+    (LastReceived(PUSH), {SEND}),
+    (Accept(PUSH, Batch("id", 1, 1), [b"e"]), {SEND}),
 ]
 """Each call, and the rules that allow it."""
 
 
-def applying(name: str, write: bytes) -> calls.Apply:
+def applying(name: str, write: bytes) -> Apply:
     """Return the first call of a push, with one change."""
-    change = calls.Change(name, Raw(write))
-    return calls.Apply(PUSH, NO_RECORD, calls.Progress(), [change])
+    change = Change(name, Raw(write))
+    return Apply(PUSH, NO_RECORD, Progress(), [change])
 
 
 class OfficeCase(MachinesCase):
@@ -90,7 +107,7 @@ class TokenTests(OfficeCase):
 
     def test_each_call_needs_its_rule(self) -> None:
         """A shop cannot read the list that it sends to, nor write what it pulls."""
-        self.assertEqual({type(c) for c, _ in CALLS}, {*calls.ANSWERS} - {calls.Report})
+        self.assertEqual({type(c) for c, _ in CALLS}, {*ANSWERS} - {Report})
         for call, allowing in CALLS:
             for rule in RULES.rules():
                 reply = self.call(replace(call, rule=rule))
@@ -158,7 +175,7 @@ class BadBodyTests(OfficeCase):
 
     def test_no_message(self) -> None:
         """A body has exactly one whole message, compressed with gzip."""
-        good = gzip_messages.encode(calls.Load(PUSH))
+        good = gzip_messages.encode(Load(PUSH))
         texts = b"", b"[]", b"{}", b"\xff", b'{"call":"other"}', b'{"call":"\xff"}'
         self.assert_refused(b"", b"{}", good[:-1], good * 2, good + b"junk")
         self.assert_refused(*map(gzip.compress, texts))
@@ -182,18 +199,18 @@ class BadBodyTests(OfficeCase):
             {"call": "load", "rule": {"kind": "steal", "name": "sale:"}},
             to_builtins(status_report()) | {"every_s": 0},
             status_report(held=True, reason=long),
-            calls.ListNames(PUSH, "no cursor \N{SNOWMAN}"),
-            calls.Follow(PULL, "no checkpoint \N{SNOWMAN}"),
-            calls.FindMissing(PULL, "no checkpoint", ["a"]),
-            calls.FindMissing(PULL, "", [long]),
-            calls.FindMissing(PULL, "", ["a"] * (calls.NAMES_MAX + 1)),
-            calls.Publish(PUSH, "no etag", "a"),
-            calls.Publish(PUSH, "", long),
-            calls.Publish(PUSH, "", "never built"),
-            calls.Offer(RECEIVE, [], long),
-            calls.Offer(RECEIVE, [], "id", count_max=0),
-            calls.Accept(SEND, calls.Batch("id", 1, 1), []),
-            calls.Accept(SEND, calls.Batch("id", -1), [b"e"]),
+            ListNames(PUSH, "no cursor \N{SNOWMAN}"),
+            Follow(PULL, "no checkpoint \N{SNOWMAN}"),
+            FindMissing(PULL, "no checkpoint", ["a"]),
+            FindMissing(PULL, "", [long]),
+            FindMissing(PULL, "", ["a"] * (NAMES_MAX + 1)),
+            Publish(PUSH, "no etag", "a"),
+            Publish(PUSH, "", long),
+            Publish(PUSH, "", "never built"),
+            Offer(RECEIVE, [], long),
+            Offer(RECEIVE, [], "id", count_max=0),
+            Accept(SEND, Batch("id", 1, 1), []),
+            Accept(SEND, Batch("id", -1), [b"e"]),
             applying(long, b'{"value":1}'),
         )
 
@@ -216,8 +233,8 @@ class BadBodyTests(OfficeCase):
                 self.ask("/v1/commands", {"commands": [command]}).status, 200
             )
 
-        def part(name: str, write: bytes, cursor: str = "0") -> calls.ReadPart:
-            return calls.ReadPart(PULL, "", calls.Change(name, Raw(write)), cursor)
+        def part(name: str, write: bytes, cursor: str = "0") -> ReadPart:
+            return ReadPart(PULL, "", Change(name, Raw(write)), cursor)
 
         self.assert_refused(
             part("a", b""),

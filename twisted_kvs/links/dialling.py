@@ -41,8 +41,10 @@ from twisted_kvs.web.link_api import GZIP, PATH
 from twisted_kvs.web.messages.bodies import Error
 
 from . import gzip_messages
-from .calls import ANSWERS, Answer, Call, Follow, Page
-from .ends.local import ReadAhead
+from .calls.base import Answer, Call
+from .calls.ends import ANSWERS
+from .calls.mirrors import Follow, Page
+from .ends.feeds import ReadAhead
 from .ends.mirrors import CHECKPOINT_S
 from .ends.store import shielded
 from .link_file import LinkFile

@@ -28,13 +28,11 @@ from twisted_kvs.core.errors import (
     WritesMissing,
 )
 
-from .calls import (
+from .calls.ends import Feed
+from .calls.mirrors import (
     Apply,
     Change,
-    Choice,
-    Feed,
     FindMissing,
-    Hold,
     ListNames,
     Load,
     Page,
@@ -43,6 +41,7 @@ from .calls import (
     ReadPart,
     Stored,
 )
+from .calls.reports import Choice, Hold
 from .transfer import Transfer
 
 KEYS_MAX, BYTES_MAX, PAGES_MAX = 499, 2**20, 16
@@ -141,7 +140,7 @@ class Mirror(Transfer):
     async def _fill_source(self) -> None:
         # Reuse the reverse mirror, so that an outage does not restart the fill.
         self._reverse_mirror = self._reverse_mirror or Mirror(
-            self.rule, self.target, self.source, self.world, fills=True
+            self.rule, self.target, self.source, self.world, self.terms, fills=True
         )
         try:
             await self._reverse_mirror.run({})

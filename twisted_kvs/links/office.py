@@ -30,8 +30,12 @@ from twisted_kvs.web.api import Answer, Stream
 from twisted_kvs.web.link_api import GZIP
 
 from . import gzip_messages
-from .calls import ANSWERS, Call, Follow, Page, Report, Reported, RuleCall
-from .ends.local import LocalEnd, Pages
+from .calls.base import Call, RuleCall
+from .calls.ends import ANSWERS
+from .calls.mirrors import Follow, Page
+from .calls.reports import Report, Reported
+from .ends.feeds import Pages
+from .ends.local import LocalEnd
 from .ends.reports import LinkReports
 from .ends.store import LinkStore, record_key
 
@@ -81,7 +85,7 @@ class Office:
             now = self._store.node.runtime.wall_us() / 1e6
             renewed = self._auth_file.sign_link(token.renewed(now))
             if renewed.encode() != text:
-                answer = Reported(answer.choices, renewed)
+                answer = replace(answer, token=renewed)
         if isinstance(call, Report) and call.is_back:
             answer = replace(answer, wait_s=self._reserve_reconnect())
         return Answer(200, gzip_messages.encode(answer), content_type=GZIP)

@@ -11,14 +11,24 @@ from __future__ import annotations
 
 import hashlib
 from collections import Counter
+from collections.abc import Awaitable
 from dataclasses import dataclass
 from itertools import accumulate, chain
+from typing import Any
 
 from msgspec.structs import replace
 
-from twisted_kvs.core.errors import NotServing, TooLarge
+from twisted_kvs.core.errors import BadRequest, NotServing, TooLarge
 from twisted_kvs.core.keys.link_rules import Rule
-from twisted_kvs.links.calls import ELEMENTS_MAX, Accept, Batch, Offer, Offered
+from twisted_kvs.links.calls.base import RuleCall
+from twisted_kvs.links.calls.queues import (
+    ELEMENTS_MAX,
+    Accept,
+    Batch,
+    LastReceived,
+    Offer,
+    Offered,
+)
 from twisted_kvs.links.transfer import ROLES
 
 from .store import Command, LinkStore, Record, fields_of, record_key
@@ -56,6 +66,16 @@ class QueueEnd:
             (0, [b"HSET", key, *fields]),
             only_if=(record.condition,),
         )
+
+    def answer(self, call: RuleCall[Any]) -> Awaitable[object]:
+        match call:
+            case Offer():
+                return self.offer(call)
+            case LastReceived():
+                return self.last_received()
+            case Accept():
+                return self.accept(call)
+        raise BadRequest("a queue has no such call, or the call needs a stream")
 
     # The source.
 

@@ -19,7 +19,7 @@ from twisted_kvs.core.keys.databases import encoded_key
 from twisted_kvs.core.keys.link_rules import LinkRules, Rule
 from twisted_kvs.core.messages.requests import Write
 from twisted_kvs.core.queries.linked_keys import SHOPS
-from twisted_kvs.links.calls import Choice, Report, Reported, RuleStatus, State
+from twisted_kvs.links.calls.reports import Choice, Report, Reported, RuleStatus, State
 
 from .store import Command, LinkStore, record_key
 
@@ -95,7 +95,9 @@ class LinkReports:
         # Answer even if writes are refused: the shop needs choices and access token.
         with suppress(KVSError):
             await self.store.write(*writes)
-        return Reported(dict(choices.values()))
+        return Reported(
+            dict(choices.values()), protocol=self.store.node.protocol.version
+        )
 
     async def choose(
         self, shop: str, holds: Mapping[Rule, str], choice: Choice

@@ -52,6 +52,8 @@ _T = TypeVar("_T")
 _Kind = TypeVar("_Kind", bound=Result)
 Command = tuple[int, Sequence[bytes]]
 """A database, and the words of a Redis command."""
+UNLIMITED = 2**53 - 1
+"""The room of a cluster without a cap."""
 _BY_LINK = RequestOptions(is_owner=True)
 """The options that let a request write the keys that belong to a link."""
 
@@ -130,7 +132,11 @@ class LinkStore:
             raise BadRequest(f"{key!r} is no record of a link: {error}") from None
         return Record(key, values, read.etag, read.fresh)
 
-    async def write(self, *writes: Write) -> str:
+    async def room(self, *, for_mirror: bool) -> int:
+        """Return by about how many bytes the data may still grow."""
+        return UNLIMITED
+
+    async def write(self, *writes: Write, for_mirror: bool = False) -> str:
         """Write keys, all or none; return the new ETag of the first."""
         result = await self.node.writes.change(
             Operation.BATCH, writes, EMPTY_PAYLOAD, _BY_LINK, waits=True
@@ -143,6 +149,7 @@ class LinkStore:
         *commands: Command,
         only_if: tuple[Write, ...] = (),
         past: Payload = EMPTY_PAYLOAD,
+        for_mirror: bool = False,
     ) -> list[Any]:
         """
         Run Redis commands atomically; at the primary if ``only_if`` is given.

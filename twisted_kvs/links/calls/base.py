@@ -1,0 +1,38 @@
+"""What all calls of a link have in common."""
+
+from __future__ import annotations
+
+from typing import Annotated, ClassVar, Generic, TypeAlias, TypeVar, get_args
+
+from msgspec import Meta, Struct
+
+from twisted_kvs.core.keys.link_rules import Rule, RuleKind
+
+LINK_PROTOCOL = 11
+"""From this protocol version on, a cluster has the calls for pieces, patches and
+checks.  A link uses them only if all members of both ends speak it."""
+Answer = TypeVar("Answer")
+Text: TypeAlias = Annotated[str, Meta(max_length=1000)]
+Count: TypeAlias = Annotated[int, Meta(ge=0, lt=2**53)]
+
+
+class Message(Struct, frozen=True, omit_defaults=True):
+    """A part of a call or of an answer."""
+
+
+class Call(Message, Generic[Answer], frozen=True, tag_field="call", tag=str.lower):
+    """A request to one end of a link."""
+
+
+class RuleCall(Call[Answer], frozen=True):
+    """A request about the keys of one rule."""
+
+    rule: Rule
+    allowed: ClassVar[tuple[RuleKind, ...]] = ("push",)
+    """The kinds of rule for which head office answers this call."""
+
+
+def answer_type(call: type) -> object:
+    """Return the type of the answer to a call, which its class declares."""
+    [base] = call.__orig_bases__  # type: ignore[attr-defined]  # typeshed lacks it
+    return get_args(base)[0]

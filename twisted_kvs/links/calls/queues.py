@@ -1,0 +1,71 @@
+"""The calls that move the elements of a queue."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from msgspec import Meta
+
+from .base import Count, Message, RuleCall, Text
+
+ELEMENTS_MAX = 100
+"""The limit for the elements in a batch."""
+
+
+class Batch(Message, frozen=True):
+    """Describes some elements of a queue that move together."""
+
+    id: Text = ""
+    number: Count = 0
+    total: Count = 0
+    """How many elements this batch and all earlier ones have."""
+    parent: Text = ""
+    """The id of the batch before."""
+    digests: Annotated[list[bytes], Meta(max_length=ELEMENTS_MAX)] = []
+    """At the source, until the elements are removed: a hash of each element."""
+
+
+class Offered(Message, frozen=True):
+    """What the source of a queue has for its target."""
+
+    waiting: int
+    """The length of the list."""
+    batch: Batch | None = None
+    elements: list[bytes] = []
+    is_repeat: bool = False
+    """Whether the elements were offered before, so that a node may have them."""
+    conflict: Batch | None = None
+    """The source's last batch, if it differs from the target's last batch."""
+
+
+class Offer(RuleCall[Offered], frozen=True):
+    """Remove the elements that the target has, and return the next ones."""
+
+    received: list[Batch]
+    """The target's last batch; a partition may leave several."""
+    id: Text
+    """The id to use if the source begins a new batch."""
+    count_max: Annotated[int, Meta(ge=1, le=ELEMENTS_MAX)] = ELEMENTS_MAX
+    overrides: str | None = None
+    """The id of a ``conflict`` that an operator has chosen to go on from."""
+    allowed = ("receive",)
+
+
+class LastReceived(RuleCall[list[Batch]], frozen=True):
+    """Return the last batch of a queue's target."""
+
+    allowed = ("send",)
+
+
+class Accept(RuleCall[list[Batch]], frozen=True):
+    """Add the elements of a batch that is next in order; return the last batch."""
+
+    batch: Batch
+    elements: Annotated[list[bytes], Meta(min_length=1, max_length=ELEMENTS_MAX)]
+    needs_all: bool = False
+    """Whether the target refuses while any of its members is away, since that member
+    may have accepted the batch."""
+    allowed = ("send",)
+
+
+CALLS = Offer, LastReceived, Accept
