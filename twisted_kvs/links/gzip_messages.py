@@ -17,6 +17,9 @@ from twisted_kvs.core.errors import BadRequest, TooLarge
 from twisted_kvs.web.link_api import BODY_BYTES_MAX
 
 _GZIP_WBITS = 31
+_SLICE_BYTES = 4096
+"""zlib copies the input that follows a member.  It gets the input in slices, or the
+time for many short members would grow with the square of their number."""
 
 
 class Refusal(msgspec.Struct, frozen=True):
@@ -43,6 +46,22 @@ def decode(text: bytes, kind: Any) -> Any:
         ) from None
 
 
+def only_message(body: bytes, bytes_max: int = BODY_BYTES_MAX) -> bytes:
+    """
+    Return the JSON of a body that has exactly one message.
+
+    :raises TooLarge: as soon as more than ``bytes_max`` are decompressed.
+    :raises BadRequest: for any other body; a second member is not decompressed.
+    """
+    inflater = zlib.decompressobj(_GZIP_WBITS)
+    text = _inflate(inflater, body, bytes_max + 1)
+    if len(text) > bytes_max:
+        raise _too_large(bytes_max)
+    if not inflater.eof or inflater.unused_data:
+        raise BadRequest("expected one call of a link, as JSON compressed with gzip")
+    return text
+
+
 class Splitter:
     """Decompresses a body that arrives in pieces, and splits it into messages."""
 
@@ -52,16 +71,26 @@ class Splitter:
     def feed(self, data: bytes) -> list[bytes]:
         """Return the JSON of the messages that end in ``data``."""
         texts, bytes_left = [], BODY_BYTES_MAX - len(self._text)
-        while data:
-            try:
-                self._text += (text := self._inflater.decompress(data, bytes_left + 1))
-            except zlib.error as error:
-                raise BadRequest(f"the body is no gzip: {error}") from None
-            if (bytes_left := bytes_left - len(text)) < 0:
-                raise TooLarge(f"a message has more than {BODY_BYTES_MAX} bytes")
-            data = self._inflater.unused_data
-            if self._inflater.eof:
-                texts.append(bytes(self._text))
-                self._inflater = zlib.decompressobj(_GZIP_WBITS)
-                self._text = bytearray()
+        for start in range(0, len(data), _SLICE_BYTES):
+            rest = data[start : start + _SLICE_BYTES]
+            while rest:
+                self._text += (text := _inflate(self._inflater, rest, bytes_left + 1))
+                if (bytes_left := bytes_left - len(text)) < 0:
+                    raise _too_large(BODY_BYTES_MAX)
+                rest = self._inflater.unused_data
+                if self._inflater.eof:
+                    texts.append(bytes(self._text))
+                    self._inflater = zlib.decompressobj(_GZIP_WBITS)
+                    self._text = bytearray()
         return texts
+
+
+def _inflate(inflater: zlib._Decompress, data: bytes, bytes_max: int) -> bytes:
+    try:
+        return inflater.decompress(data, bytes_max)
+    except zlib.error as error:
+        raise BadRequest(f"the body is no gzip: {error}") from None
+
+
+def _too_large(bytes_max: int) -> TooLarge:
+    return TooLarge(f"a message has more than {bytes_max} bytes")

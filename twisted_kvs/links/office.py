@@ -19,7 +19,7 @@ from attrs import define
 from msgspec.structs import replace
 
 from twisted_kvs.core.auth.link_tokens import LinkToken
-from twisted_kvs.core.errors import BadRequest, Forbidden, KVSError, Unauthorized
+from twisted_kvs.core.errors import Forbidden, KVSError, Unauthorized
 from twisted_kvs.core.keys.link_rules import LinkRules
 from twisted_kvs.core.messages.requests import Write
 from twisted_kvs.core.messages.results import Watched
@@ -127,10 +127,7 @@ class Office:
 
 def _parse(body: bytes, link: LinkRules) -> Call[Any]:
     """Return the call in a body; raise ``Forbidden`` unless the rules allow it."""
-    texts = gzip_messages.Splitter().feed(body)
-    if len(texts) != 1:
-        raise BadRequest("expected one call of a link, as JSON compressed with gzip")
-    call: Call[Any] = gzip_messages.decode(texts[0], _CALLS)
+    call: Call[Any] = gzip_messages.decode(gzip_messages.only_message(body), _CALLS)
     if isinstance(call, Report):
         return call
     assert isinstance(call, RuleCall), call
