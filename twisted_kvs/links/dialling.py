@@ -42,7 +42,7 @@ from twisted_kvs.web.messages.bodies import Error
 
 from . import gzip_messages
 from .calls.base import Answer, Call
-from .calls.ends import ANSWERS
+from .calls.ends import ANSWERS, RequestTooLarge
 from .calls.mirrors import Follow, Page
 from .ends.feeds import ReadAhead
 from .ends.mirrors import CHECKPOINT_S
@@ -303,6 +303,8 @@ class _Reply:
         try:
             error = _error_of(text)
         except BadRequest:  # A proxy has answered, or the port has not read the path.
+            if status == 413:
+                return RequestTooLarge("a proxy refuses a request for its size (413)")
             why = f"it answers with {status}"
             with suppress(BadRequest):
                 why += f": {gzip_messages.decode(text, Error).msg}"
