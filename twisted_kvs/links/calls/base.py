@@ -20,8 +20,14 @@ class Message(Struct, frozen=True, omit_defaults=True):
     """A part of a call or of an answer."""
 
 
-class Call(Message, Generic[Answer], frozen=True, tag_field="call", tag=str.lower):
+class Call(
+    Message, Generic[Answer], frozen=True, kw_only=True, tag_field="call", tag=str.lower
+):
     """A request to one end of a link."""
+
+    answer_bytes_max: Count = 0
+    """Set by the ``Line``: head office refuses to send more compressed bytes at once,
+    with ``AnswerTooLong``.  0: no limit."""
 
 
 class RuleCall(Call[Answer], frozen=True):
@@ -30,6 +36,9 @@ class RuleCall(Call[Answer], frozen=True):
     rule: Rule
     allowed: ClassVar[tuple[RuleKind, ...]] = ("push",)
     """The kinds of rule for which head office answers this call."""
+    is_repeatable: ClassVar[bool] = False
+    """Whether head office may run the call again and again, for each piece of a long
+    answer.  The answers to other calls travel whole, so they must be short."""
 
 
 def answer_type(call: type) -> object:

@@ -32,6 +32,9 @@ class Page(Message, frozen=True, eq=False, weakref=True):
     """Whether the feed has caught up with the source."""
     reset: bool = False
     """Whether the feed starts over with all keys; the keys that it omits are gone."""
+    read_at: float = 0.0
+    """In a stream from head office: when it has read the page, by its monotonic
+    clock."""
 
 
 class Progress(Message, frozen=True):
@@ -79,6 +82,7 @@ class Follow(RuleCall[Page], frozen=True):
 
     since: str = ""
     allowed = "pull", "push", "receive"
+    is_repeatable = True
 
 
 class ReadPart(RuleCall[Part | None], frozen=True):
@@ -89,6 +93,7 @@ class ReadPart(RuleCall[Part | None], frozen=True):
     cursor: str = "0"
     offset: Count = 0
     allowed = "pull", "push"
+    is_repeatable = True
 
 
 class FindMissing(RuleCall[Names], frozen=True):
@@ -97,16 +102,20 @@ class FindMissing(RuleCall[Names], frozen=True):
     since: str
     names: Annotated[list[str], Meta(max_length=NAMES_MAX)]
     allowed = "pull", "push"
+    is_repeatable = True
 
 
 class ListNames(RuleCall[Names], frozen=True):
     """Return the names at the target that follow the cursor ``after``."""
 
     after: str = ""
+    is_repeatable = True
 
 
 class Load(RuleCall[Stored], frozen=True):
     """Return the record of a mirror."""
+
+    is_repeatable = True
 
 
 class Apply(RuleCall[Stored], frozen=True):

@@ -49,6 +49,7 @@ class Offer(RuleCall[Offered], frozen=True):
     overrides: str | None = None
     """The id of a ``conflict`` that an operator has chosen to go on from."""
     allowed = ("receive",)
+    is_repeatable = True
 
 
 class LastReceived(RuleCall[list[Batch]], frozen=True):
