@@ -50,8 +50,10 @@ from twisted_kvs.storage.committer import Committer
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.timer import Timer
 
+from .census import Census
 from .outdated import OutdatedWrites
 from .read_sharing import ReadSharing
+from .room import Room
 from .victims import Victims
 
 SLICE_KEYS, SLICE_BYTES, SLICE_QUERIES = 100, 4 * MIB, 8
@@ -122,6 +124,17 @@ class Evictor:
             evict=lambda keys: self.evict(keys),  # noqa: PLW0108  # the simulator wraps it
             can_evict=lambda: self._can_evict,
         )
+        self._census = Census(self.runtime, self.replica, self.storage, self.victims)
+        self.room = Room(
+            self.runtime,
+            self.members,
+            self.replica_set,
+            self.committer,
+            self.storage,
+            census=self._census,
+            applied_bytes=self._applied_bytes,
+            is_exhausted=lambda: self._settings.evicts and self._is_exhausted,
+        )
         self._evicted_count = 0
         self._unfreed_bytes = 0
         """The bytes of this node's writes for which it has not made room yet.  If they
@@ -159,6 +172,10 @@ class Evictor:
         storage = self.storage
         size = storage.usage.data if storage.count_fault else storage.readable.size
         return max(0, size - orphaned)
+
+    def _applied_bytes(self) -> int:
+        growth = self.replica.antichains.growth_bytes(self.runtime.wall_us())
+        return self.data_bytes + growth
 
     @property
     def refuses(self) -> bool:
@@ -240,7 +257,7 @@ class Evictor:
         may use the freed space at once.
         """
         for key, _, _ in writes if self._cap else ():
-            if any(map(_has_rows, self.replica.antichains.outline(key))):
+            if any(map(has_rows, self.replica.antichains.outline(key))):
                 self.compactor.rows.changed(key)
 
     def keep_pace(self) -> None:
@@ -334,6 +351,7 @@ class Evictor:
     def stop(self) -> None:
         self._is_stopped = True
         self._timer.cancel()
+        self._census.stop()
 
     def evict(self, keys: Mapping[str, float]) -> list[Version]:
         """
@@ -463,7 +481,7 @@ class Evictor:
         antichains.prepare({victim.key: None for victim in chosen})
         chosen = self.victims.without_spared(chosen)
         for count, victim in enumerate(chosen, 1):
-            if any(map(_has_rows, antichains.applied(victim.key))):
+            if any(map(has_rows, antichains.applied(victim.key))):
                 self.compactor.rows.changed(victim.key)
                 self.victims.give_back(chosen[count:])
                 del chosen[count:]
@@ -544,7 +562,7 @@ class Evictor:
             self._log.warn("this node refuses writes: {why}", why=why)
 
 
-def _has_rows(version: Version) -> bool:
+def has_rows(version: Version) -> bool:
     """Whether a version is a list or stream with rows, or has pages (R42, R47)."""
     value = version.value
     if is_paged(value):

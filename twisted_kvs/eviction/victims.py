@@ -94,7 +94,11 @@ class Victims:
 
     def allows(self, key: str, expires: int) -> bool:
         """Whether the policy may evict a key whose value has this expiry."""
-        if is_internal(key) or (self._is_volatile and not expires):
+        return bool(expires or not self._is_volatile) and self.is_evictable(key)
+
+    def is_evictable(self, key: str) -> bool:
+        """Whether an ``allkeys`` policy may evict a key."""
+        if is_internal(key):
             return False
         # Spare majority keys: an eviction asks for no votes, and this node may be
         # partitioned without knowing it (R53).

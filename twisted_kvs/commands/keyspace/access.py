@@ -41,7 +41,8 @@ class Access(Struct, gc=False):
     _is_owner: bool
     """Whether the step may write the keys that belong to a link."""
     needs_room: bool = False
-    """Whether a command that may add data has run at the cap (``maxmemory``)."""
+    """Whether a command that may add data has run at the cap (``maxmemory``), or for a
+    mirror."""
     has_written: bool | None = None
     """Whether the running script has called a command that writes; None if no script is
     running."""
@@ -51,17 +52,26 @@ class Access(Struct, gc=False):
         Note a command that may add data at the cap (R45).  As in Redis, a script goes
         on once it has begun to write, so that workers can drain a full queue.
         """
-        if self._context.writes.refusal and command.writes:
+        rules = self._context.writes
+        if command.writes and (rules.refusal or rules.for_mirror):
             self.needs_room |= not (Trait.AT_CAP in command.traits or self.has_written)
             if self.has_written is not None:
                 self.has_written = True
 
+    def note_growth(self) -> None:
+        """Note that a command with ``Trait.AT_CAP`` adds data after all."""
+        self.needs_room = True
+
     def check_room(
         self, edits: Mapping[str, Edit], earlier: Mapping[str, Edit]
     ) -> None:
-        """Raise ``CapReached`` if a command that ``needs_room`` has added data."""
+        """
+        Raise ``CapReached`` if a command that ``needs_room`` has added data at the cap.
+        For a mirror, only note the growth: the node checks it before it writes.
+        """
         context, growth = self._context, 0
-        if not (self.needs_room and context.writes.refusal):
+        rules = context.writes
+        if not (self.needs_room and (rules.refusal or rules.for_mirror)):
             return
         for key, edit in edits.items():
             if self._is_owner and is_record(head_of(key)):
@@ -71,8 +81,10 @@ class Access(Struct, gc=False):
                 growth -= _size(key, earlier[key])
             else:
                 growth -= readable_bytes(context.state.outline(key), context.wall_us)
-        if growth > 0:
-            raise context.writes.refusal.with_traceback(None)
+        if rules.for_mirror:
+            context.growth += growth
+        elif growth > 0 and rules.refusal:
+            raise rules.refusal.with_traceback(None)
 
     def check_key(self, key: str, right: str) -> None:
         """

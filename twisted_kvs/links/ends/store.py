@@ -56,6 +56,7 @@ UNLIMITED = 2**53 - 1
 """The room of a cluster without a cap."""
 _BY_LINK = RequestOptions(is_owner=True)
 """The options that let a request write the keys that belong to a link."""
+_BY_MIRROR = RequestOptions(is_owner=True, for_mirror=True)
 
 
 class Record(NamedTuple, Generic[_T]):
@@ -133,13 +134,22 @@ class LinkStore:
         return Record(key, values, read.etag, read.fresh)
 
     async def room(self, *, for_mirror: bool) -> int:
-        """Return by about how many bytes the data may still grow."""
-        return UNLIMITED
+        """
+        Return by about how many bytes a mirror, or another writer, may still grow the
+        data.  A stored value takes its key and a few more bytes for each item.
+        """
+        return int(min(await self.node.writes.room(for_mirror=for_mirror), UNLIMITED))
 
     async def write(self, *writes: Write, for_mirror: bool = False) -> str:
-        """Write keys, all or none; return the new ETag of the first."""
+        """
+        Write keys, all or none; return the new ETag of the first.
+
+        :param for_mirror: whether to raise ``CapReached`` if the writes together grow
+            the data into the last tenth of the cap.
+        """
+        options = _BY_MIRROR if for_mirror else _BY_LINK
         result = await self.node.writes.change(
-            Operation.BATCH, writes, EMPTY_PAYLOAD, _BY_LINK, waits=True
+            Operation.BATCH, writes, EMPTY_PAYLOAD, options, waits=True
         )
         done = _expect(result, WriteOutcome).executed
         return etag_of_name("{}:{}".format(*done.first)) if done else ""
@@ -155,6 +165,7 @@ class LinkStore:
         Run Redis commands atomically; at the primary if ``only_if`` is given.
 
         :param past: the causal payload whose writes the commands must see.
+        :param for_mirror: as in ``write``, unless all commands have ``Trait.AT_CAP``.
         """
         limit = self.node.settings.value_bytes_max
         calls = [
@@ -167,7 +178,8 @@ class LinkStore:
             step=msgspec.structs.replace(planned.step, whole=True),
             needs=StepKind.DECISION if only_if else planned.needs,
         )
-        result, _ = await self.node.steps.run_for_http(planned, only_if, past, _BY_LINK)
+        options = _BY_MIRROR if for_mirror else _BY_LINK
+        result, _ = await self.node.steps.run_for_http(planned, only_if, past, options)
         done = result if isinstance(result, Replied) else _expect(result, WriteOutcome)
         # Accept empty replies: the node may not keep them for a retried write, and
         # callers use only the replies of reads.

@@ -56,6 +56,9 @@ size for its tombstones.  All groups together take at most an eighth of the disk
 LOW_BALLASTS, RECOVERED_BALLASTS = 1.5, 1.75
 """The usable space counts as low below the first number of ballasts, and until it
 reaches the second."""
+MIRRORS_LEAVE_BALLASTS = 2.5
+"""The mirrors of links add no data below this usable space, so that other writers still
+have a whole ballast."""
 NEAR_BYTES, NEAR_BALLASTS = 1024 * MIB, 4
 """The store keeps a ballast if the free space is below these bytes plus this many
 ballasts for each group.  It cannot write that much between two calls of ``tend``."""
@@ -80,7 +83,7 @@ WAL_PINNED_S = 2.0
 
 
 class Reserve:
-    """The reserve of one store; all methods run on the thread that writes."""
+    """The reserve of one store; all that changes it runs on the thread that writes."""
 
     _log = Logger()
 
@@ -126,6 +129,12 @@ class Reserve:
         return min(
             self._peak_usable, self._usable + max(0, self._used - self._least_used)
         )
+
+    def spare_bytes(self, *, for_mirror: bool) -> float:
+        """Return about how much a writer may add; infinite on a disk with much room."""
+        ballasts = MIRRORS_LEAVE_BALLASTS if for_mirror else LOW_BALLASTS
+        spare = self._usable - ballasts * self._full_size
+        return spare if self.is_nearly_full else math.inf
 
     def tend(self) -> MaintenanceTask:
         """Measure the usable space, restore the ballast, and return the next task."""

@@ -1,0 +1,153 @@
+"""
+Keeps mirrors from filling a cluster: they leave a tenth of the cap free.
+
+Say that head office has a cap of 16 MiB, and a bug in one shop writes 24 MB under its
+pushed prefix.  No policy evicts these keys, and no client may delete them.  Without a
+limit, head office evicts all its own keys, and then refuses the orders of every shop.
+So the node that executes a mirror's write refuses it if the kept data (``census.py``)
+would then exceed nine tenths of a replica's cap.  Mirrors also stop before other
+writers when this node's disk fills up.
+
+Rule: R45, eviction.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
+
+from attrs import define
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.errors import CapReached
+from twisted_kvs.core.messages.peer import Cap
+from twisted_kvs.core.pages.tree import NotReady
+from twisted_kvs.core.settings import NO_EVICTION
+from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.storage.committer import Committer
+from twisted_kvs.storage.sqlite.store import SqliteStorage
+
+from .census import Census
+
+FREE_DIVISOR = 10
+"""Mirrors leave the cap divided by this number to the cluster's own writes."""
+UNCOUNTED_DIVISOR = 100
+"""While a census runs, mirrors may add the cap divided by this number, if the last
+count allows it.  So a few new prices do not wait for the scan of a large cache."""
+
+
+class _Limit(NamedTuple):
+    """How much kept data a writer may bring about, because of one cap."""
+
+    cap: Cap
+    kept_max: int
+
+    @property
+    def evicts(self) -> bool:
+        return self.cap.policy != NO_EVICTION
+
+
+@define(eq=False, repr=False, slots=False)
+class Room:
+    """Knows by how many bytes the writes of links may grow the data of this replica."""
+
+    _runtime: Runtime
+    _members: Members
+    _replica_set: ReplicaSet
+    _committer: Committer
+    _storage: SqliteStorage
+    _census: Census
+    _applied_bytes: Callable[[], int]
+    """Returns the size of all data, with the writes that are not durable yet."""
+    _is_exhausted: Callable[[], bool]
+    """Returns whether eviction has found no more keys, so that all data is kept."""
+
+    def limits_mirrors(self) -> bool:
+        """Whether a replica has a cap, or this node's disk is nearly full."""
+        has_cap = any(self._limits(for_mirror=True))
+        return has_cap or self._disk_bytes(for_mirror=True) < math.inf
+
+    def left(self, *, for_mirror: bool) -> float:
+        """
+        Return by how many bytes a mirror, or another writer, may still grow the data.
+
+        :raises NotReady: while the kept data is being counted.
+        """
+        left = self._disk_bytes(for_mirror=for_mirror)
+        for limit in self._limits(for_mirror=for_mirror):
+            left = min(left, limit.kept_max - self._kept_bytes(limit))
+        return max(left, 0)
+
+    def claim(self, growth: int) -> None:
+        """
+        Admit a mirror's write that grows the data by ``growth`` bytes, or shrinks it.
+
+        :raises CapReached: if it grows the data too much.
+        :raises NotReady: while the kept data is being counted.
+        """
+        if growth > 0:
+            for limit in self._limits(for_mirror=True):
+                self._check_cap(limit, growth)
+            if growth > self._disk_bytes(for_mirror=True):
+                raise CapReached(
+                    f"the disk of {self._members.me} is nearly full, and mirrors leave "
+                    "the rest to other writes; delete mirrored keys at their source, "
+                    "or enlarge the disk"
+                )
+        self._census.note_mirrored(growth)
+
+    def _check_cap(self, limit: _Limit, growth: int) -> None:
+        most = limit.kept_max - growth
+        if self._applied_bytes() <= most or self._fits_last_count(limit, growth):
+            return
+        if self._kept_bytes(limit) > most:
+            data = "the data that cannot be evicted" if limit.evicts else "the data"
+            raise CapReached(
+                f"mirrors leave a tenth of the cap (maxmemory) free, so {data} may "
+                f"take only {limit.kept_max} of {limit.cap.bytes_max} bytes; delete "
+                "mirrored keys at their source, delete other keys, or raise "
+                "KVS_DATA_BYTES_MAX"
+            )
+
+    def _fits_last_count(self, limit: _Limit, growth: int) -> bool:
+        """Whether a write need not wait for a census that is running."""
+        if not limit.evicts or self._is_exhausted():
+            return False
+        self._census.refresh()
+        last, running = self._census.last, self._census.running
+        return bool(
+            last
+            and running
+            and running.mirrored + growth <= limit.cap.bytes_max // UNCOUNTED_DIVISOR
+            and last.kept_bytes(limit.cap.policy) + growth <= limit.kept_max
+        )
+
+    def _kept_bytes(self, limit: _Limit) -> int:
+        if not limit.evicts or self._is_exhausted():
+            return self._applied_bytes()
+        self._census.refresh()
+        if self._census.running or not (count := self._census.last):
+            raise NotReady("this node is measuring the room for links; try again")
+        return min(self._applied_bytes(), count.kept_bytes(limit.cap.policy))
+
+    def _limits(self, *, for_mirror: bool) -> Iterator[_Limit]:
+        """
+        Yield the limit for each cap that applies.  Only the executing node refuses
+        other writes.  Mirrors respect all caps: any replica may become the primary.
+        """
+        members, caps = self._members, [Cap.of(self._runtime.settings)]
+        if for_mirror:
+            peers = [name for name in members.replicas() if name != members.me]
+            caps += [self._replica_set.of(name).cap for name in peers]
+        for cap in dict.fromkeys(caps):
+            if cap and cap.bytes_max:
+                free = cap.bytes_max // FREE_DIVISOR if for_mirror else 0
+                yield _Limit(cap, cap.bytes_max - free)
+
+    def _disk_bytes(self, *, for_mirror: bool) -> float:
+        if self._committer.is_low_on_space:
+            return 0
+        spare = self._storage.spare_bytes(for_mirror=for_mirror)
+        return spare - self._committer.waiting_bytes

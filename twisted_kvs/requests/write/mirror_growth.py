@@ -1,0 +1,91 @@
+"""
+Measures by how many bytes a mirror's batch would grow the data that counts for the cap.
+
+The length of a write does not tell that.  A hash of 900 short fields has 13 kB in a
+request, and 29 kB in the store.  Compared with the stored value, it could double before
+it seemed to grow.  So the new values are measured in their stored form.
+
+Rules: R32, join; R42, sequences and rows; R45, eviction; R47, pages.
+"""
+
+from __future__ import annotations
+
+from itertools import islice, takewhile
+
+from attrs import define
+
+from twisted_kvs.commands.list_chunks import is_appended
+from twisted_kvs.core.crdt.contents import content_of
+from twisted_kvs.core.gc.usage import readable_bytes, value_bytes
+from twisted_kvs.core.keys.link_rules import is_record
+from twisted_kvs.core.keys.rows import head_of, rows_of
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.values import EMPTIED, merges
+from twisted_kvs.core.versions import visible
+from twisted_kvs.eviction.evictor import has_rows
+from twisted_kvs.storage.api import OUTLINES_MAX
+from twisted_kvs.storage.sqlite.store import SqliteStorage
+
+from .batch import Accepted, NewValue, OpenBatch
+
+ROWS_MAX = 8 * OUTLINES_MAX
+"""Limit for the freed rows that are counted for one batch; each takes time to read."""
+
+
+@define(eq=False, repr=False)
+class MirrorGrowth:
+    """Compares new values with those that this replica has."""
+
+    _replica: Replica
+    _storage: SqliteStorage
+
+    def of(self, accepted: Accepted, batch: OpenBatch) -> int:
+        """
+        Return the growth in bytes; negative if the writes free more than they take.
+        The records of links do not count.
+        """
+        values = [one for one in accepted.values if not is_record(head_of(one[0]))]
+        growth = sum([self._of_value(one, batch) for one in values])
+        written, rows_left = {key for key, _, _ in values}, ROWS_MAX
+        # A value that is replaced as a whole frees its rows, although they go later.
+        for write in [one for one in accepted.request.writes if one.key in written]:
+            siblings = self._replica.antichains.outline(write.key)
+            shown = visible(siblings, wall_us=batch.wall_us)
+            if shown and has_rows(shown) and not is_appended(write.value):
+                sizes = self._row_bytes(write.key, rows_left)
+                growth -= sum([sizes[row] for row in sizes if row not in written])
+                rows_left -= len(sizes)
+        return growth
+
+    def _of_value(self, new: NewValue, batch: OpenBatch) -> int:
+        (key, value, expires), replica, wall_us = new, self._replica, batch.wall_us
+        old_bytes = readable_bytes(replica.antichains.outline(key), wall_us)
+        if not value or expires == EMPTIED:
+            return -old_bytes
+        if not merges(value) or head_of(key) != key:
+            return value_bytes(key, len(value)) - old_bytes
+        siblings = replica.antichains.applied(key)
+        if key not in batch.edited:
+            value = (
+                replica.editor.replacing(siblings, value, expires, wall_us)[0] or b""
+            )
+        growth = value_bytes(key, len(value)) - old_bytes
+        # The history of a CRDT grows with each new writer, which must not stop a price.
+        old = visible(siblings, wall_us=wall_us)
+        is_history = growth > 0 and old and _has_no_more(value, old.value)
+        return 0 if is_history else growth
+
+    def _row_bytes(self, head: str, count: int) -> dict[str, int]:
+        prefix = rows_of(head)
+        stored = islice(self._storage.by_key(prefix), count)
+        rows = takewhile(lambda one: one.key.startswith(prefix), stored)
+        return {one.key: value_bytes(one.key, one.length) for one in rows}
+
+
+def _has_no_more(new: bytes, old: bytes | None) -> bool:
+    """Whether a CRDT has no more items than an old one, and no more bytes in them."""
+    if not (old and merges(old)):
+        return False
+    items, old_items = content_of(new).items, content_of(old).items
+    sizes = [sum(map(len, [*one, *one.values()])) for one in (items, old_items)]
+    return len(items) <= len(old_items) and sizes[0] <= sizes[1]
