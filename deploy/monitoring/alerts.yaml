@@ -225,6 +225,15 @@ groups:
         annotations:
           summary: "The link of {{ $labels.link }} is held; kvs link resume says why"
           see: docs/operations/monitoring.md#alerts
+      # It does not ask for the state: on a bad line, a link is behind and cut in turn.
+      - alert: KvsLinkBehind
+        expr: max by (link) (kvs_link_behind_seconds) > 900 unless on (link) (kvs_link_state{state="held"} or time() - kvs_link_last_contact_timestamp_seconds{end="office"} > 900)
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The link of {{ $labels.link }} has been behind for {{ $value | humanizeDuration }}; kvs status says why"
+          see: docs/operations/monitoring.md#alerts
       - alert: KvsLogLinesDropped
         expr: sum without (group) (increase(kvs_log_lines_dropped_total[10m])) > 0
         labels:

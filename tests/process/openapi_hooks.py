@@ -67,6 +67,8 @@ def map_case(_context: HookContext, case: Any) -> Any:
             case.body = {"key": "a", "value": 1}
         if case.path == "/kvs/links/resume":
             case.body = {"holds": {}, "choice": "fill"}  # The cluster has no links.
+        if case.path == "/kvs/links/check":
+            case.body = {"links": []}
         if case.path == "/v1/commands":
             case.body = {
                 "commands": [["ZADD", "a zset", "inf", "m"], ["INCR", "a sum"]]

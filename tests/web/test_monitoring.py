@@ -57,6 +57,7 @@ class MonitoringTests(MachinesCase):
         self.network.advance(1)
         report(office, "silent", every_s=1)
         report(office, "held", held=True)
+        report(office, "live")
         self.network.advance(SURVEY_S)
         text = b"".join([one.ask("GET", "/metrics").body for one in (machine, office)])
         self.labels: dict[str, dict[str, set[str]]] = {}

@@ -61,6 +61,7 @@ class Office:
 
     def __init__(self, store: LinkStore, auth_file: AuthFile | None) -> None:
         self._store, self._auth_file = store, auth_file
+        self.reports = LinkReports(store)
         self._calls = BoundedCounter(CALLS_MAX, "requests of shops at once")
         self._next_reconnect_at = -math.inf
         self._streams: dict[str, list[_FeedBody]] = {}
@@ -75,7 +76,7 @@ class Office:
         try:
             call = _parse(body, token.rules)
             await self._register(token)
-            end = LocalEnd(self._store, token.sub, self._pages)
+            end = LocalEnd(self._store, token.sub, self._pages, self.reports)
             if isinstance(call, Follow):
                 return self._stream(token.rules, await end.pages(call))
             answer = await end.ask(call)
@@ -102,7 +103,7 @@ class Office:
     async def _register(self, token: LinkToken) -> None:
         """Store the rules of a new shop, which keeps its keys from being evicted."""
         key = SHOPS + token.sub
-        stored = await LinkReports(self._store).value(key, Shop)
+        stored = await self.reports.value(key, Shop)
         if stored and stored.issued > token.iat:
             raise Unauthorized(f"a newer file of {token.sub} has replaced this one")
         if stored is None or stored.issued < token.iat:

@@ -32,6 +32,13 @@ class Resume(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     choice: Literal["continue", "fill"]
 
 
+class Check(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The body of ``POST /kvs/links/check``."""
+
+    links: list[str]
+    """The names of some links; empty for all."""
+
+
 class LinksApi(Protocol):
     """What the port needs of the links of its cluster."""
 
@@ -43,6 +50,9 @@ class LinksApi(Protocol):
 
     async def resume(self, asked: Resume) -> None:
         """Store an operator's choice, which the shops then fetch."""
+
+    async def check(self, asked: Check) -> None:
+        """Store an operator's request for a check, which the shops then fetch."""
 
     def metrics(self) -> Iterator[Metric]:
         """Yield the metrics of the links, as they were some seconds ago."""
@@ -97,4 +107,16 @@ class LinkApi:
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise BadRequest(f"expected JSON with holds and choice: {error}") from None
         pending = ensureDeferred(self._links().resume(body))
+        return pending.addCallback(lambda _: Answer(200, to_json(Success())))
+
+    @app.route("/kvs/links/check", methods=["POST"])
+    @answers(Kind.STATUS, Right.ADMIN)
+    def check_links(self, request: HttpRequest) -> Deferred[Answer]:
+        """Let the mirrors of links compare their keys, and repair what differs."""
+        parse_query(request.query)
+        try:
+            body = msgspec.json.decode(request.body, type=Check)
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            raise BadRequest(f"expected JSON with a list of links: {error}") from None
+        pending = ensureDeferred(self._links().check(body))
         return pending.addCallback(lambda _: Answer(200, to_json(Success())))

@@ -12,7 +12,7 @@ from tests.process.harness import HERE, free_names
 from tests.process.released import unpack_commit
 from twisted_kvs.core.auth.link_tokens import DAY_S
 
-from .clusters import RULES, ShopsCase, change_file, kvs, until
+from .clusters import RULES, Cluster, ShopsCase, change_file, kvs, until
 
 
 class ReasonTests(ShopsCase):
@@ -113,11 +113,15 @@ class ClockTests(ShopsCase):
             (office, "shop37:sale:basket", offset_s),
         ):
             self.assertApproximates(end.ask("TTL", key), 3 * DAY_S + shift_s, 600)
-            end.wait_for("live")
+            until("the status names it", partial(self.names_clock, end))
         warning = rf"clock is 14\d\d minutes {side} that of head office"
         self.assertEqual(len(re.findall(warning, shop.asked.log_text)), 1)
         clock.set(0)
         self.assert_works(shop)
+        shop.wait_for("live")
+
+    def names_clock(self, end: Cluster) -> bool:
+        return "set the clock" in end.kvs("status")
 
     def test_ahead(self) -> None:
         """All rules work, but TTLs shift by a day; the log says so once."""

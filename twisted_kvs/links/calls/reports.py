@@ -1,28 +1,46 @@
-"""The call by which a link tells both ends its status."""
+"""
+The call by which a link tells both ends its status.
+
+The clocks of the two ends may differ by years.  So a report names the time at which it
+was made, and its other times count only as ages: see ``Report.moved_to``.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Annotated, Literal, TypeAlias
 
+import msgspec
 from msgspec import Meta
+from msgspec.structs import replace
 
-from twisted_kvs.core.keys.link_rules import RULES_MAX, Rule
+from twisted_kvs.core.keys.databases import DATABASES
+from twisted_kvs.core.keys.link_rules import NAME_CHARACTERS_MAX, RULES_MAX, Rule
+from twisted_kvs.core.payload import CHECKPOINT_BYTES_MAX
 
 from .base import Call, Count, Message, Text
 
+REPORT_BYTES_MAX = 12 * 1024
+"""A longer report loses details on its way to head office.  Even without compression,
+a line of 16 kbit/s carries this in 6 s."""
+TEXT_MAX = 1000
+"""The length of a ``Text``."""
 State: TypeAlias = Literal["live", "behind", "cut", "held"]
 """The state of a link or rule, from the best to the worst: up to date, behind, cut off
 from head office, or waiting for an operator."""
 Choice: TypeAlias = Literal["continue", "fill"]
 """How an operator resumes a held rule."""
+Seconds: TypeAlias = Annotated[float, Meta(gt=-1e12, lt=1e12)]
+"""A duration, or a time since the epoch; the time 0 means never."""
+Id: TypeAlias = Annotated[str, Meta(max_length=64)]
 
 
 class Hold(Message, frozen=True):
     """Why a rule waits for an operator, and what it would do when it goes on."""
 
-    id: Text
+    id: Id
     """Stays the same until the rule goes on."""
-    counted_at: float = 0.0
+    counted_at: Seconds = 0.0
     deletes: Count = 0
     """How many keys only the target has."""
     replaces: Count = 0
@@ -35,15 +53,58 @@ class Hold(Message, frozen=True):
     """How many elements have left the source, and are missing at the target."""
 
 
-class RuleStatus(Message, frozen=True):
+class _AboutRule(Message, frozen=True):
+    rule: Rule
+
+    def __post_init__(self) -> None:
+        if (
+            len(self.rule.name) > NAME_CHARACTERS_MAX
+            or not 0 <= self.rule.db < DATABASES
+        ):
+            raise ValueError("no link can have this rule")
+
+
+class RuleStatus(_AboutRule, frozen=True):
     """The state and the backlog of one rule."""
 
-    rule: Rule
     state: State
     reason: Text = ""
     waiting: Count = 0
-    """The elements in the source's list, or the large values that are not copied."""
+    """The elements in the source's list, or the changed keys that the target lacks."""
     hold: Hold | None = None
+    more_may_wait: bool = False
+    """Whether ``waiting`` is only what is known to wait; 0 then means unknown."""
+    behind_since: Seconds = 0.0
+    """When the rule was last known to be live; 0 while it is."""
+    is_checking: bool = False
+    """Whether a mirror has been asked for a check, and has not finished it."""
+    checked_at: Seconds = 0.0
+    """When the last check of a mirror has ended."""
+    repaired: Count = 0
+    """How many keys the checks have copied again or deleted."""
+
+
+class Position(_AboutRule, frozen=True):
+    """How far a mirror's target has come, so that its source can count the rest."""
+
+    checkpoint: Annotated[str, Meta(max_length=CHECKPOINT_BYTES_MAX)]
+    """Empty if the target has got nothing yet."""
+    postponed: Count = 0
+    """How many large or refused keys before the checkpoint the target lacks."""
+
+
+class Backlog(_AboutRule, frozen=True):
+    """What waits for a rule, as its source has counted it."""
+
+    waiting: Count = 0
+    more_may_wait: bool = False
+
+
+class Reason(Message, frozen=True):
+    """Why a link was not live, and when that was last so."""
+
+    text: Text
+    at: Seconds
 
 
 class Reported(Message, frozen=True):
@@ -57,6 +118,20 @@ class Reported(Message, frozen=True):
     """How long the rules must wait after an outage, as many shops reconnect at once."""
     protocol: int = 0
     """The protocol version that all members of this end speak; 0.8.0 names none."""
+    at: Seconds = 0.0
+    """The wall clock of this end; 0.8.0 names none."""
+    backlogs: Annotated[list[Backlog], Meta(max_length=RULES_MAX)] = []
+    """For the mirrors that start at this end, and are not live."""
+    check: Id = ""
+    """Changes when the mirrors must check themselves.  Empty while the shop has to wait
+    for its turn."""
+    others: Literal["none", "recent", "active"] = "none"
+    """From head office: whether another cluster has reported under the shop's name a
+    short time ago, and whether the two report in turn."""
+    cluster: Id = ""
+    """From the shop: the identity of its cluster."""
+    last_reason: Reason | None = None
+    """From the shop: the last reason that it has stored."""
 
 
 class Report(Call[Reported], frozen=True):
@@ -65,11 +140,77 @@ class Report(Call[Reported], frozen=True):
     release: Text
     every_s: Annotated[float, Meta(gt=0, le=3600)]
     """The longest time until the next ``Report``."""
-    contact: float
-    """When the shop has last reached head office, by the shop's clock; 0: never."""
+    contact: Seconds
+    """When the shop has last reached head office."""
     rules: Annotated[list[RuleStatus], Meta(max_length=RULES_MAX)]
     is_back: bool = False
     """Whether this is the first ``Report`` after an outage of the line."""
+    at: Seconds = 0.0
+    """When the report was made, by the clock of its other times; 0.8.0 names none."""
+    cluster: Id = ""
+    """The identity of the shop's cluster, which restarts and failovers keep."""
+    run: Id = ""
+    """Changes when the link starts; ``RuleStatus.repaired`` then counts from 0."""
+    positions: Annotated[list[Position], Meta(max_length=RULES_MAX)] = []
+    """For the mirrors that start at the end which gets the report."""
+    last_reason: Reason | None = None
+    """A reason that head office may have missed."""
+    can_check: bool = False
+    """Whether both ends have the calls for checks."""
+    check: Id = ""
+    """The last ``Reported.check`` of this end that the mirrors were asked for."""
+    clock_changes: Count = 0
+    """How often the clocks have jumped; each time needs a check."""
+    is_shared: bool = False
+    """Whether head office has said that two clusters use the link's file."""
+
+    def moved_to(self, now: float) -> Report:
+        """Return the report with its times by another clock, which shows ``now``."""
+
+        def moved(time: float) -> float:
+            return time and round(now - min(max(self.at - time, 0), 1e11), 3)
+
+        if not self.at:
+            return self
+        rules = [
+            replace(
+                one,
+                hold=one.hold
+                and replace(one.hold, counted_at=moved(one.hold.counted_at)),
+                checked_at=moved(one.checked_at),
+            )
+            for one in self.rules
+        ]
+        last = self.last_reason
+        return replace(
+            self,
+            at=round(now, 3),
+            contact=moved(self.contact),
+            rules=rules,
+            last_reason=last and replace(last, at=moved(last.at)),
+        )
+
+    def shortened(self, bytes_max: int) -> Report:
+        """Return the report with as many details as fit; states and counts stay."""
+        for report in self._ever_shorter():
+            if len(msgspec.json.encode(report)) <= bytes_max:
+                break
+        return report
+
+    def _ever_shorter(self) -> Iterator[Report]:
+        yield self
+        for length, examples, has_positions in (300, 1, 1), (300, 0, 0), (60, 0, 0):
+            rules = [
+                replace(
+                    one,
+                    reason=one.reason[:length],
+                    hold=one.hold
+                    and replace(one.hold, examples=one.hold.examples[:examples]),
+                )
+                for one in self.rules
+            ]
+            positions = self.positions if has_positions else []
+            yield replace(self, rules=rules, positions=positions)
 
 
 CALLS = (Report,)

@@ -34,6 +34,8 @@ class LocalEnd:
     shop: str
     """The name of the shop if this cluster is its head office; else empty."""
     page_cache: WeakKeyDictionary[Watched, Page]
+    reports: LinkReports | None = None
+    """What the node remembers between reports, such as how far it has counted."""
 
     async def ask(self, call: Call[Answer]) -> Answer:
         # Yield to the event loop: without a data directory, no call ever waits.
@@ -42,7 +44,7 @@ class LocalEnd:
 
     def _answer(self, call: Call[Any]) -> Awaitable[object]:
         if isinstance(call, Report):
-            return LinkReports(self.store).save(self.shop, call)
+            return (self.reports or LinkReports(self.store)).save(self.shop, call)
         assert isinstance(call, RuleCall), call
         end = MirrorEnd if call.rule.is_mirror else QueueEnd
         return end(self.store, self.shop, call.rule).answer(call)

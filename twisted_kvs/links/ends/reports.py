@@ -1,41 +1,54 @@
 """
-What each end of a link keeps for operators: the last ``Report``, and their choices.
+What each end of a link keeps for operators: the last ``Report``, their choices, and
+their requests for a check.
 
-Both are stored as keys, so every node of the cluster can show them.
+All are stored as keys, so every node of the cluster can show them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import hashlib
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
-from typing import Literal, TypeVar, get_args
+from typing import TypeVar
 
 import msgspec
 from msgspec.structs import replace
+from twisted.logger import Logger
 
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.keys.databases import encoded_key
-from twisted_kvs.core.keys.link_rules import LinkRules, Rule
-from twisted_kvs.core.messages.requests import Write
+from twisted_kvs.core.keys.link_rules import RECORDS, LinkRules, Rule
+from twisted_kvs.core.messages.requests import WRITES_MAX, Write
 from twisted_kvs.core.queries.linked_keys import SHOPS
-from twisted_kvs.links.calls.reports import Choice, Report, Reported, RuleStatus, State
+from twisted_kvs.links.calls.reports import (
+    REPORT_BYTES_MAX,
+    Backlog,
+    Choice,
+    Position,
+    Report,
+    Reported,
+    RuleStatus,
+)
+from twisted_kvs.links.check_turns import CheckTurns
+from twisted_kvs.links.status import (
+    LinkStatus,
+    StoredReport,
+    joined,
+    shown,
+    with_backlogs,
+)
 
+from .backlogs import Backlogs
 from .store import Command, LinkStore, record_key
 
-SILENT_REPORTS = 2.5
-"""A link counts as cut off if no report has come for so many of its intervals."""
 LENGTHS_MAX = 100
 """How many lists have their length read in one turn."""
+CHECK_ALL = f"{RECORDS}check"
+"""A new value of this key asks all links of the cluster for a check.  With a colon and
+a shop's name, it asks one link."""
+_IDENTITY = record_key("cluster", "")
 _T = TypeVar("_T")
-_STATES = get_args(State)
-
-
-class StoredReport(msgspec.Struct, frozen=True):
-    """A report, and when it has arrived, in seconds since the epoch."""
-
-    at: float
-    report: Report
 
 
 class _Issued(msgspec.Struct, frozen=True):
@@ -45,23 +58,6 @@ class _Issued(msgspec.Struct, frozen=True):
     issued: float
 
 
-class LinkStatus(msgspec.Struct, frozen=True):
-    """One link, as this cluster knows it."""
-
-    name: str
-    end: Literal["office", "shop"]
-    """What this cluster is for the link."""
-    state: State
-    """The worst state of its rules."""
-    last_contact: float | None
-    """In seconds since the epoch, by this cluster's clock."""
-    release: str
-    """The release that the shop runs."""
-    waiting: int
-    """The sum of ``RuleStatus.waiting`` over its rules."""
-    rules: list[RuleStatus]
-
-
 def _decode(value: bytes | None, kind: type[_T]) -> _T | None:
     """Return a stored JSON value; None if it is missing, or a client has written it."""
     with suppress(msgspec.DecodeError):
@@ -69,35 +65,98 @@ def _decode(value: bytes | None, kind: type[_T]) -> _T | None:
     return None
 
 
-@dataclass(frozen=True)
 class LinkReports:
     """Stores and reads reports and choices; ``shop`` is empty in the shop itself."""
 
-    store: LinkStore
+    _log = Logger()
+
+    def __init__(self, store: LinkStore) -> None:
+        self.store = store
+        self._backlogs, self._turns = Backlogs(store.node), CheckTurns()
+
+    def _wall_s(self) -> float:
+        return self.store.node.runtime.wall_us() / 1e6
+
+    def _new_id(self) -> str:
+        return f"{self.store.node.runtime.rng.getrandbits(64):016x}"
+
+    async def _bytes(self, key: str) -> bytes | None:
+        read = await self.store.read(key)
+        return read.version.value if read.version else None
 
     async def value(self, key: str, kind: type[_T]) -> _T | None:
-        read = await self.store.read(key)
-        return _decode(read.version.value if read.version else None, kind)
+        return _decode(await self._bytes(key), kind)
+
+    async def _values(self, prefix: str) -> dict[str, bytes | None]:
+        entries = await self.store.entries(encoded_key(0, prefix.encode()))
+        return {one.key: one.value for one in entries}
 
     async def _choices(self, shop: str) -> dict[Rule, tuple[str, Choice]]:
         kind = list[tuple[Rule, tuple[str, Choice]]]
         return dict(await self.value(record_key("resume", shop), kind) or ())
 
     async def save(self, shop: str, report: Report) -> Reported:
-        """Store a report; return the choices, and forget the used choices."""
-        now = self.store.node.runtime.wall_us() / 1e6
-        writes = [_write(record_key("report", shop), StoredReport(now, report))]
-        choices = await self._choices(shop)
+        """Store a report, and return what this end has to tell the link."""
+        node, key = self.store.node, record_key("report", shop)
+        old = await self.value(key, StoredReport)
+        requests = {one: await self._bytes(one) for one in _check_keys(shop)}
+        check, now = _check_id(shop, requests, report), self._wall_s()
+        # Each survey reads the reports of all shops.
+        short = report.shortened(REPORT_BYTES_MAX) if shop else report
+        stored = joined(old, short, check=check, now=now)
+        self._log_news(shop, old, stored)
+        others = stored.other_clusters(now)
+        choices, writes = await self._choices(shop), [_write(key, stored)]
         live = {one.rule for one in report.rules if one.state == "live"}
-        if live & choices.keys():
-            choices = {rule: one for rule, one in choices.items() if rule not in live}
+        is_shared = others == "active" or report.is_shared
+        if obsolete := choices.keys() if is_shared else live & choices.keys():
+            choices = {r: one for r, one in choices.items() if r not in obsolete}
             writes.append(_write(record_key("resume", shop), [*choices.items()]))
         # Answer even if writes are refused: the shop needs choices and access token.
         with suppress(KVSError):
             await self.store.write(*writes)
-        return Reported(
-            dict(choices.values()), protocol=self.store.node.protocol.version
+        # Do not count for a shop that returns: a thousand may, and most catch up.
+        late = [] if report.is_back else _late(stored.report.rules, stored, shop)
+        may_hear = self._turns.may_hear(shop, report, check, node.runtime.now())
+        answer = Reported(
+            dict(choices.values()),
+            protocol=node.protocol.version,
+            at=round(now, 3),
+            backlogs=(await self._backlogs.count({shop: late}))[shop],
+            check=check if may_hear else "",
+            others=others,
         )
+        if shop:
+            return answer
+        cluster = await self._identity()
+        return replace(answer, cluster=cluster, last_reason=stored.latest_reason())
+
+    async def _identity(self) -> str:
+        """Return the identity of this cluster; empty while it cannot store one."""
+        if identity := await self.value(_IDENTITY, str):
+            return identity
+        with suppress(KVSError):
+            await self.store.write(_write(_IDENTITY, identity := self._new_id()))
+            return identity
+        return ""
+
+    def _log_news(self, shop: str, old: StoredReport | None, new: StoredReport) -> None:
+        before = {one.rule: one.repaired for one in old.report.rules} if old else {}
+        for status in new.report.rules:
+            if (count := status.repaired - before.get(status.rule, 0)) > 0:
+                self._log.warn(
+                    "a check of the rule {rule!r}{of} has repaired {count} keys; an "
+                    "import, a wrong clock or a start without the link may have "
+                    "changed them",
+                    rule=str(status.rule),
+                    of=shop and f" of {shop}",
+                    count=count,
+                )
+        was_shared = old and old.other_clusters(new.at) == "active"
+        if new.other_clusters(new.at) == "active" and not was_shared:
+            self._log.warn(
+                "two shops use the link file of {shop}; see: kvs status", shop=shop
+            )
 
     async def choose(
         self, shop: str, holds: Mapping[Rule, str], choice: Choice
@@ -107,29 +166,51 @@ class LinkReports:
         choices |= {rule: (hold, choice) for rule, hold in holds.items()}
         await self.store.write(_write(record_key("resume", shop), [*choices.items()]))
 
+    async def ask_for_check(self, shops: Sequence[str] | None = None) -> None:
+        """Store a request for a check of some links, or of all."""
+        keys = [CHECK_ALL] if shops is None else [_check_keys(one)[1] for one in shops]
+        writes = [_write(key, self._new_id()) for key in keys]
+        for start in range(0, len(writes), WRITES_MAX):
+            await self.store.write(*writes[start : start + WRITES_MAX])
+
     async def issued(self) -> dict[str, float]:
         """
         Return for each shop when the newest link file that it has used was issued.
         """
-        entries = await self.store.entries(encoded_key(0, SHOPS.encode()))
-        shops = [_decode(entry.value, _Issued) for entry in entries]
+        shops = [_decode(one, _Issued) for one in (await self._values(SHOPS)).values()]
         return {one.name: one.issued for one in shops if one}
 
     async def survey(self) -> list[LinkStatus]:
         """Return this cluster's own link, if it is a shop, and its shops' links."""
-        store, links = self.store, dict[str, LinkRules]()
-        if own := store.node.linked_keys.own:
+        links = dict[str, LinkRules]()
+        if own := self.store.node.linked_keys.own:
             links[""] = own
-        for entry in await store.entries(encoded_key(0, SHOPS.encode())):
-            if rules := _decode(entry.value, LinkRules):
+        for value in (await self._values(SHOPS)).values():
+            if rules := _decode(value, LinkRules):
                 links[rules.name] = rules
-        prefix = record_key("report", "")
-        entries = await store.entries(encoded_key(0, prefix.encode())) if links else []
-        reports = {one.key.removeprefix(prefix): one.value for one in entries}
-        lengths, now = await self._lengths(links), store.node.runtime.wall_us() / 1e6
+        self._backlogs.drop_unused()
+        if not links:
+            return []
+        reports = await self._values(record_key("report", ""))
+        requests, now = await self._values(CHECK_ALL), self._wall_s()
+        statuses, late = dict[str, LinkStatus](), dict[str, list[Position]]()
+        for shop, rules in links.items():
+            await self.store.node.runtime.turn.wait_for_time()
+            stored = _decode(reports.get(record_key("report", shop)), StoredReport)
+            check = _check_id(shop, requests, stored.report) if stored else ""
+            statuses[shop] = status = shown(
+                rules, stored, at_office=bool(shop), check=check, now=now
+            )
+            is_known = stored and not status.is_shared
+            late[shop] = (
+                _late(status.rules, stored, shop) if stored and is_known else []
+            )
+        backlogs = await self._backlogs.count(late)
+        for (shop, rule), length in (await self._lengths(links)).items():
+            backlogs[shop].append(Backlog(rule, length))
         return [
-            _status(shop, rules, _decode(reports.get(shop), StoredReport), lengths, now)
-            for shop, rules in links.items()
+            with_backlogs(status, {one.rule: one for one in backlogs[shop]})
+            for shop, status in statuses.items()
         ]
 
     async def _lengths(
@@ -156,34 +237,23 @@ def _write(key: str, value: object) -> Write:
     return Write(key, msgspec.json.encode(value))
 
 
-def _status(
-    shop: str,
-    link: LinkRules,
-    stored: StoredReport | None,
-    lengths: Mapping[tuple[str, Rule], int],
-    now: float,
-) -> LinkStatus:
-    report = stored.report if stored else Report("", 1, 0, [])
-    is_silent = not stored or now - stored.at > SILENT_REPORTS * report.every_s
-    reason = (
-        "the shop does not report"
-        if shop
-        else "the primary does not run the link, or cannot write"
-    )
-    reported, rules = {status.rule: status for status in report.rules}, []
-    for rule in link.rules():
-        status = reported.get(rule) or RuleStatus(
-            rule, "behind", "the shop does not run it"
-        )
-        if is_silent:
-            status = replace(status, state="cut", reason=reason)
-        rules.append(replace(status, waiting=lengths.get((shop, rule), status.waiting)))
-    return LinkStatus(
-        name=link.name,
-        end="office" if shop else "shop",
-        state=max((status.state for status in rules), key=_STATES.index, default="cut"),
-        last_contact=(stored.at if shop and stored else report.contact) or None,
-        release=report.release,
-        waiting=sum(status.waiting for status in rules),
-        rules=rules,
-    )
+def _check_keys(shop: str) -> tuple[str, str]:
+    return CHECK_ALL, f"{CHECK_ALL}:{shop}"
+
+
+def _check_id(shop: str, requests: Mapping[str, bytes | None], report: Report) -> str:
+    """Return an id that changes with each cause for a check."""
+    causes = [*map(requests.get, _check_keys(shop)), report.clock_changes]
+    return hashlib.sha256(msgspec.json.encode(causes)).hexdigest()[:12]
+
+
+def _late(rules: list[RuleStatus], stored: StoredReport, shop: str) -> list[Position]:
+    """Return the positions of the mirrors that start at this end, and lag."""
+    # The source of a held mirror may lack the writes of its checkpoint.
+    late = {one.rule for one in rules if one.state != "live" and not one.hold}
+    kind = "pull" if shop else "push"
+    return [
+        one
+        for one in stored.report.positions
+        if one.rule in late and one.rule.kind == kind
+    ]

@@ -33,17 +33,45 @@ function drawLinks(links) {
     html("tbody", {}, ...shown.map(drawLink)));
   show($("links-advice"),
     ...(more > 0 ? [`And ${more.toLocaleString("en")} more: `, html("code", {}, "kvs status --json"), " has all. "] : []),
-    ...(byState[0].length ? ["A held link waits for you: ", html("code", {}, "kvs link resume"), " shows the choices."] : []));
+    ...(byState[0].some((link) => !link.is_shared) ? ["A held link waits for you: ", html("code", {}, "kvs link resume"), " shows the choices."] : []));
 }
 
-function drawLink({ name, end, state, last_contact: contact, waiting, rules }) {
-  // A cut has the same reason for all rules.
+function linkAge(time) {
+  const ageS = Math.max(1, Math.round(nodeTime() - time));
+  return ageS < 10 ? `${ageS}\u00a0s` : span(ageS);
+}
+
+const sumOfRules = (rules, field) => rules.reduce((sum, rule) => sum + (rule[field] ?? 0), 0);
+
+// If the sum is not known, say what waits at each end.
+function linkWaiting({ waiting, more_may_wait: isVague, rules }) {
+  if (!isVague) return waiting.toLocaleString("en");
+  return [[["push", "send"], "in the shop"], [["pull", "receive"], "at head office"]].flatMap(([kinds, where]) => {
+    const some = rules.filter(({ rule }) => kinds.includes(rule.kind));
+    const number = sumOfRules(some, "waiting").toLocaleString("en");
+    const vague = number === "0" ? "unknown" : `at least ${number}`;
+    return some.length ? [`${some.some((rule) => rule.more_may_wait) ? vague : number} ${where}`] : [];
+  }).join(", ");
+}
+
+function linkReasons({ rules, last_reason: last }) {
+  const isCommon = (reason) => rules.length > 1 && rules.every((other) => other.reason === reason);
   const reasons = new Set(rules.filter(({ reason }) => reason).map(({ rule, state, reason }) =>
-    (state === "cut" ? reason : `${rule.kind} ${rule.db ? `${rule.db}/` : ""}${rule.name} \u2013 ${reason}`)));
-  const agoS = Math.max(1, Math.round(nodeTime() - contact));
+    (state === "cut" || isCommon(reason) ? reason : `${rule.kind} ${rule.db ? `${rule.db}/` : ""}${rule.name} \u2013 ${reason}`)));
+  return [...[...reasons].slice(0, 4), ...(last ? [`Earlier, ${linkAge(last.at)} ago: ${last.text}`] : [])];
+}
+
+function linkCheck({ rules }) {
+  const times = rules.filter(({ rule }) => ["pull", "push"].includes(rule.kind)).map((rule) => rule.checked_at);
+  if (!times.length || !times.every(Boolean)) return [];
+  return [`Checked ${linkAge(Math.min(...times))} ago; repaired so far: ${sumOfRules(rules, "repaired").toLocaleString("en")}`];
+}
+
+function drawLink(link) {
+  const { name, end, state, last_contact: contact, behind_since: since } = link;
   return html("tr", { class: state },
     html("th", { scope: "row" }, end === "shop" ? `Head office, as ${name}` : name),
-    ...[state, contact ? `${agoS < 10 ? `${agoS}\u00a0s` : span(agoS)} ago` : "never", waiting.toLocaleString("en")]
+    ...[since ? `${state}, not live for ${linkAge(since)}` : state, contact ? `${linkAge(contact)} ago` : "never", linkWaiting(link)]
       .map((text) => html("td", {}, text)),
-    html("td", {}, ...[...reasons].slice(0, 4).map((reason) => html("bdi", {}, clip(reason, 300)))));
+    html("td", {}, ...[...linkReasons(link), ...linkCheck(link)].map((text) => html("bdi", {}, clip(text, 300)))));
 }

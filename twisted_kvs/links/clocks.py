@@ -1,0 +1,73 @@
+"""
+Compares the shop's wall clock with that of head office, and notices jumps, without I/O.
+
+Head office runs ``SET price:tea 5 EX 600``, and the shop's clock is an hour ahead.  A
+TTL travels as a point in time, so the shop never shows the price.  When the clock is
+corrected, the key stays deleted, and no change in the feed brings it back.
+
+So mirrors are not live while the clocks differ, and they check themselves after a clock
+has changed.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+SKEW_S = 5.0
+"""A smaller difference or jump is ignored: it changes a key's life no more than the
+delay of a live mirror does."""
+SLACK_S = 2.0
+"""The error of a comparison: the header ``Date`` has only whole seconds."""
+
+
+@dataclass(eq=False)
+class Jumps:
+    """Notices when a wall clock moves against the monotonic clock."""
+
+    offset_s: float
+    """The wall clock minus the monotonic clock."""
+
+    def look(self, *, wall_s: float, now: float) -> float:
+        """Return by how much the wall clock has jumped since the last look, or 0."""
+        jump_s, self.offset_s = wall_s - now - self.offset_s, wall_s - now
+        return jump_s if abs(jump_s) > SKEW_S else 0.0
+
+
+class Clocks:
+    """What a link knows about the wall clocks of its ends."""
+
+    def __init__(self, *, wall_s: float, now: float) -> None:
+        self._jumps = Jumps(wall_s - now)
+        self._ahead_s = 0.0
+        """How far the shop's clock is ahead; 0 unless that exceeds ``SKEW_S``."""
+        self.changes = 0
+        """How often a clock has jumped, or their difference has changed."""
+
+    def look(self, *, wall_s: float, now: float) -> None:
+        """Notice a jump of the shop's clock."""
+        if self._jumps.look(wall_s=wall_s, now=now):
+            self.changes += 1
+
+    def compare(self, office_s: float, *, wall_s: float, took_s: float) -> None:
+        """Take the time in an answer that arrives at ``wall_s``, after ``took_s``."""
+        # Head office has read its clock at some moment while the call was under way.
+        least_s, most_s = wall_s - took_s - office_s, wall_s - office_s
+        if least_s - SLACK_S <= self._ahead_s <= most_s + SLACK_S:
+            return
+        ahead_s = min(max(least_s, 0.0), most_s)
+        ahead_s = ahead_s if abs(ahead_s) > SKEW_S else 0.0
+        if abs(ahead_s - self._ahead_s) > SKEW_S:
+            self.changes += 1
+        self._ahead_s = ahead_s
+
+    @property
+    def reason(self) -> str:
+        """What is wrong with the clocks; empty if they agree."""
+        if not (seconds := abs(self._ahead_s)):
+            return ""
+        amount = f"{seconds:.0f} s" if seconds < 120 else f"{seconds / 60:.0f} minutes"
+        side = "ahead of" if self._ahead_s > 0 else "behind"
+        return (
+            f"the shop's clock is {amount} {side} that of head office, so mirrored "
+            "keys expire too early or too late; set the clock"
+        )

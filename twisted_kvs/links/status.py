@@ -1,0 +1,263 @@
+"""
+What an end remembers of a link's reports, and what it shows of them, without I/O.
+
+A report has only the present.  A shop that restarts during a cut knows neither its
+checkpoints nor when the cut began, and after the cut its reason is gone.  So an end
+joins each report with the one before.
+
+An installer gives two shops the same file.  The second is held like a replaced machine,
+and ``--continue`` would delete the first one's sales.  The difference is that a
+replaced machine stays silent.  So head office remembers which clusters have reported
+lately, and a file is shared once one of them reports again after another.
+
+All stored times are those of this end's wall clock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Literal, get_args
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from twisted_kvs.core.keys.link_rules import LinkRules, Rule
+
+from .calls.reports import TEXT_MAX, Backlog, Reason, Report, RuleStatus, State
+
+SILENT_REPORTS = 2.5
+"""A link counts as cut off if no report has come for so many of its intervals."""
+OTHERS_MAX = 4
+"""How many other clusters head office remembers for one name; one is enough to hold."""
+SHARED_FILE = (
+    "two shops use the same link file; give one of them a file with another name "
+    "(kvs link add)"
+)
+OTHER_MACHINE = (
+    "another machine has just reported with this file, so a choice waits until that "
+    "one stays silent"
+)
+WAITS_FOR_TURN = "many shops return at once; this one waits for its turn"
+_STATES = get_args(State)
+
+
+class Other(Struct, frozen=True):
+    """Another cluster that has reported under a shop's name."""
+
+    cluster: str
+    silent_at: float
+    """When it counts as silent, unless it reports again."""
+    is_active: bool
+    """Whether it reports in turn with another cluster."""
+
+
+class StoredReport(Struct, frozen=True, omit_defaults=True):
+    """The last report, joined with the earlier ones, and when it has arrived."""
+
+    at: float
+    report: Report
+    others: list[Other] = []
+    repaired_in_run: list[tuple[Rule, int]] = []
+    """The part of each ``RuleStatus.repaired`` that is from the link's current run."""
+
+    def is_silent(self, now: float) -> bool:
+        # This end's clock may have been set back since the report.
+        return abs(now - self.at) > SILENT_REPORTS * self.report.every_s
+
+    def other_clusters(self, now: float) -> Literal["none", "recent", "active"]:
+        """Return the value for ``Reported.others``."""
+        others = [one.is_active for one in self.others if now < one.silent_at]
+        return "active" if any(others) else "recent" if others else "none"
+
+    def latest_reason(self) -> Reason | None:
+        """Return the reason of the worst rule that has one, or else the last reason."""
+        rules = [r for r in self.report.rules if r.reason not in ("", WAITS_FOR_TURN)]
+        if not rules:
+            return self.report.last_reason
+        worst = max(rules, key=lambda one: _STATES.index(one.state))
+        label = "" if worst.state == "cut" else f"'{worst.rule}': "
+        return Reason(f"{label}{worst.reason}"[:TEXT_MAX], self.at)
+
+
+class LinkStatus(Struct, frozen=True):
+    """One link, as this cluster knows it; times are by this cluster's clock."""
+
+    name: str
+    end: Literal["office", "shop"]
+    """What this cluster is for the link."""
+    state: State
+    """The worst state of its rules."""
+    last_contact: float | None
+    """In seconds since the epoch.  What an end knows of the other is this old."""
+    release: str
+    """The release that the shop runs."""
+    waiting: int
+    """The sum of ``RuleStatus.waiting`` over its rules."""
+    rules: list[RuleStatus]
+    more_may_wait: bool
+    """Whether ``waiting`` is only what is known to wait."""
+    behind_since: float | None
+    """When the link was last known to be live; None while it is."""
+    last_reason: Reason | None
+    """The last reason that no rule has any more."""
+    is_shared: bool
+    """Whether two clusters use the link's file."""
+    can_check: bool
+    """Whether the link has said that both ends have the calls for checks."""
+
+
+def joined(
+    old: StoredReport | None, report: Report, *, check: str, now: float
+) -> StoredReport:
+    """
+    Return what an end stores when a report arrives.
+
+    :param check: the id of the last check that this end wants.
+    """
+    report = report.moved_to(now)
+    old = old or StoredReport(now, replace(report, rules=[], last_reason=None))
+    before = {one.rule: one for one in old.report.rules}
+    counted = dict(old.repaired_in_run if old.report.run == report.run else ())
+    others = _others(old, report.cluster, now)
+    is_shared = any(one.is_active for one in others)
+    was_away = report.is_back or old.is_silent(now)
+    rules = []
+    for status in _with_check(report, check):
+        last = before.get(status.rule) or RuleStatus(status.rule, "live")
+        # A cut is noticed late, so it may have begun right after the last report.
+        began = old.at if was_away or status.state == "cut" else now
+        repairs = 0 if is_shared else status.repaired - counted.get(status.rule, 0)
+        rules.append(
+            replace(
+                status,
+                behind_since=0
+                if status.state == "live"
+                else last.behind_since or began,
+                checked_at=status.checked_at or last.checked_at,
+                repaired=min(last.repaired + max(repairs, 0), 2**53 - 1),
+            )
+        )
+    # After a start, a mirror has no checkpoint until it has reached both ends.
+    is_same = old.report.cluster == report.cluster or not report.cluster
+    known = old.report.positions if is_same else []
+    positions = {one.rule: one for one in [*known, *report.positions]}
+    merged = replace(
+        report,
+        rules=rules,
+        positions=[
+            positions[r] for r in {one.rule: 0 for one in rules} if r in positions
+        ],
+        last_reason=_last_reason(old, report),
+    )
+    in_run = [(one.rule, one.repaired) for one in report.rules if one.repaired]
+    return StoredReport(now, merged, others, in_run)
+
+
+def _with_check(report: Report, check: str) -> list[RuleStatus]:
+    """Return the rules of a report; a mirror is not live while it owes a check."""
+    if not report.can_check or report.check == check:
+        return report.rules
+    return [
+        replace(
+            one, is_checking=True, state=max(one.state, "behind", key=_STATES.index)
+        )
+        if one.rule.is_mirror
+        else one
+        for one in report.rules
+    ]
+
+
+def _others(old: StoredReport, cluster: str, now: float) -> list[Other]:
+    """Return the other clusters that are not silent when ``cluster`` reports."""
+    others = [one for one in old.others if now < one.silent_at]
+    last = old.report.cluster
+    if not (cluster and last) or cluster == last or old.is_silent(now):
+        return others
+    is_active = any(one.is_active or one.cluster == cluster for one in others)
+    silent_at = old.at + SILENT_REPORTS * old.report.every_s
+    others = [one for one in others if one.cluster not in (cluster, last)]
+    return [Other(last, silent_at, is_active), *others][:OTHERS_MAX]
+
+
+def _last_reason(old: StoredReport, report: Report) -> Reason | None:
+    """Return the newest reason that the report no longer has."""
+    current = {(one.rule, one.state) for one in report.rules if one.reason}
+    gone = [one for one in old.report.rules if (one.rule, one.state) not in current]
+    if any(one.reason == WAITS_FOR_TURN for one in report.rules):
+        gone = old.report.rules
+    ended = replace(old, report=replace(old.report, rules=gone)).latest_reason()
+    return max(
+        filter(None, [report.last_reason, ended]), key=lambda one: one.at, default=None
+    )
+
+
+def shown(
+    link: LinkRules,
+    stored: StoredReport | None,
+    *,
+    at_office: bool,
+    check: str,
+    now: float,
+) -> LinkStatus:
+    """Return a link as an end shows it, before the end has counted what waits."""
+    is_silent = not stored or stored.is_silent(now)
+    stored = stored or StoredReport(0, Report("", 1, 0, []))
+    report, rules = stored.report, []
+    is_shared = stored.other_clusters(now) == "active"
+    reported = {status.rule: status for status in _with_check(report, check)}
+    for rule in link.rules():
+        status = reported.get(rule) or RuleStatus(
+            rule, "behind", "the shop does not run it", more_may_wait=True
+        )
+        if is_silent:
+            status = replace(status, state="cut", reason=_silence(at_office=at_office))
+        elif is_shared:  # Each report is about another shop, so show none of them.
+            status = RuleStatus(rule, "held", SHARED_FILE, repaired=status.repaired)
+        elif status.state == "behind" and not status.reason:
+            doing = "compares the keys" if status.is_checking else "is catching up"
+            status = replace(status, reason=f"the link {doing}")
+        if status.state != "live":
+            # A shop of 0.8.0 counts only large values, and its report has no time.
+            is_vague = is_silent or is_shared or (rule.is_mirror and not report.at)
+            status = replace(
+                status,
+                behind_since=0 if is_shared else status.behind_since or stored.at,
+                more_may_wait=status.more_may_wait or is_vague,
+            )
+        rules.append(status)
+    return LinkStatus(
+        name=link.name,
+        end="office" if at_office else "shop",
+        state=max((status.state for status in rules), key=_STATES.index, default="cut"),
+        last_contact=(stored.at if at_office else report.contact) or None,
+        release=report.release,
+        waiting=0,
+        rules=rules,
+        more_may_wait=True,
+        behind_since=min(filter(None, [r.behind_since for r in rules]), default=None),
+        last_reason=stored.latest_reason() if is_silent else report.last_reason,
+        is_shared=is_shared or (report.is_shared and not is_silent),
+        can_check=report.can_check,
+    )
+
+
+def _silence(*, at_office: bool) -> str:
+    if at_office:
+        return "the shop does not report"
+    return "the primary does not run the link, or cannot write"
+
+
+def with_backlogs(link: LinkStatus, backlogs: Mapping[Rule, Backlog]) -> LinkStatus:
+    """Return a link with what this end has counted, and with the sum."""
+    rules = [
+        replace(status, waiting=own.waiting, more_may_wait=own.more_may_wait)
+        if (own := backlogs.get(status.rule))
+        else status
+        for status in link.rules
+    ]
+    return replace(
+        link,
+        rules=rules,
+        waiting=sum(status.waiting for status in rules),
+        more_may_wait=any(status.more_may_wait for status in rules),
+    )

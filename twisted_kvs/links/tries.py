@@ -1,0 +1,104 @@
+"""
+Remembers how the tries of one rule have ended, and when to try again, without I/O.
+
+Head office is at its cap, and refuses a shop's sales for a day.  Each try opens a feed,
+which takes a TLS handshake, and may get a step further before it is refused.  If that
+step counted as a success, the shop would try four times a second, and its reason would
+come and go, with a report each time.
+
+So a refusal stands until the rule has caught up, or has run for ``SETTLE_S``.  The
+longer it stands, the longer the rule waits between its tries.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from random import Random
+
+from twisted_kvs.core.errors import (
+    KVSError,
+    Overloaded,
+    PeerError,
+    Unanswered,
+    Unauthorized,
+    WritesMissing,
+)
+
+from .calls.reports import Hold
+from .transfer import Transfer
+
+RETRY_S, RETRY_MAX_S, HELD_RETRY_MAX_S = 0.25, 15.0, 120.0
+"""The limit of the random backoff doubles from ``RETRY_S`` up to ``RETRY_MAX_S``.  For
+a held rule it goes up to ``HELD_RETRY_MAX_S``, since each try takes head office 5 s."""
+REFUSED_SHARE, REFUSED_REPORTS = 0.25, 8
+"""A refused rule waits up to this share of the time for which it has been refused, but
+for no more than so many intervals between reports.  By default that makes 25 tries an
+hour, which a metered line bears."""
+SETTLE_S = 10.0
+UNREACHABLE = PeerError, Unauthorized
+_ENDED_BY_PROGRESS = *UNREACHABLE, WritesMissing, Overloaded, Unanswered
+
+
+def backoff_s(failures: int, limit_s: float, rng: Random) -> float:
+    """Return a random wait, whose limit doubles with each failure."""
+    longest_s: float = min(RETRY_S * 2.0 ** min(failures, 20), limit_s)
+    return longest_s * rng.uniform(0.2, 1)
+
+
+@dataclass(eq=False)
+class Tries:
+    """A transfer, and how its last try has ended."""
+
+    transfer: Transfer
+    error: KVSError | None = None
+    hold: Hold | None = None
+    assess_at: float = 0.0
+    """When the hold may be counted again."""
+
+    def __post_init__(self) -> None:
+        self._failures, self._failing_since = 0, 0.0
+        self._progress_count = 0
+        """``Transfer.progress_count`` when ``error`` was raised."""
+        self._running_since: float | None = None
+
+    def begin(self, now: float) -> None:
+        self._running_since = now
+
+    def settle(self, now: float) -> None:
+        """Forget the error and the hold if the transfer has got past them."""
+        transfer, since = self.transfer, self._running_since
+        if since is None or transfer.progress_count == self._progress_count:
+            return
+        self.hold = None
+        if (
+            isinstance(self.error, _ENDED_BY_PROGRESS)
+            or transfer.busy_since is None
+            or now - since >= SETTLE_S
+        ):
+            self.error = None
+
+    def set_hold(self, hold: Hold) -> None:
+        """Keep a hold until the transfer makes progress."""
+        self.hold, self._progress_count = hold, self.transfer.progress_count
+
+    def fail(self, error: KVSError, now: float) -> None:
+        """End a try with an error."""
+        self.settle(now)
+        if self.error is None or isinstance(error, UNREACHABLE):
+            self._failures, self._failing_since = 0, now
+        else:
+            self._failures += 1
+        self.error, self._running_since = error, None
+        self._progress_count = self.transfer.progress_count
+
+    def wait_s(self, now: float, report_s: float, rng: Random) -> float:
+        """Return how long to wait for the next try."""
+        if self.error is None:
+            return backoff_s(0, RETRY_S, rng)
+        if isinstance(self.error, WritesMissing):
+            return backoff_s(self._failures, HELD_RETRY_MAX_S, rng)
+        refused_s = REFUSED_SHARE * (now - self._failing_since)
+        limit_s = max(
+            min(RETRY_MAX_S, report_s), min(refused_s, REFUSED_REPORTS * report_s)
+        )
+        return backoff_s(self._failures, limit_s, rng)
