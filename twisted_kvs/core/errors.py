@@ -154,6 +154,13 @@ class WritesMissing(KVSError):
     status = 409
 
 
+class Paused(KVSError):
+    """An import that has not finished writes the keys of this rule of a link."""
+
+    code = "paused"
+    status = 409
+
+
 class IdempotencyMismatch(KVSError):
     """
     The ``Idempotency-Key`` of an earlier request was reused for a different request

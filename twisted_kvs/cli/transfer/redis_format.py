@@ -17,6 +17,7 @@ from twisted_kvs.core.crdt.contents import ONLY, ValueKind, content_of
 from twisted_kvs.core.errors import Unanswered
 from twisted_kvs.core.formats.functions import Library
 from twisted_kvs.core.keys.databases import database_and_name
+from twisted_kvs.core.keys.link_rules import RECORDS
 from twisted_kvs.core.messages.requests import Write
 from twisted_kvs.core.values import VALUE_BYTES_MAX, from_stored
 from twisted_kvs.web.bulk.lines import parse_line
@@ -41,7 +42,8 @@ def _lines(
 ) -> Iterator[tuple[int, Write, SequenceChunk | CollectionChunk | None]]:
     """
     Yield each line about a key, with a number that all lines of one value share.
-    Append the libraries to ``libraries``.
+    Append the libraries to ``libraries``.  Leave out the state of links, which a node
+    with a link would refuse.
     """
     value_number = 0
     for number, piece in enumerate(pieces):
@@ -51,7 +53,7 @@ def _lines(
             parsed = parse_line(line, first=True, value_bytes_max=VALUE_BYTES_MAX)
             if isinstance(parsed, Library):
                 libraries.append(parsed)
-            elif parsed:
+            elif parsed and not parsed.write.key.startswith(RECORDS):
                 part = chunk_of(parsed.write.value)
                 value_number += part is None or not part.before
                 yield value_number, parsed.write, part

@@ -20,8 +20,10 @@ from .databases import DATABASES
 RuleKind: TypeAlias = Literal["pull", "push", "send", "receive"]
 KINDS: tuple[RuleKind, ...] = get_args(RuleKind)
 RECORDS = "~link:"
-"""The prefix of the keys in which links keep their state.  An import writes keys in
-their order, so it restores these after the data that they describe."""
+"""The prefix of the keys in which links keep their state."""
+QUEUES, MIRRORS = f"{RECORDS}queue:", f"{RECORDS}mirror:"
+"""The prefixes of the records of rules.  The shop's name follows, which is empty in the
+shop itself, then a colon and the rule."""
 PARTS = f"{RECORDS}part:"
 """Among these keys, the prefix of the large values that are being copied."""
 RULES_MAX, NAME_CHARACTERS_MAX = 32, 100

@@ -17,7 +17,8 @@ import msgspec
 from twisted_kvs.core.causality import Dot
 from twisted_kvs.core.errors import OwnedByLink
 from twisted_kvs.core.keys.databases import DATABASES, database_and_name, in_words
-from twisted_kvs.core.keys.link_rules import RECORDS, LinkRules
+from twisted_kvs.core.keys.link_pause import scope_of
+from twisted_kvs.core.keys.link_rules import KINDS, QUEUES, RECORDS, LinkRules
 from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.core.versions import visible
 
@@ -31,6 +32,13 @@ _PULLED = (
     "node without KVS_LINK"
 )
 _decode = msgspec.json.Decoder(LinkRules).decode
+
+
+def rules_of_records(keys: Iterable[str]) -> LinkRules | None:
+    """Return a shop's rules from the keys of their records; None if it has none."""
+    rules = [key.partition("::")[2].partition(" ") for key in keys]
+    by_kind = [tuple(name for kind, _, name in rules if kind == one) for one in KINDS]
+    return LinkRules("", *by_kind) if rules else None
 
 
 class LinkedKeys:
@@ -58,11 +66,14 @@ class LinkedKeys:
         self._prefixes: dict[int, dict[tuple[int, bytes], str]] = {}
         """The prefixes by their length.  Each has the reason why clients may not write
         its keys; empty if they may."""
-        self.has_shops = False
+        self.queues: dict[str, list[str]] = {}
+        """For the scope of each list, the keys of the records of its queues."""
+        self.shops: set[str] = set()
         for value in stored:
             with suppress(msgspec.DecodeError):  # Skip a client's old value.
                 self._add(rules := _decode(value or b""), rules.name)
-                self.has_shops = True
+                self.shops.add(rules.name)
+        self.has_shops = bool(self.shops)
         if self.own is not None:
             self._add(self.own, "")
         self.any = self.has_shops or self.own is not None
@@ -75,6 +86,8 @@ class LinkedKeys:
             name = rule.name_at(shop)
             if not rule.is_mirror:
                 self._lists.add((rule.db, name))
+                records = self.queues.setdefault(scope_of(rule.db, name), [])
+                records.append(f"{QUEUES}{shop}:{rule}")
             elif rule.starts_at_shop and shop:
                 reason = f"is pushed by the shop {shop}, so change it there"
                 self._add_prefix(rule.db, name, reason)
@@ -95,6 +108,16 @@ class LinkedKeys:
             return False
         db_and_name = database_and_name(key)
         return db_and_name in self._lists or bool(self._reasons(*db_and_name))
+
+    def written_scope(self, key: str) -> str:
+        """Return the scope of a queue's list or a mirror's target; else empty."""
+        db, name = database_and_name(key)
+        if (db, name) in self._lists:
+            return scope_of(db, name)
+        for length, reasons in self._prefixes.items():
+            if reasons.get((db, name[:length])) and name[:length] != RECORDS.encode():
+                return scope_of(db, name[:length])
+        return ""
 
     def refusal(self, key: str) -> OwnedByLink | None:
         """Return the error for a client that writes a key; None if it may write it."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
 from dataclasses import dataclass
 from typing import Any, cast
 from weakref import WeakKeyDictionary
@@ -21,6 +20,7 @@ from twisted_kvs.links.calls.reports import Report
 
 from .feeds import Pages, ReadAhead
 from .mirrors import MirrorEnd
+from .pauses import unpaused
 from .queues import QueueEnd
 from .reports import LinkReports
 from .store import LinkStore, shielded
@@ -42,16 +42,18 @@ class LocalEnd:
         await deferLater(self.store.node.runtime.clock, 0)
         return cast(Answer, await shielded(self._answer(call)))
 
-    def _answer(self, call: Call[Any]) -> Awaitable[object]:
+    async def _answer(self, call: Call[Any]) -> object:
         if isinstance(call, Report):
-            return (self.reports or LinkReports(self.store)).save(self.shop, call)
+            return await (self.reports or LinkReports(self.store)).save(self.shop, call)
         assert isinstance(call, RuleCall), call
         end = MirrorEnd if call.rule.is_mirror else QueueEnd
-        return end(self.store, self.shop, call.rule).answer(call)
+        store = await unpaused(self.store, self.shop, call.rule)
+        return await end(store, self.shop, call.rule).answer(call)
 
     async def pages(self, call: Follow) -> Pages:
+        await unpaused(self.store, self.shop, call.rule)
         end = MirrorEnd(self.store, self.shop, call.rule)
-        return await Pages.open(end, call, self.page_cache)
+        return await _PausablePages.open(end, call, self.page_cache)
 
     async def follow(self, call: Follow) -> ReadAhead:
         opening = ensureDeferred(self.pages(call))
@@ -59,6 +61,16 @@ class LocalEnd:
         opening.addBoth(_deliver_or_close, result)
         pages = await result
         return ReadAhead(pages.read, pages.close, self.store.node.runtime.clock)
+
+
+class _PausablePages(Pages):
+    """A feed that ends before it shows a write of an unfinished restore."""
+
+    async def read(self) -> Page:
+        page, end = await super().read(), self._end
+        if page.changes or page.reset:
+            await unpaused(end.store, end.shop, end.rule)
+        return page
 
 
 def _deliver_or_close(pages: Pages | Failure, result: Deferred[Any]) -> None:

@@ -10,9 +10,10 @@ line with a ``type`` or a ``db`` may have any name as its ``key``.
 
 from __future__ import annotations
 
+import re
 from codecs import BOM_UTF8
 from collections.abc import Iterator, Mapping
-from typing import Annotated, NamedTuple
+from typing import Annotated, Literal, NamedTuple
 
 import msgspec
 
@@ -32,6 +33,8 @@ LINES = b"application/x-ndjson"
 LINE_BYTES_MAX = VALUE_BYTES_MAX * 4 // 3 + 128 * 1024
 """Limit for a line of a bulk load.  It fits the longest line of the change feed: the
 largest value of a Redis client, in base64."""
+MOVED = b'"moved"'
+"""The ETag that ``kvs import`` gives the keys of another store, such as Redis."""
 
 
 class BulkLine(KeyWrite, frozen=True):
@@ -74,6 +77,21 @@ class KeyVersions(NamedTuple):
 
     write: Write
     hidden: tuple[Hidden, ...]
+    etag: bytes
+    """As JSON; empty if no cluster has stored the value."""
+
+
+class BulkCheckpoint(msgspec.Struct, frozen=True):
+    """What a line with the type ``checkpoint`` says to a restore."""
+
+    type: str = ""
+    live: bool = False
+    """Whether a backup ends here."""
+    incremental: bool = False
+    """Whether an incremental backup begins here."""
+    links: Literal["", "pause", "unpause"] = ""
+    unsettled: str = ""
+    """With ``pause``: the record of a queue that has moved while its list was saved."""
 
 
 _LINE = msgspec.json.Decoder(BulkLine)
@@ -87,6 +105,14 @@ def check_type(headers: Mapping[bytes, bytes]) -> None:
         raise UnsupportedBody(
             f"this Content-Type is not supported; use {LINES.decode()}"
         )
+
+
+def parse_import_id(headers: Mapping[bytes, bytes]) -> str:
+    """Return what the loads of one import share; empty if the header is missing."""
+    text = headers.get(b"kvs-import", b"")
+    if not re.fullmatch(rb"[0-9A-Za-z-]{0,64}", text):
+        raise BadRequest("KVS-Import: expected up to 64 letters, digits or hyphens")
+    return text.decode()
 
 
 def check_line_nesting(text: bytes) -> Iterator[None]:
@@ -145,7 +171,21 @@ def parse_line(
         raise BadRequest(str(error)) from None
     key = key_of(item, any_name=bool(item.type))
     write = _write_of(key, item, None if item.etag else value_bytes_max)
-    return KeyVersions(write, _hidden_of(item, write) if item.hidden else ())
+    hidden = _hidden_of(item, write) if item.hidden else ()
+    return KeyVersions(write, hidden, bytes(item.etag))
+
+
+def parse_checkpoint(text: bytes) -> BulkCheckpoint | None:
+    """Parse a line that ``parse_line`` has skipped; None if it is no checkpoint."""
+    try:
+        line = msgspec.json.decode(
+            text.removeprefix(BOM_UTF8).strip() or b"{}", type=BulkCheckpoint
+        )
+    except msgspec.DecodeError as error:
+        if b'"links"' in text:
+            raise BadRequest(str(error)) from None
+        return None
+    return line if line.type == "checkpoint" else None
 
 
 def _write_of(key: str, item: KeyWrite, value_bytes_max: int | None) -> Write:

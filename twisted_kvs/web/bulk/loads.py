@@ -18,8 +18,9 @@ from __future__ import annotations
 
 import secrets
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 
 import msgspec
 from attrs import define
@@ -54,7 +55,14 @@ from twisted_kvs.web.api import Answer, error_answer
 from twisted_kvs.web.messages.bodies import Loaded, to_json
 from twisted_kvs.web.port.incoming import IncomingBody
 
-from .lines import LINE_BYTES_MAX, LineSplitter, check_line_nesting, parse_line
+from .lines import (
+    LINE_BYTES_MAX,
+    LineSplitter,
+    check_line_nesting,
+    parse_checkpoint,
+    parse_line,
+)
+from .restores import Restore
 from .target import LoadTarget
 from .window import LoadBatch, LoadedValue, LoadLine, LoadWindow
 
@@ -67,6 +75,10 @@ RETRY_S = 30.0
 """How long a bulk load retries a batch while the node is overloaded."""
 RETRY_FIRST_S = 0.05
 RETRY_WAIT_MAX_S = 1.0
+SILENCE_S = 1.0
+"""A restore has finished if its client is silent for so long after the end of a backup.
+A client that has a further backup sends it sooner."""
+_PAUSED = "Links stay paused until you import all of it again, or run: kvs link unpause"
 _RETRIED_STATUSES = frozenset({503, 504})
 """Statuses after which a batch is retried: nothing was written, or a replica recognizes
 the batch by its idempotency key."""
@@ -92,6 +104,8 @@ class Load:
     _client_left: Callable[[], bool]
     _long_line_lock: DeferredLock
     """Shared by all loads of this node; held while a load has a long line."""
+    _restore: Restore | None
+    """None in a cluster with groups, which cannot have links."""
 
     def __attrs_post_init__(self) -> None:
         self._has_long_line = False
@@ -125,17 +139,31 @@ class Load:
             await self._write_window()
         await self._end_long_line()
         error = self._batch_error or error
+        if error is None and self._restore:
+            try:
+                await self._retrying(self._restore.finish)
+            except KVSError as finish_error:
+                error = _error_at_line(self._line_count + 1, finish_error)
+        return self._answer(error)
+
+    def _answer(self, error: KVSError | None) -> Answer:
+        restore = self._restore
+        is_paused = restore is not None and restore.is_pausing
         payload = self._target.token()
         if error is None:
             loaded = Loaded(
                 lines=self._line_count,
                 written=self._written,
                 skipped=self._skipped,
+                left_out=(restore and [*restore.left_out.values()]) or msgspec.UNSET,
+                paused=is_paused or msgspec.UNSET,
                 causal_payload=payload,
             )
             answer = Answer(200, to_json(loaded))
         else:
             counts = {"written": self._written, "causal_payload": payload}
+            if is_paused:
+                error = type(error)(f"{error}. {_PAUSED}", at=error.at)
             answer = error_answer(error, detailed=True, more=counts)
         return answer._replace(headers=(*self._headers(payload), *answer.headers))
 
@@ -153,9 +181,8 @@ class Load:
         splitter, body_bytes_max = LineSplitter(), self._settings.small_body_bytes_max
         bytes_max = max(body_bytes_max, LINE_BYTES_MAX)
         while True:
-            limit_s = self._window.wait_s(self._clock.seconds())
             try:
-                data = await self._body.next(limit_s=limit_s)
+                data = await self._next_piece()
             except KVSError as error:
                 keys = [self._large_value.key] if self._large_value else []
                 raise _error_at_line(self._line_count + 1, error, keys) from None
@@ -173,6 +200,15 @@ class Load:
                 raise _error_at_line(self._line_count + 1, _too_long(bytes_max))
             if splitter.partial_bytes > LONG_BYTES and not self._has_long_line:
                 await self._begin_long_line()
+
+    async def _next_piece(self) -> bytes | None:
+        """Return more of the body; empty if the window is due, None at the end."""
+        limit_s = self._window.wait_s(self._clock.seconds())
+        if limit_s is None and self._restore and self._restore.is_whole:
+            if (data := await self._body.next(limit_s=SILENCE_S)) != b"":
+                return data
+            await self._after_earlier_lines(self._restore.finish)
+        return await self._body.next(limit_s=limit_s)
 
     async def _begin_long_line(self) -> None:
         """Wait until no other load has a long line."""
@@ -205,13 +241,19 @@ class Load:
                 return
             if self._token is not None and parsed is not None:
                 self._token.check_key(parsed.write.key)
+            if (restore := self._restore) and parsed is None:
+                await self._note_checkpoint(restore, line)
+            elif restore and parsed:
+                if restore.has_caught_up:  # An endless feed goes on after a backup.
+                    await self._after_earlier_lines(restore.finish)
+                restore.note_key(parsed.etag)
             appends = parsed is not None and self._continues_value(parsed.write)
         except KVSError as error:
             raise _error_at_line(number, error) from None
         if parsed is None:
             self._line_count, self._skipped = number, self._skipped + 1
             return
-        write, losers = parsed
+        write, losers, _ = parsed
         if 0 < write.expires <= self._wall_us():
             write = Write(write.key)
         if not self._window.accepts(write.key, len(line)):
@@ -220,6 +262,35 @@ class Load:
         load_line = LoadLine(number, len(line), write, losers, large_value, appends)
         self._window.add(load_line, self._clock.seconds())
         self._line_count = number
+
+    async def _note_checkpoint(self, restore: Restore, text: bytes) -> None:
+        if (line := parse_checkpoint(text)) is None:
+            return
+        if line.links:
+            if self._token is not None:
+                self._token.check_key("")  # The line concerns the rules of all keys.
+            await self._after_earlier_lines(partial(restore.obey, line))
+        restore.note_checkpoint(line)
+
+    async def _after_earlier_lines(self, work: Callable[[], Awaitable[None]]) -> None:
+        await self._write_window()
+        await self._wait_for_batches(0)
+        if self._batch_error is not None:
+            raise self._batch_error
+        await self._retrying(work)
+
+    async def _retrying(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Do work that may be done twice; retry while the node is overloaded."""
+        until = self._clock.seconds() + RETRY_S
+        while True:
+            try:
+                return await work()
+            except KVSError as error:
+                is_race = isinstance(error, ConditionFailed)
+                must_stop = self._client_left() or self._clock.seconds() >= until
+                if must_stop or not (is_race or error.status in _RETRIED_STATUSES):
+                    raise
+            await deferLater(self._clock, RETRY_WAIT_MAX_S)
 
     async def _put_library(self, library: Library) -> None:
         if self._token is not None:
@@ -304,11 +375,14 @@ class Load:
                 raise Overloaded("the client no longer waits")
             try:
                 if chosen is None:
-                    chosen = await self._filter_new(batch, writes)
+                    new = await self._filter_new(batch, writes)
+                    chosen = await self._restore.prepare(new) if self._restore else new
                     self._batch_count += 1
                     batch_id = f"bulk-{self._load_id}-{self._batch_count}"
                 if chosen:
                     await self._send_writes(chosen, batch, batch_id)
+                if self._restore:
+                    self._restore.count_left_out(new, chosen)
                 self._skipped += len(writes) - len(chosen)
                 return
             except ConditionFailed:
@@ -323,7 +397,7 @@ class Load:
             # After a timeout another replica would not recognize the batch, and would
             # add its elements again.
             has_lists = any(is_sequence(write.value) for write in writes)
-            may_duplicate = has_lists and error.status != Overloaded.status
+            may_duplicate = chosen and has_lists and error.status != Overloaded.status
             if must_stop or may_duplicate or error.status not in _RETRIED_STATUSES:
                 raise error
             await deferLater(self._clock, wait_s)

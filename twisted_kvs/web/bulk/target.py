@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol, cast
 
 import msgspec
 from attrs import define
@@ -18,13 +18,22 @@ from twisted_kvs.core.causality import actor_name
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.formats.functions import Library
 from twisted_kvs.core.messages.requests import (
+    LISTED_MAX,
     NOTHING_TO_DELETE,
     Hidden,
     Operation,
     RequestOptions,
+    Selection,
     Write,
 )
-from twisted_kvs.core.messages.results import Listed, Rejected, Replied, WriteOutcome
+from twisted_kvs.core.messages.results import (
+    Entry,
+    Listed,
+    Read,
+    Rejected,
+    Replied,
+    WriteOutcome,
+)
 from twisted_kvs.core.payload import Payload, join_payloads
 from twisted_kvs.requests.api import NodeApi
 
@@ -93,21 +102,53 @@ class NodeTarget:
         self.stale |= not result.fresh
         return result
 
+    async def read(self, key: str, *, asks_all: bool = False) -> Read:
+        options = RequestOptions(max_staleness_s=0 if asks_all else None)
+        reading = self._node.reads.get(key, self._payload, options)
+        result = reading if isinstance(reading, Read) else await reading
+        if isinstance(result, Rejected):
+            raise result.error
+        assert isinstance(result, Read), result
+        return result
+
+    async def entries(self, prefix: str, *, values: bool) -> list[Entry]:
+        """Return all keys with a prefix that HTTP clients can name."""
+        entries, after = list[Entry](), cast(str | None, "")
+        while after is not None:
+            selection = Selection(
+                prefix=prefix, after=after, limit=LISTED_MAX, values=values
+            )
+            page = await self.list_page(RequestOptions(selection=selection))
+            entries, after = entries + page.entries, page.next
+        return entries
+
+    async def write(self, *writes: Write) -> None:
+        """Write the state of links; later writes of the load come after it."""
+        await self._change(writes, RequestOptions(is_owner=True))
+
     async def change(
         self,
         writes: tuple[Write, ...],
         hidden: Mapping[str, tuple[Hidden, ...]],
         name: str,
     ) -> BatchResult:
-        node = self._node
         # Allow writes of keys that belong to a link: head office must be able to
         # restore the keys of connected shops.
-        is_owner = not node.linked_keys.own
+        is_owner = not self._node.linked_keys.own
+        return await self._change(
+            writes,
+            RequestOptions(id=name, hidden=dict(hidden) or None, is_owner=is_owner),
+        )
+
+    async def _change(
+        self, writes: tuple[Write, ...], options: RequestOptions
+    ) -> BatchResult:
+        node = self._node
         result = await node.writes.change(
             Operation.BATCH,
             writes,
             self._payload,
-            RequestOptions(id=name, hidden=dict(hidden) or None, is_owner=is_owner),
+            options,
             # Wait instead of timing out: a load cannot repeat a part of a list.
             waits=any(needs_rows(write.value) for write in writes),
             client_left=self._client_left,

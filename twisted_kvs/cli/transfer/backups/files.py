@@ -34,6 +34,11 @@ _KEY_LINES = b'{"type":"key"', b'{"type": "key"'
 _FEED_LINE = re.compile(rb'\s*\{.*?"type"\s*:\s*"(reset|key|checkpoint)"')
 _BULK_LINE = re.compile(rb'\s*\{.*?"key(_base64)?"\s*:')
 _LOOKS_LIVE = re.compile(rb'"live"\s*:\s*true[^{]*\}')
+_LINK_STATE = re.compile(
+    rb'^\{"type": ?("key", ?"key": ?"~link:(queue:|mirror:|shop:|version")'
+    rb'|"checkpoint", ?"links")',
+    re.MULTILINE,
+)
 _ENCODINGS = (
     (rb"\xff\xfe\0\0|\0\0\xfe\xff", "utf-32"),
     (rb"\xff\xfe|\xfe\xff", "utf-16"),
@@ -57,6 +62,7 @@ class Backup(NamedTuple):
     """For an incremental backup, the checkpoint at which it begins; else empty."""
     checkpoint: str
     """The checkpoint at which the backup ends."""
+    has_links: bool
 
     @property
     def prefix(self) -> str:
@@ -154,6 +160,11 @@ class BackupChain:
         self.check_line(partial_line)
 
 
+def has_links(piece: bytes) -> bool:
+    """Return whether a chunk of lines is from a backup of a shop or a head office."""
+    return bool(_LINK_STATE.search(piece))
+
+
 def content_of(path: str) -> Iterator[bytes]:
     """Yield a file's bytes, unpacked if gzipped; raise ``BadRequest`` if that fails."""
     with _unpacking(path), _open(path) as file:
@@ -172,6 +183,7 @@ def _unpacking(path: str) -> Iterator[None]:
 def _examine(path: str) -> Backup:
     reset_line = count = 0
     first = last = b""
+    with_links = False
     chain = BackupChain()
     try:
         for count, line in enumerate(_lines(path), start=1):
@@ -180,6 +192,7 @@ def _examine(path: str) -> Backup:
             first = first or last
             if len(line) < 100 and _RESET.fullmatch(line):
                 reset_line = count
+            with_links = with_links or bool(_LINK_STATE.match(line))
             chain.check_line(line)
     except _Unreadable as error:
         fault = "" if _FEED_LINE.match(first) else describe(preview_of(path))
@@ -190,7 +203,9 @@ def _examine(path: str) -> Backup:
         raise BadRequest(f"{path} {why}")
     if chain.gap:
         raise BadRequest(f"{path} {chain.gap}")
-    return Backup(path, reset_line, count, _checkpoint(first)[0], checkpoint)
+    return Backup(
+        path, reset_line, count, _checkpoint(first)[0], checkpoint, with_links
+    )
 
 
 def _why_incomplete(path: str, first: bytes, last: bytes, *, has_reset: bool) -> str:

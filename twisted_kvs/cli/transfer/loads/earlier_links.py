@@ -1,0 +1,104 @@
+"""
+Guards the links of a cluster of 0.8.0 during an import, as far as a client can.
+
+Such a cluster cannot pause its links, and writes every line.  ``kvs import --keep``
+would put jobs back into a list from which they were delivered, so these lines are left
+out.  A restore writes the records of links last: they end the holds of an empty head
+office, and orders would then arrive in a list that the import has yet to replace.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+
+import msgspec
+
+from twisted_kvs.client import Client
+from twisted_kvs.core.errors import Forbidden
+from twisted_kvs.core.keys.databases import encoded_key
+from twisted_kvs.core.keys.link_pause import TRANSIENT
+from twisted_kvs.core.keys.link_rules import MIRRORS, QUEUES, RECORDS
+from twisted_kvs.core.queries.linked_keys import SHOPS, LinkedKeys, rules_of_records
+from twisted_kvs.web.bulk.lines import LINE_BYTES_MAX, LineSplitter
+
+_SKIPPED = b'{"type":"checkpoint"}\n'
+_UNPAUSED = (
+    "a member runs a release that cannot pause links, so elements that shops send "
+    "during the import may be lost; keep the shops away until it has ended"
+)
+
+
+class _KeyOrCheckpoint(msgspec.Struct, gc=False):
+    key: str = ""
+    key_base64: bytes = b""
+    db: int = 0
+    checkpoint: str = ""
+    live: bool = False
+
+
+_decode = msgspec.json.Decoder(_KeyOrCheckpoint).decode
+
+
+def linked_keys(client: Client) -> LinkedKeys:
+    """Return the keys of a cluster's links; none if the token cannot read them."""
+    with suppress(Forbidden):
+        records = [*client.keys(f"{QUEUES}:"), *client.keys(f"{MIRRORS}:")]
+        linked = LinkedKeys(rules_of_records(records))
+        linked.set_shops(msgspec.json.encode(one) for _, one in client.items(SHOPS))
+        return linked
+    return LinkedKeys(None)
+
+
+class LinkGuard:
+    """Rewrites the lines of all bulk loads of one import."""
+
+    def __init__(
+        self, kept: LinkedKeys | None, end: str, warn: Callable[[str], object]
+    ) -> None:
+        """
+        :param kept: with ``--keep``, the keys of the cluster's links.
+        :param end: the checkpoint of the last backup; empty if that is unknown.
+        """
+        self._kept, self._end, self._warn = kept, end, warn
+        self._records: list[bytes] = []
+        self._warnings: set[str] = set()
+
+    def pieces(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
+        """Yield one chunk of whole lines for each chunk of the input."""
+        splitter = LineSplitter()
+        for piece in pieces:
+            yield b"".join(map(self._convert, splitter.feed(piece)))
+            if splitter.partial_bytes > 2 * LINE_BYTES_MAX:
+                break  # The node refuses such a line.
+        yield b"".join(map(self._convert, splitter.end()))
+
+    def _convert(self, text: bytes) -> bytes:
+        try:
+            line = _decode(text)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            return text + b"\n"  # The node says what is wrong with it.
+        name = "" if line.db else line.key
+        if name.startswith(TRANSIENT if self._kept is None else RECORDS):
+            return _SKIPPED
+        if self._kept is not None:
+            key = encoded_key(line.db, line.key_base64 or line.key.encode())
+            if self._kept.written_scope(key):
+                self._warn_once(
+                    "left out the lists and mirrored keys of links: elements could "
+                    "arrive twice, and deleted keys return"
+                )
+                return _SKIPPED
+        elif name.startswith((QUEUES, MIRRORS)):
+            self._warn_once(_UNPAUSED)
+            self._records.append(text)
+            return b""
+        elif line.live and self._end in ("", line.checkpoint):
+            records, self._records = self._records, []
+            return b"\n".join([*records, text, b""])
+        return text + b"\n"
+
+    def _warn_once(self, text: str) -> None:
+        if text not in self._warnings:
+            self._warnings.add(text)
+            self._warn(text)

@@ -1,0 +1,44 @@
+"""
+Refuses the calls of a rule that a restore has paused, also those that are under way.
+
+A call reads the pause, finds none, and waits for another member.  Meanwhile an import
+begins, and replaces the list.  The call would then add orders to it that the backup's
+record forgets.  So each write of a call has the condition that the pause is unchanged.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from twisted_kvs.core.errors import Paused
+from twisted_kvs.core.keys.link_pause import PAUSE, Pause
+from twisted_kvs.core.keys.link_rules import Rule
+from twisted_kvs.core.messages.requests import Write
+
+from .store import Command, LinkStore, Record
+
+
+async def unpaused(store: LinkStore, shop: str, rule: Rule) -> LinkStore:
+    """Return the store for one call of a rule, or raise ``Paused``."""
+    read = await store.read(PAUSE)
+    if read.version and (why := Pause.decode(read.version.value).reason(shop, rule)):
+        raise Paused(why)
+    return _FencedStore(store, Record(PAUSE, [], read.etag).condition)
+
+
+class _FencedStore(LinkStore):
+    """A store whose writes have one more condition."""
+
+    def __init__(self, store: LinkStore, fence: Write) -> None:
+        super().__init__(store.node)
+        self._fence = fence
+
+    async def write(self, *writes: Write, **options: Any) -> str:
+        return await super().write(*writes, self._fence, **options)
+
+    async def run(
+        self, *commands: Command, only_if: tuple[Write, ...] = (), **options: Any
+    ) -> list[Any]:
+        # Commands without a condition only read, and need no primary.
+        only_if = only_if and (*only_if, self._fence)
+        return await super().run(*commands, only_if=only_if, **options)

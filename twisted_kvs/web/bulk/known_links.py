@@ -1,0 +1,42 @@
+"""
+Finds out which keys of this cluster belong to links, for a bulk load.
+
+A node's own ``LinkedKeys`` are not enough.  A proxy does not know the shops, a replica
+learns of a new shop only at its next beat, and a shop is restored without ``KVS_LINK``.
+"""
+
+from __future__ import annotations
+
+from twisted_kvs.core.keys.link_rules import MIRRORS, QUEUES, LinkRules
+from twisted_kvs.core.queries.linked_keys import (
+    SHOPS,
+    SHOPS_VERSION,
+    LinkedKeys,
+    rules_of_records,
+)
+
+from .target import NodeTarget
+
+
+class KnownLinks:
+    """The keys of links, cached for all bulk loads of a node."""
+
+    def __init__(self) -> None:
+        self._keys, self._etag = LinkedKeys(None), ""
+
+    async def current(self, target: NodeTarget, own: LinkRules | None) -> LinkedKeys:
+        """:param own: the rules of this cluster's link, if it is a shop."""
+        etag = (await target.read(SHOPS_VERSION)).etag
+        if (etag, own) != (self._etag, self._keys.own):
+            keys = LinkedKeys(own)
+            shops = await target.entries(SHOPS, values=True) if etag else []
+            keys.set_shops([one.value for one in shops])
+            self._keys, self._etag = keys, etag
+        return self._keys
+
+
+async def recorded_rules(target: NodeTarget) -> LinkRules | None:
+    """Return the rules that have records from this cluster's time as a shop."""
+    mirrors = await target.entries(f"{MIRRORS}:", values=False)
+    queues = await target.entries(f"{QUEUES}:", values=False)
+    return rules_of_records([one.key for one in mirrors + queues])

@@ -1,0 +1,249 @@
+"""
+Keeps a bulk load from losing, repeating or reviving what links have moved.
+
+Head office is restored from a backup.  The import writes the record of the queue
+``orders``, so a shop's hold ends, and ten new orders arrive and leave the shop.  Then
+the import reaches the list ``orders``, and replaces it: the ten are gone at both ends.
+So a load pauses the rules before it writes their keys, until the restore has finished.
+
+A restore is the loads of one import that write such keys: the records of links, the
+target of a mirror, or a queue's list from a backup.  Other loads pause nothing.
+
+Invariants: the list and the record of a queue are from one backup, or the record
+differs from that of the other end, so that the queue holds.  A load with ``only_new``
+writes no key that a link writes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from itertools import chain
+
+from msgspec.structs import replace
+
+from twisted_kvs.core.errors import OwnedByLink
+from twisted_kvs.core.keys.databases import in_words
+from twisted_kvs.core.keys.link_pause import ALL_RULES, CHECK, PAUSE, TRANSIENT, Pause
+from twisted_kvs.core.keys.link_rules import MIRRORS, QUEUES, RECORDS
+from twisted_kvs.core.messages.requests import WRITES_MAX, Write
+from twisted_kvs.core.messages.results import Read
+from twisted_kvs.core.queries.linked_keys import SHOPS, SHOPS_VERSION, LinkedKeys
+from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.web.messages.bodies import KeysLeftOut
+
+from .known_links import KnownLinks, recorded_rules
+from .lines import MOVED, BulkCheckpoint
+from .queue_records import QueueRecord
+from .target import NodeTarget
+
+_RESTORED = QUEUES, MIRRORS, SHOPS, SHOPS_VERSION
+"""A load that has one of these keys restores a whole end of links."""
+_LIST = "a link moves the elements of this list, so they could arrive twice"
+_MIRRORED = "a link mirrors this key, and its owner has deleted it or will send it"
+
+
+@dataclass(eq=False)
+class Restore:
+    """What one bulk load does about links.  After an error, call a method again."""
+
+    node: NodeApi
+    target: NodeTarget
+    known: KnownLinks
+    only_new: bool
+    import_id: str
+    """What all loads of an import send as ``KVS-Import``; may be empty."""
+
+    def __post_init__(self) -> None:
+        self._id = self.import_id
+        self._linked = self.node.linked_keys
+        self._own, self._has_read_own = self.node.linked_keys.own, False
+        self._is_backup = self._is_increment = self._is_at_end = False
+        self.is_whole = False
+        """Whether the load has lines, and they are no backup that must go on."""
+        self.is_pausing = False
+        """Whether this load has written keys of links since it has last finished."""
+        self._signers: set[str] = set()
+        """The restores whose records fit the lists of this load."""
+        self._cleared: set[str] = set()
+        """The scopes of the lists whose queues have no other records than those."""
+        self.left_out: dict[str, KeysLeftOut] = {}
+        """What ``only_new`` has left out, by the reason."""
+
+    @property
+    def has_caught_up(self) -> bool:
+        """Whether the last line has ended a backup, and rules are still paused."""
+        return self.is_pausing and self._is_at_end
+
+    def note_key(self, etag: bytes) -> None:
+        """Take note of a line about a key, given the JSON of its ETag, if any."""
+        self._is_backup, self._is_at_end = self._is_backup or bool(etag), False
+        # An import from another store has no checkpoints, and only whole values.
+        self.is_whole = etag == MOVED or not self._is_backup
+
+    def note_checkpoint(self, line: BulkCheckpoint) -> None:
+        self._is_backup = True
+        self.is_whole = self._is_at_end = line.live
+        self._is_increment |= line.incremental
+
+    async def obey(self, line: BulkCheckpoint) -> None:
+        """Do what a checkpoint says about links, after all earlier lines are stored."""
+        if line.links == "unpause":
+            await self._end_pause(for_all=True)
+        elif self.only_new:
+            return
+        elif self.node.linked_keys.own:
+            raise OwnedByLink(
+                "the backup has the state of a link; to restore it, start the node "
+                "without KVS_LINK"
+            )
+        else:
+            await self._pause([ALL_RULES])
+            if line.unsettled.startswith(QUEUES):
+                record = _record(await self.target.read(line.unsettled))
+                value = record.in_doubt(self._new_id()).signed(self._id)
+                await self.target.write(Write(line.unsettled, value))
+
+    async def prepare(self, writes: Sequence[Write]) -> tuple[Write, ...]:
+        """Pause the rules that a batch concerns; return the writes to make."""
+        linked = await self._linked_keys()
+        if not (linked.any or any(one.key.startswith(RECORDS) for one in writes)):
+            return tuple(writes)
+        writes = [one for one in writes if _comes_back(one.key, linked)]
+        if self.only_new:
+            return tuple(one for one in writes if self._may_add(one.key, linked))
+        if self.node.linked_keys.own and any(linked.refusal(x.key) for x in writes):
+            return tuple(writes)  # The node refuses the whole batch.
+        if scopes := {self._scope(one.key, linked) for one in writes} - {""}:
+            await self._pause(scopes)
+            await self._clear_records(writes)
+        return tuple([await self._signed(one) for one in writes])
+
+    def count_left_out(self, asked: Sequence[Write], made: Sequence[Write]) -> None:
+        """Count the values that ``prepare`` has left out because of ``only_new``."""
+        if not self.only_new or len(asked) == len(made):
+            return
+        missing = {one.key for one in asked if one.value} - {one.key for one in made}
+        for key in sorted(missing):
+            if scope := self._linked.written_scope(key):
+                why = _LIST if scope in self._linked.queues else _MIRRORED
+                known = self.left_out.get(why) or KeysLeftOut(why, 0, in_words(key))
+                self.left_out[why] = replace(known, keys=known.keys + 1)
+
+    async def finish(self) -> None:
+        """End this restore's pause, unless more lines of a backup must follow."""
+        if self.is_whole and (self.is_pausing or self.import_id):
+            await self._end_pause(for_all=False)
+
+    def _new_id(self) -> str:
+        return f"{self.node.runtime.rng.getrandbits(64):016x}"
+
+    async def _linked_keys(self) -> LinkedKeys:
+        if self._is_backup and not (self._own or self._has_read_own):
+            self._own, self._has_read_own = await recorded_rules(self.target), True
+        self._linked = await self.known.current(self.target, self._own)
+        return self._linked
+
+    def _may_add(self, key: str, linked: LinkedKeys) -> bool:
+        if key.startswith(RECORDS):
+            return not (linked.any or key.startswith(_RESTORED))
+        return not self._scope(key, linked)
+
+    def _scope(self, key: str, linked: LinkedKeys) -> str:
+        """Return the scope of the rules that a write disturbs; empty if none."""
+        if key.startswith(_RESTORED):
+            return ALL_RULES
+        scope = linked.written_scope(key)
+        # Any client may replace a list, so a line that is from no backup may, too.
+        return scope if self._is_backup or scope not in linked.queues else ""
+
+    # The pause.
+
+    async def _pause(self, scopes: Collection[str]) -> None:
+        # Read the key for each batch: an operator or another import may change it.
+        read = await self.target.read(PAUSE)
+        pause = Pause.decode(_value(read))
+        if not self.import_id and (running := pause.restores.get(ALL_RULES)):
+            # An older ``kvs import`` sends several loads, which share no id.
+            self._signers.add(running)
+            self._id = running if ALL_RULES in scopes else self._id
+        self._id = self._id or self._new_id()
+        self._signers.add(self._id)
+        if (begun := pause.begun(self._id, scopes)) != pause:
+            await self.target.write(_replacement(PAUSE, read, begun.encode()))
+        if not pause.restores:
+            self._cleared.clear()
+        self.is_pausing = True
+
+    async def _end_pause(self, *, for_all: bool) -> None:
+        read = await self.target.read(PAUSE, asks_all=for_all)
+        pause = Pause.decode(_value(read))
+        if (left := Pause({}) if for_all else pause.finished(self._id)) != pause:
+            writes = [
+                _replacement(PAUSE, read, left.encode()),
+                Write(CHECK, f'"{self._new_id()}"'.encode()),
+            ]
+            if await self.target.entries(SHOPS_VERSION, values=False):
+                # The backup may have had this key before the rules of the shops.
+                writes.append(Write(SHOPS_VERSION, b"0"))
+            await self.target.write(*writes)
+        self.is_pausing = False
+        self._cleared.clear()
+
+    # The records of queues.
+
+    def _fits(self, record: QueueRecord) -> bool:
+        """Whether a stored record is absent, or from the backups of this load."""
+        # An incremental backup lacks the records that the backup before it has.
+        is_earlier = self._is_increment and bool(record.signer)
+        return not record.fields or record.signer in self._signers or is_earlier
+
+    async def _clear_records(self, writes: Sequence[Write]) -> None:
+        """Delete the records that would be wrong once these writes replace lists."""
+        linked = await self._linked_keys()  # A shop may have come before the pause.
+        scopes = {self._scope(one.key, linked) for one in writes} - self._cleared
+        deletes = []
+        for key in chain(*(linked.queues.get(one, ()) for one in sorted(scopes))):
+            await self.node.runtime.turn.wait_for_time()
+            if not self._fits(_record(read := await self.target.read(key))):
+                deletes.append(_replacement(key, read, None))
+        for start in range(0, len(deletes), WRITES_MAX):
+            await self.target.write(*deletes[start : start + WRITES_MAX])
+        self._cleared |= scopes
+
+    async def _signed(self, write: Write) -> Write:
+        if not write.key.startswith(QUEUES):
+            return write
+        if not (record := QueueRecord.of(write.value)).fields:
+            return write
+        stored = _record(await self.target.read(write.key))
+        has_moved = not self._fits(stored) and stored.batches != record.batches
+        if has_moved and _is_target(write.key):
+            # The backup may lack the list.  That would then keep a batch which the
+            # source, without a confirmation, sends again.
+            record = record.in_doubt(self._new_id())
+        return replace(write, value=record.signed(self._id))
+
+
+def _comes_back(key: str, linked: LinkedKeys) -> bool:
+    """Whether a load may write a key.  A shop keeps the rules of its newest file."""
+    is_known_shop = key.startswith(SHOPS) and key.removeprefix(SHOPS) in linked.shops
+    return not (is_known_shop or key.startswith(TRANSIENT))
+
+
+def _is_target(record_key: str) -> bool:
+    shop, _, rule = record_key.removeprefix(QUEUES).partition(":")
+    return rule.startswith("send " if shop else "receive ")
+
+
+def _value(read: Read) -> bytes | None:
+    return read.version.value if read.version else None
+
+
+def _record(read: Read) -> QueueRecord:
+    return QueueRecord.of(_value(read))
+
+
+def _replacement(key: str, read: Read, value: bytes | None) -> Write:
+    """Return a write for the primary, which orders it among the writes of links."""
+    return Write(key, value, (read.etag,) if read.etag else ())
