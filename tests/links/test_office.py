@@ -13,6 +13,7 @@ from tests.groups.machines import MachinesCase, Reply
 from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
 from twisted_kvs.core.keys.link_rules import KINDS, Rule
 from twisted_kvs.links import gzip_messages
+from twisted_kvs.links.calls import pieces
 from twisted_kvs.links.calls.base import RuleCall
 from twisted_kvs.links.calls.ends import ANSWERS
 from twisted_kvs.links.calls.mirrors import (
@@ -107,7 +108,9 @@ class TokenTests(OfficeCase):
 
     def test_each_call_needs_its_rule(self) -> None:
         """A shop cannot read the list that it sends to, nor write what it pulls."""
-        self.assertEqual({type(c) for c, _ in CALLS}, {*ANSWERS} - {Report})
+        self.assertEqual(
+            {type(c) for c, _ in CALLS}, {*ANSWERS} - {Report, *pieces.CALLS}
+        )
         for call, allowing in CALLS:
             for rule in RULES.rules():
                 reply = self.call(replace(call, rule=rule))

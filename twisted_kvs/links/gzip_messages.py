@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from twisted_kvs.core.errors import BadRequest, TooLarge
-from twisted_kvs.web.link_api import BODY_BYTES_MAX
+from twisted_kvs.core.keys.link_rules import MESSAGE_BYTES_MAX
 
 _GZIP_WBITS = 31
 _SLICE_BYTES = 4096
@@ -46,7 +46,7 @@ def decode(text: bytes, kind: Any) -> Any:
         ) from None
 
 
-def only_message(body: bytes, bytes_max: int = BODY_BYTES_MAX) -> bytes:
+def only_message(body: bytes, bytes_max: int = MESSAGE_BYTES_MAX) -> bytes:
     """
     Return the JSON of a body that has exactly one message.
 
@@ -70,13 +70,13 @@ class Splitter:
 
     def feed(self, data: bytes) -> list[bytes]:
         """Return the JSON of the messages that end in ``data``."""
-        texts, bytes_left = [], BODY_BYTES_MAX - len(self._text)
+        texts, bytes_left = [], MESSAGE_BYTES_MAX - len(self._text)
         for start in range(0, len(data), _SLICE_BYTES):
             rest = data[start : start + _SLICE_BYTES]
             while rest:
                 self._text += (text := _inflate(self._inflater, rest, bytes_left + 1))
                 if (bytes_left := bytes_left - len(text)) < 0:
-                    raise _too_large(BODY_BYTES_MAX)
+                    raise _too_large(MESSAGE_BYTES_MAX)
                 rest = self._inflater.unused_data
                 if self._inflater.eof:
                     texts.append(bytes(self._text))

@@ -1,22 +1,85 @@
-"""The line to head office, as the rules of a link use it, without I/O."""
+"""
+The line to head office, as the rules of a link use it, without I/O.
+
+A shop with 16 kbit/s stores a photo of 1 MB, and its line is cut every half minute.  As
+one request the photo needs eight minutes, so it would never arrive, and orders would
+wait behind each try.  So the line measures what it carries in a few seconds, its window
+(``throughput.py``), and nothing longer travels at once:
+
+- A long call is uploaded in pieces (``ends/pieces.py``), and a last call runs it.
+- A long answer is downloaded in pieces (``downloads.py``).
+- A stream ends before it runs ahead of the shop (``paced_feeds.py``).
+
+Pieces survive an outage.  So a call may run hours after its rule has made it; the
+record at the target fences it, as any late call.  A call never runs twice.
+
+A head office of 0.8.0 takes no pieces.  Then the line only sizes the rules' batches.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+import math
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
+from typing import Any, TypeVar, cast
 
-from twisted_kvs.core.errors import KVSError
+import msgspec
+from msgspec.structs import replace
+
+from twisted_kvs.core.errors import (
+    CapReached,
+    ConditionFailed,
+    KVSError,
+    Overloaded,
+    PeerError,
+    RequestTimedOut,
+    Unauthorized,
+)
 from twisted_kvs.core.keys.link_rules import Rule
 
-from .calls.base import Answer, Call
-from .calls.ends import End, Feed
-from .calls.mirrors import Follow
+from . import gzip_messages
+from .calls.base import Answer, Call, RuleCall
+from .calls.ends import ANSWERS, AnswerTooLong, End, Feed, RequestTooLarge
+from .calls.mirrors import Apply, Follow
+from .calls.pieces import (
+    REPLACES_MAX,
+    REQUEST_BYTES_MAX,
+    BeginUpload,
+    Piece,
+    PutPiece,
+    RunUpload,
+    digest_of,
+)
+from .calls.queues import Accept
+from .downloads import Download
+from .paced_feeds import PacedFeed
+from .throughput import WINDOW_BYTES_MIN, Throughput
 from .transfer import Terms, World
+
+BATCH_BYTES_MAX = 2**20
+BATCH_SHARE = 0.7
+"""A batch should take this share of a window, since it ends with a whole page."""
+DOWN_BYTES_MAX = 4 * 2**20
+"""Limit for the window towards the shop; a line may become slow at any time."""
+REFUSAL_S = 900.0
+"""How long the line remembers the size that a proxy has refused.  Then it tries again,
+since an operator may have raised the limit."""
+RETRIES_S = 0.5, 1, 2, 4, 8, 15, 15, 15
+"""The pauses before a piece is sent again to a head office that is busy or fails over.
+After the last the rule gets the error, which costs the pieces so far."""
+_RATIO_MAX, _USUAL_RATIO = 16.0, 4.0
+"""By how much gzip shortens a batch: at most, for this estimate, and usually."""
+_PUT_BYTES = 600
+"""The most that a ``PutPiece`` has besides its content."""
+_FAILURES = PeerError, RequestTimedOut
+_T = TypeVar("_T")
 
 
 @dataclass(eq=False)
 class Line:
-    """Head office as an ``End``."""
+    """Head office as an ``End`` that takes calls and gives answers of any size."""
 
     office: End
     world: World
@@ -24,12 +87,221 @@ class Line:
     sit_out: Callable[[KVSError], Awaitable[None]]
     """Tells the link that head office is unreachable, and waits until it is back."""
 
-    def busy_s(self, rule: Rule) -> float:
-        """Return for how long a message of a rule has been travelling in pieces."""
-        return 0.0
+    def __post_init__(self) -> None:
+        self.up, self.down = Throughput(REQUEST_BYTES_MAX), Throughput(DOWN_BYTES_MAX)
+        self.downloads: dict[tuple[Rule, type], Download] = {}
+        """The incomplete answers, by the rule and the kind of call."""
+        self._ratio = _USUAL_RATIO
+        self._refused_bytes, self._refused_until = 0, -math.inf
+        self._busy_since: dict[Rule, float] = {}
+        self._feeds: dict[Rule, PacedFeed] = {}
+        self.publish()
 
-    async def ask(self, call: Call[Answer]) -> Answer:
-        return await self.office.ask(call)
+    def busy_s(self, rule: Rule) -> float:
+        """Return for how long the line has been holding up the changes of a rule."""
+        now, feed = self.world.now(), self._feeds.get(rule)
+        behind_since = feed.behind_since if feed else math.inf
+        return now - min(self._busy_since.get(rule, now), behind_since)
+
+    def publish(self) -> None:
+        """Set the size of batches by the slower of the directions that are in use."""
+        sizes = {
+            self.up: self._request_bytes * self._ratio * BATCH_SHARE,
+            self.down: self.down.window_bytes * _USUAL_RATIO,
+        }
+        in_use = [size for direction, size in sizes.items() if direction.is_measured]
+        self.terms.batch_bytes = int(min(BATCH_BYTES_MAX, *(in_use or sizes.values())))
+
+    @property
+    def _refused(self) -> float:
+        """The size of the shortest request that a proxy has refused lately."""
+        is_recent = self.world.now() < self._refused_until
+        return self._refused_bytes if is_recent else math.inf
+
+    @property
+    def _request_bytes(self) -> int:
+        return int(max(min(self.up.window_bytes, self._refused / 2), WINDOW_BYTES_MIN))
 
     async def follow(self, call: Follow) -> Feed:
-        return await self.office.follow(call)
+        self._feeds[call.rule] = feed = PacedFeed(self, call)
+        await feed.open()
+        return feed
+
+    async def ask(self, call: Call[Answer]) -> Answer:
+        if not isinstance(call, RuleCall):
+            return await self.office.ask(call)
+        if not (call.is_repeatable and self.terms.has_new_calls):
+            return await self._send(call)
+        with suppress(AnswerTooLong):
+            limited = replace(call, answer_bytes_max=self.down.window_bytes)
+            answer = await self._send(limited)
+            self.downloads.pop((call.rule, type(call)), None)
+            return cast(Answer, answer)
+        download = self.begin_download(call)
+        with self._busy(call.rule):
+            while True:
+                text = await self._persist(partial(self.fetch_piece, download))
+                if text is not None:
+                    return cast(Answer, gzip_messages.decode(text, ANSWERS[type(call)]))
+
+    @contextmanager
+    def _busy(self, rule: Rule) -> Iterator[None]:
+        is_outermost = rule not in self._busy_since
+        self._busy_since.setdefault(rule, self.world.now())
+        try:
+            yield
+        finally:
+            if is_outermost:
+                del self._busy_since[rule]
+
+    async def _persist(self, step: Callable[[], Awaitable[_T]]) -> _T:
+        """Repeat a harmless step through outages, and while head office is busy."""
+        pauses_s = iter(RETRIES_S)
+        while True:
+            try:
+                return await step()
+            except (PeerError, Unauthorized) as error:
+                await self.sit_out(error)
+                if not self.terms.has_new_calls:
+                    raise
+            except KVSError as error:
+                if not _may_pass(error) or (pause_s := next(pauses_s, None)) is None:
+                    raise
+                await self.world.sleep(pause_s * self.world.rng.uniform(0.5, 1))
+
+    # One request.
+
+    async def _send(self, call: RuleCall[Answer]) -> Answer:
+        """Return the answer to a call, which travels whole if it fits."""
+        text = msgspec.json.encode(call)
+        body = gzip_messages.encode(msgspec.Raw(text))
+        if len(body) >= WINDOW_BYTES_MIN:
+            self._ratio = min(len(text) / len(body), _RATIO_MAX)
+        if len(body) <= self._request_bytes or not self.terms.has_new_calls:
+            try:
+                return await self._exchange(call, len(body))
+            except RequestTooLarge:
+                if len(body) <= self._request_bytes or not self.terms.has_new_calls:
+                    raise
+        with self._busy(call.rule):
+            answer = await self._upload(self._beginning(call, len(text), body), body)
+        return cast(Answer, gzip_messages.decode(bytes(answer), ANSWERS[type(call)]))
+
+    async def _exchange(self, call: RuleCall[Answer], size: int = 0) -> Answer:
+        """Make one request, and learn from it; ``size`` is 0 for a short one."""
+        if size >= self._refused:
+            raise self._proxy_refusal(size)
+        began = self.world.now()
+        try:
+            answer = await self.office.ask(call)
+        except RequestTooLarge:
+            if size > WINDOW_BYTES_MIN:
+                self._refused_bytes, self.up.is_measured = size, True
+                self._refused_until = self.world.now() + REFUSAL_S
+            raise self._proxy_refusal(size) from None
+        except _FAILURES:
+            self.up.failed(size)
+            is_slow = self.world.now() - began > self.down.window_s
+            if is_slow and size <= WINDOW_BYTES_MIN:
+                self.down.failed(self.down.window_bytes)
+            raise
+        else:
+            self._learn(size, _size_of(answer), self.world.now() - began)
+            return answer
+        finally:
+            self.publish()
+
+    def _learn(self, up_bytes: int, down_bytes: int, took_s: float) -> None:
+        for direction, size in (self.up, up_bytes), (self.down, down_bytes):
+            if max(up_bytes, down_bytes) < WINDOW_BYTES_MIN / 2:
+                direction.answered(took_s)
+            direction.carried(size, took_s)
+
+    def _proxy_refusal(self, size: int) -> RequestTooLarge:
+        remedy = "" if self.terms.has_new_calls else ", or update both ends to 0.9.0"
+        refused = int(min(size, self._refused))
+        request = f"requests of {refused} bytes" if refused else "even short requests"
+        return RequestTooLarge(
+            f"a proxy in front of head office refuses {request} (413); raise its "
+            f"limit{remedy}"
+        )
+
+    # Uploads.
+
+    def _beginning(
+        self, call: RuleCall[Any], text_bytes: int, body: bytes
+    ) -> BeginUpload:
+        """Return the call that tells head office how much room an upload needs."""
+        begin = BeginUpload(call.rule, digest_of(body), len(body))
+        if isinstance(call, Accept):
+            return replace(begin, adds=len(body))
+        if not isinstance(call, Apply) or call.only_new:
+            return begin
+        names, written, bytes_left = list[str](), 0, self._request_bytes // 2
+        for change in sorted(call.changes, key=lambda one: -len(one.write)):
+            bytes_left -= len(change.name) + 3
+            if not change.write or len(names) == REPLACES_MAX or bytes_left < 0:
+                break
+            names.append(change.name)
+            written += len(change.write)
+        # Count as if only these values were compressed, and so never too much.
+        adds = max(len(body) - (text_bytes - written), 0)
+        return replace(begin, adds=adds, replaces=[] if call.is_part else names)
+
+    async def _upload(self, begin: BeginUpload, body: bytes) -> msgspec.Raw:
+        offset = await self._exchange(begin)
+        while offset < len(body):
+            offset = await self._persist(partial(self._put, begin, body, offset))
+        run = RunUpload(begin.rule, begin.digest)
+        # Repeat the last call only if head office says that it has done nothing.  After
+        # any other error the rule decides, since a dead member may have run the call.
+        for pause_s in RETRIES_S:
+            with suppress(Overloaded):
+                return await self._exchange(run)
+            await self.world.sleep(pause_s * self.world.rng.uniform(0.5, 1))
+        return await self._exchange(run)
+
+    async def _put(self, begin: BeginUpload, body: bytes, offset: int) -> int:
+        """Upload the next piece; return how many bytes head office has then."""
+        size_max = self._request_bytes
+        # Base64 in gzip is some percent longer than its content.
+        content = body[offset : offset + int(0.95 * size_max) - _PUT_BYTES]
+        call = PutPiece(begin.rule, begin.digest, offset, content)
+        size = min(int(len(content) / 0.95) + _PUT_BYTES, size_max)
+        try:
+            return await self._exchange(call, size)
+        except RequestTooLarge:
+            if self._request_bytes >= size:
+                raise
+            return offset
+
+    # Downloads.
+
+    def begin_download(self, call: RuleCall[Any]) -> Download:
+        """Return a new download, with the pieces of the last if that is incomplete."""
+        download = Download(call, self.world.new_id(), self.world.now())
+        if earlier := self.downloads.get((call.rule, type(call))):
+            download.versions = earlier.versions
+        self.downloads[call.rule, type(call)] = download
+        return download
+
+    async def fetch_piece(self, download: Download) -> bytes | None:
+        """Download the next piece; after the last, return the JSON of the answer."""
+        piece = await self._send(download.next_call(self.down.window_bytes))
+        if (text := download.add(piece)) is not None:
+            self.downloads.pop((download.call.rule, type(download.call)), None)
+        return text
+
+
+def _size_of(answer: object) -> int:
+    """Return about how many bytes an answer has had on the line."""
+    if isinstance(answer, Piece):
+        return len(answer.deflated)
+    return len(gzip_messages.encode(answer))
+
+
+def _may_pass(error: KVSError) -> bool:
+    """Whether the cause of an error usually ends within a minute."""
+    if isinstance(error, CapReached | RequestTooLarge):
+        return False
+    return error.status >= 500 or isinstance(error, ConditionFailed | RequestTimedOut)

@@ -9,6 +9,9 @@ that it sends to, but never read it.
 from __future__ import annotations
 
 import math
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 from functools import reduce
 from operator import or_
 from typing import Any
@@ -19,8 +22,14 @@ from attrs import define
 from msgspec.structs import replace
 
 from twisted_kvs.core.auth.link_tokens import LinkToken
-from twisted_kvs.core.errors import Forbidden, KVSError, Unauthorized
-from twisted_kvs.core.keys.link_rules import LinkRules
+from twisted_kvs.core.errors import (
+    BadRequest,
+    Forbidden,
+    KVSError,
+    Overloaded,
+    Unauthorized,
+)
+from twisted_kvs.core.keys.link_rules import MESSAGE_BYTES_MAX, LinkRules
 from twisted_kvs.core.messages.requests import Write
 from twisted_kvs.core.messages.results import Watched
 from twisted_kvs.core.queries.linked_keys import SHOPS, SHOPS_VERSION
@@ -30,14 +39,18 @@ from twisted_kvs.web.api import Answer, Stream
 from twisted_kvs.web.link_api import GZIP
 
 from . import gzip_messages
+from .call_shapes import check_shape
 from .calls.base import Call, RuleCall
-from .calls.ends import ANSWERS
+from .calls.ends import ANSWERS, AnswerTooLong
 from .calls.mirrors import Follow, Page
+from .calls.pieces import WINDOW_S, BeginUpload, FetchPiece, Piece, PutPiece, RunUpload
 from .calls.reports import Report, Reported
+from .downloads import TEXT_BYTES_MAX, LongAnswers
 from .ends.feeds import Pages
 from .ends.local import LocalEnd
+from .ends.pieces import UploadEnd
 from .ends.reports import LinkReports
-from .ends.store import LinkStore, record_key
+from .ends.store import LinkStore, record_key, shielded
 
 CALLS_MAX = 256
 """Limit for the calls of all shops at once, so that other clients keep most of the
@@ -46,7 +59,16 @@ RECONNECT_INTERVAL_S, RECONNECTS_AT_ONCE = 0.04, 10
 """After an outage, ``RECONNECTS_AT_ONCE`` shops may start their rules at once, and then
 one shop per ``RECONNECT_INTERVAL_S``.  If all started at once, their calls would time
 out, and they would dial again and again."""
+UPLOAD_BYTES_MAX = 2 * MESSAGE_BYTES_MAX
+"""Limit for the uploads that this node joins in its memory at once."""
 _CALLS = reduce(or_, ANSWERS)
+_NOT_UPLOADED = Follow, BeginUpload, PutPiece, RunUpload
+_RATIO_MAX = 64
+"""An answer that gzip shortens by more than this goes in pieces, although it fits."""
+_TOO_LONG = gzip_messages.encode(
+    gzip_messages.Refusal(AnswerTooLong.code, "the answer is longer than the shop asks")
+)
+"""Sent with status 200, since it is no failure: the shop fetches the pieces."""
 
 
 class Shop(LinkRules, frozen=True):
@@ -63,6 +85,11 @@ class Office:
         self._store, self._auth_file = store, auth_file
         self.reports = LinkReports(store)
         self._calls = BoundedCounter(CALLS_MAX, "requests of shops at once")
+        self._calls_by_shop = Counter[str]()
+        self._upload_bytes = BoundedCounter(
+            UPLOAD_BYTES_MAX, "bytes of uploads at once"
+        )
+        self._long_answers = LongAnswers()
         self._next_reconnect_at = -math.inf
         self._streams: dict[str, list[_FeedBody]] = {}
         self._pages: WeakKeyDictionary[Watched, Page] = WeakKeyDictionary()
@@ -72,16 +99,15 @@ class Office:
         self, token: LinkToken, text: bytes, body: bytes
     ) -> Answer | Stream:
         """Answer the body of a request; ``text`` is the encoded access token."""
-        self._calls.take(1)
-        try:
-            call = _parse(body, token.rules)
+        with self._counting(token.rules):
+            call = _parse(gzip_messages.only_message(body), token.rules)
             await self._register(token)
-            end = LocalEnd(self._store, token.sub, self._pages, self.reports)
             if isinstance(call, Follow):
-                return self._stream(token.rules, await end.pages(call))
-            answer = await end.ask(call)
-        finally:
-            self._calls.give_back(1)
+                pages = await self._end(token).pages(call)
+                return self._stream(token.rules, call, pages)
+            if isinstance(call, RunUpload):
+                call = await shielded(self._take_upload(token, call))
+            answer = await self._run(token, call)
         if isinstance(answer, Reported) and self._auth_file:
             now = self._store.node.runtime.wall_us() / 1e6
             renewed = self._auth_file.sign_link(token.renewed(now))
@@ -89,7 +115,71 @@ class Office:
                 answer = replace(answer, token=renewed)
         if isinstance(call, Report) and call.is_back:
             answer = replace(answer, wait_s=self._reserve_reconnect())
-        return Answer(200, gzip_messages.encode(answer), content_type=GZIP)
+        # A piece has the asked size, apart from its other fields.
+        bytes_max = 0 if isinstance(call, FetchPiece) else call.answer_bytes_max
+        return Answer(200, _encode(answer, bytes_max) or _TOO_LONG, content_type=GZIP)
+
+    @contextmanager
+    def _counting(self, link: LinkRules) -> Iterator[None]:
+        """Count a call while it runs; raise ``Overloaded`` if there are too many."""
+        # Each rule and the reports make one call at a time, but two links may run.
+        limit, counts = 2 * (len(link.rules()) + 1), self._calls_by_shop
+        if counts[link.name] >= limit:
+            raise Overloaded(
+                f"overloaded: the limit of {limit} requests of {link.name} at once is "
+                "reached"
+            )
+        self._calls.take(1)
+        counts[link.name] += 1
+        try:
+            yield
+        finally:
+            self._calls.give_back(1)
+            counts[link.name] -= 1
+            if not counts[link.name]:
+                del counts[link.name]
+
+    def _end(self, token: LinkToken) -> LocalEnd:
+        return LocalEnd(self._store, token.sub, self._pages, self.reports)
+
+    async def _run(self, token: LinkToken, call: Call[Any]) -> Any:
+        match call:
+            case BeginUpload():
+                uploads = UploadEnd(self._store, token.sub, call.rule)
+                return await shielded(uploads.begin(call))
+            case PutPiece():
+                uploads = UploadEnd(self._store, token.sub, call.rule)
+                return await shielded(uploads.put(call))
+            case FetchPiece():
+                return await self._fetch_piece(token, call)
+        return await self._end(token).ask(call)
+
+    async def _take_upload(self, token: LinkToken, run: RunUpload) -> Call[Any]:
+        """Return the call in an upload, checked as if it had come whole."""
+        uploads = UploadEnd(self._store, token.sub, run.rule)
+        body = await uploads.take(run, self._upload_bytes)
+        call = _parse(gzip_messages.only_message(body), token.rules)
+        is_of_rule = isinstance(call, RuleCall) and call.rule == run.rule
+        if not is_of_rule or isinstance(call, _NOT_UPLOADED):
+            raise BadRequest("an upload must be a call of its rule, with one answer")
+        return call
+
+    async def _fetch_piece(self, token: LinkToken, fetch: FetchPiece) -> Piece:
+        call = _parse(bytes(fetch.asked), token.rules)
+        if not (
+            isinstance(call, RuleCall)
+            and call.is_repeatable
+            and call.rule == fetch.rule
+        ):
+            raise BadRequest("only a read of the same rule is answered in pieces")
+        if piece := self._long_answers.cached_piece(token.sub, fetch):
+            return piece
+        if isinstance(call, Follow):
+            with closing(await self._end(token).pages(call)) as pages:
+                answer = await pages.read()
+        else:
+            answer = await self._end(token).ask(call)
+        return self._long_answers.piece_of(token.sub, fetch, answer)
 
     def _reserve_reconnect(self) -> float:
         """Return how long a shop that reconnects now must wait."""
@@ -117,18 +207,32 @@ class Office:
     async def _write_shop(self, *writes: Write) -> None:
         await self._store.write(*writes, Write(SHOPS_VERSION, b"0"))
 
-    def _stream(self, link: LinkRules, pages: Pages) -> Stream:
+    def _stream(self, link: LinkRules, call: Follow, pages: Pages) -> Stream:
         streams = self._streams.setdefault(link.name, [])
         # Close the oldest streams: they still seem open if the shop's address changed.
         for old in streams[: -2 * len(link.rules())]:
             old.close()
-        streams.append(_FeedBody(pages, self._encoded_pages, streams))
+        now = self._store.node.runtime.now
+        streams.append(_FeedBody(pages, self._encoded_pages, streams, now, call))
         return Stream(streams[-1], GZIP)
 
 
-def _parse(body: bytes, link: LinkRules) -> Call[Any]:
-    """Return the call in a body; raise ``Forbidden`` unless the rules allow it."""
-    call: Call[Any] = gzip_messages.decode(gzip_messages.only_message(body), _CALLS)
+def _encode(answer: object, bytes_max: int) -> bytes | None:
+    """Return an encoded answer; None if it has more than ``bytes_max``, unless 0."""
+    if not bytes_max:
+        return gzip_messages.encode(answer)
+    text = msgspec.json.encode(answer)
+    # Do not compress much more than can fit, only to learn its size.
+    if len(text) > min(_RATIO_MAX * bytes_max, TEXT_BYTES_MAX):
+        return None
+    encoded = gzip_messages.encode(msgspec.Raw(text))
+    return encoded if len(encoded) <= bytes_max else None
+
+
+def _parse(text: bytes, link: LinkRules) -> Call[Any]:
+    """Return the call in a JSON text; raise ``Forbidden`` unless the rules allow it."""
+    check_shape(text)
+    call: Call[Any] = gzip_messages.decode(text, _CALLS)
     if isinstance(call, Report):
         return call
     assert isinstance(call, RuleCall), call
@@ -141,11 +245,19 @@ def _parse(body: bytes, link: LinkRules) -> Call[Any]:
 
 @define(eq=False, repr=False, slots=False)
 class _FeedBody:
-    """The body of the answer to ``Follow``, as ``Chunks``."""
+    """
+    The body of the answer to ``Follow``, as ``Chunks``.
+
+    It ends before the pages of ``WINDOW_S`` exceed the call's ``answer_bytes_max``.
+    """
 
     _pages: Pages
     _encoded: WeakKeyDictionary[Page, bytes]
     _shop_streams: list[_FeedBody]
+    _now: Callable[[], float]
+    _call: Follow
+    _burst_at: float = -math.inf
+    _burst_bytes: int = 0
 
     async def next(self) -> bytes | None:
         if self not in self._shop_streams:
@@ -155,9 +267,19 @@ class _FeedBody:
         except KVSError as error:
             self.close()
             return gzip_messages.encode(gzip_messages.Refusal(error.code, str(error)))
-        if (encoded := self._encoded.get(page)) is None:
-            encoded = self._encoded[page] = gzip_messages.encode(page)
-        return encoded
+        if (now := self._now()) - self._burst_at > WINDOW_S:
+            self._burst_at, self._burst_bytes = now, 0
+        bytes_max = self._call.answer_bytes_max
+        if not (self._burst_bytes or (page.changes and self._call.rule.is_mirror)):
+            bytes_max = 0  # A mere checkpoint always passes, or no stream would last.
+        encoded = self._encoded.get(page)
+        if encoded := encoded or _encode(replace(page, read_at=now), bytes_max):
+            self._encoded[page] = encoded
+            self._burst_bytes += len(encoded)
+            if not bytes_max or self._burst_bytes <= bytes_max:
+                return encoded
+        self.close()
+        return _TOO_LONG
 
     def close(self) -> None:
         self._pages.close()

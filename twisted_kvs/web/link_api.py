@@ -10,6 +10,7 @@ import msgspec
 from twisted.internet.defer import Deferred, ensureDeferred
 
 from twisted_kvs.core.errors import BadRequest
+from twisted_kvs.core.keys.link_rules import MESSAGE_BYTES_MAX
 from twisted_kvs.metrics import Kind, Metric
 
 from .api import Answer, Stream
@@ -19,9 +20,7 @@ from .messages.parsing import parse_query
 from .port.request import HttpRequest, Right
 
 PATH, GZIP = "/v1/link", "application/gzip"
-BODY_BYTES_MAX = 32 * 2**20
-"""Limit for a message of a link, also when it is decompressed.  The largest value fits
-in base64, together with the changes before it in the message."""
+BODY_BYTES_MAX = MESSAGE_BYTES_MAX
 
 
 class Resume(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -28,6 +28,9 @@ PARTS = f"{RECORDS}part:"
 """Among these keys, the prefix of the large values that are being copied."""
 RULES_MAX, NAME_CHARACTERS_MAX = 32, 100
 """The limits for the rules of a link, and for each prefix or list."""
+MESSAGE_BYTES_MAX = 32 * 2**20
+"""Limit for a message of a link, also when it is decompressed.  The largest value fits
+in base64, together with the changes before it in the message."""
 _DATABASE = re.compile(r"([0-9]{1,2})/(.*)", re.DOTALL)
 
 

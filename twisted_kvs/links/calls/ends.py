@@ -24,6 +24,12 @@ class RequestTooLarge(KVSError):
     code = "request_too_large"
 
 
+class AnswerTooLong(KVSError):
+    """An answer, or a burst of pages, exceeds ``Call.answer_bytes_max``."""
+
+    code = "answer_too_long"
+
+
 class Closed(KVSError):
     """The link has closed a feed itself."""
 

@@ -1,0 +1,184 @@
+"""
+Keeps the uploads of shops in head office's cluster, so that any node takes the next
+piece.
+
+Each shop has at most one upload for each rule: a record, and a key for each piece.
+
+The pieces count towards the cap.  But a full head office must still get the calls that
+delete keys, or overwrite them without growing.  So if the pieces do not fit, and the
+call itself may, they are stored as records, which may exceed the cap.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass
+from urllib.parse import unquote_to_bytes
+
+import msgspec
+from msgspec.structs import replace
+from twisted.internet.task import deferLater
+
+from twisted_kvs.core.errors import BadRequest, CapReached, TooLarge
+from twisted_kvs.core.keys.link_rules import MESSAGE_BYTES_MAX, PARTS, RECORDS, Rule
+from twisted_kvs.core.keys.validation import stored_key
+from twisted_kvs.core.messages.requests import WRITES_MAX, Write
+from twisted_kvs.core.values import OCTETS, Binary, content_view, pack
+from twisted_kvs.limits.admission import BoundedCounter
+from twisted_kvs.links.calls.pieces import (
+    PIECE_BYTES_MIN,
+    BeginUpload,
+    PutPiece,
+    RunUpload,
+    UploadLost,
+    digest_of,
+)
+
+from .store import LinkStore, record_key
+
+UPLOAD_TTL_S = 3 * 86400
+"""An upload that its shop has abandoned expires.  The longest upload needs five hours
+on the slowest line; the rest is for outages."""
+ABOVE_CAP_BYTES = 4 * 2**20
+"""How far an upload may exceed the room and the values that it replaces.  A call that
+deletes a thousand keys with the longest names fits."""
+_READS_AT_ONCE = 50
+"""Other clients get a turn after so many reads."""
+_LOST = "head office has lost the pieces of a long call; the shop sends it again"
+
+
+class _Upload(msgspec.Struct, frozen=True):
+    """The record of an upload."""
+
+    digest: str
+    size: int
+    is_above_cap: bool
+    received: int = 0
+    count: int = 0
+    """How many pieces have the ``received`` bytes."""
+
+
+@dataclass(frozen=True)
+class UploadEnd:
+    """The upload of one rule of a shop."""
+
+    store: LinkStore
+    shop: str
+    rule: Rule
+
+    @property
+    def _record_key(self) -> str:
+        return record_key("upload", self.shop, self.rule)
+
+    def _piece_key(self, upload: _Upload, number: int) -> str:
+        prefix = RECORDS if upload.is_above_cap else PARTS
+        return f"{prefix}piece:{self.shop}:{self.rule}:{upload.digest}:{number}"
+
+    async def _load(self) -> tuple[_Upload | None, tuple[str, ...]]:
+        """Return the record, and the condition that it is unchanged."""
+        read = await self.store.read(self._record_key, asks_all=True)
+        expects = (read.etag,) if read.etag else ()
+        with suppress(msgspec.DecodeError):
+            text = read.version.value if read.version else None
+            return msgspec.json.decode(text or b"", type=_Upload), expects
+        return None, expects
+
+    def _saving(self, upload: _Upload, expects: tuple[str, ...]) -> Write:
+        text = msgspec.json.encode(upload)
+        return Write(self._record_key, text, expects, ttl_s=UPLOAD_TTL_S)
+
+    async def _remove(self, upload: _Upload, expects: tuple[str, ...]) -> None:
+        """Delete an upload; of two requests that do so at once, one fails."""
+        writes = [Write(self._record_key, None, expects)]
+        writes += [Write(self._piece_key(upload, n)) for n in range(upload.count)]
+        for at in range(0, len(writes), WRITES_MAX):
+            await self.store.write(*writes[at : at + WRITES_MAX])
+
+    async def begin(self, call: BeginUpload) -> int:
+        if call.size > MESSAGE_BYTES_MAX:
+            raise TooLarge(f"a call has more than {MESSAGE_BYTES_MAX} bytes")
+        upload, expects = await self._load()
+        if upload and (upload.digest, upload.size) == (call.digest, call.size):
+            return upload.received
+        if upload:
+            await self._remove(upload, expects)
+            expects = ()
+        room = max(await self.store.room(for_mirror=self.rule.is_mirror), 0)
+        # Allow for the keys of the pieces, which take room, too.
+        is_above_cap = 1.25 * call.size > room
+        if is_above_cap:
+            await self._check_room(call, room)
+        upload = _Upload(call.digest, call.size, is_above_cap)
+        await self.store.write(self._saving(upload, expects))
+        return 0
+
+    async def _check_room(self, call: BeginUpload, room: int) -> None:
+        """Raise ``CapReached`` if the call cannot fit; if in doubt, let it come."""
+        # Compression adds some percent to a value that it cannot shorten.
+        needed = int(0.9 * max(call.adds, call.size - ABOVE_CAP_BYTES))
+        lacking = needed - room - PIECE_BYTES_MIN
+        for name in dict.fromkeys(call.replaces) if self.rule.kind == "push" else ():
+            if lacking > 0:
+                lacking -= await self._stored_bytes(name)
+        if lacking > 0:
+            raise CapReached(
+                f"head office has room for {room} more bytes, and the shop sends at "
+                f"least {needed}; delete keys there, or raise KVS_DATA_BYTES_MAX"
+            )
+
+    async def _stored_bytes(self, name: str) -> int:
+        rule = self.rule
+        key = stored_key(rule.db, rule.name_at(self.shop) + unquote_to_bytes(name))
+        version = (await self.store.read(key)).version
+        return len(version.value or b"") if version else 0
+
+    async def put(self, call: PutPiece) -> int:
+        upload, expects = await self._load()
+        if upload is None or upload.digest != call.digest:
+            raise UploadLost(_LOST)
+        if call.offset != upload.received:
+            return upload.received
+        left, size = upload.size - upload.received, len(call.content)
+        if not min(PIECE_BYTES_MIN, left) <= size <= left:
+            raise BadRequest(
+                f"got a piece of {size} bytes, expected "
+                f"{min(PIECE_BYTES_MIN, left)} to {left}"
+            )
+        key, value = self._piece_key(upload, upload.count), Binary(OCTETS, call.content)
+        longer = replace(upload, received=call.offset + size, count=upload.count + 1)
+        try:
+            await self.store.write(
+                self._saving(longer, expects),
+                Write(key, pack(value), ttl_s=UPLOAD_TTL_S),
+                for_mirror=self.rule.is_mirror,
+            )
+        except CapReached:  # Other writes have taken the room.
+            await self._remove(upload, expects)
+            raise
+        return longer.received
+
+    async def take(self, call: RunUpload, memory: BoundedCounter) -> bytes:
+        """Return the upload, and remove it, so that its call has the room."""
+        upload, expects = await self._load()
+        if upload is None or upload.digest != call.digest:
+            raise UploadLost(_LOST)
+        memory.take(upload.received)
+        try:
+            body = b"".join([await self._read(upload, n) for n in range(upload.count)])
+            await self._remove(upload, expects)
+        finally:
+            memory.give_back(upload.received)
+        if digest_of(body) != call.digest:
+            raise UploadLost(_LOST)
+        return body
+
+    async def _read(self, upload: _Upload, number: int) -> memoryview:
+        """Return the content of a piece; empty if no member has it."""
+        if (number + 1) % _READS_AT_ONCE == 0:
+            await deferLater(self.store.node.runtime.clock, 0)
+        key = self._piece_key(upload, number)
+        for asks_all in False, True:
+            version = (await self.store.read(key, asks_all=asks_all)).version
+            if version and version.value:
+                return content_view(version.value)
+        return memoryview(b"")
