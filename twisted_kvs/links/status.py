@@ -27,6 +27,8 @@ from .calls.reports import TEXT_MAX, Backlog, Reason, Report, RuleStatus, State
 
 SILENT_REPORTS = 2.5
 """A link counts as cut off if no report has come for so many of its intervals."""
+JUMP_S = 60.0
+"""A smaller jump of an end's clock looks like a report that was delayed."""
 OTHERS_MAX = 4
 """How many other clusters head office remembers for one name; one is enough to hold."""
 SHARED_FILE = (
@@ -116,6 +118,7 @@ def joined(
     """
     report = report.moved_to(now)
     old = old or StoredReport(now, replace(report, rules=[], last_reason=None))
+    old = _after_jump(old, report, now)
     before = {one.rule: one for one in old.report.rules}
     counted = dict(old.repaired_in_run if old.report.run == report.run else ())
     others = _others(old, report.cluster, now)
@@ -151,6 +154,14 @@ def joined(
     )
     in_run = [(one.rule, one.repaired) for one in report.rules if one.repaired]
     return StoredReport(now, merged, others, in_run)
+
+
+def _after_jump(old: StoredReport, report: Report, now: float) -> StoredReport:
+    """Return the earlier report by this end's present clock, which may have jumped."""
+    at = now - max(report.run_s - old.report.run_s, 0)
+    if not report.run or report.run != old.report.run or abs(at - old.at) < JUMP_S:
+        return old
+    return replace(old, at=at, report=old.report.moved_to(at))
 
 
 def _with_check(report: Report, check: str) -> list[RuleStatus]:

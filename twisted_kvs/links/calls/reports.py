@@ -151,6 +151,9 @@ class Report(Call[Reported], frozen=True):
     """The identity of the shop's cluster, which restarts and failovers keep."""
     run: Id = ""
     """Changes when the link starts; ``RuleStatus.repaired`` then counts from 0."""
+    run_s: Count = 0
+    """The age of the run by a monotonic clock; an end sees from it that its own wall
+    clock has jumped."""
     positions: Annotated[list[Position], Meta(max_length=RULES_MAX)] = []
     """For the mirrors that start at the end which gets the report."""
     last_reason: Reason | None = None
@@ -177,6 +180,7 @@ class Report(Call[Reported], frozen=True):
                 one,
                 hold=one.hold
                 and replace(one.hold, counted_at=moved(one.hold.counted_at)),
+                behind_since=moved(one.behind_since),
                 checked_at=moved(one.checked_at),
             )
             for one in self.rules

@@ -115,14 +115,12 @@ class LinkReports:
         # Answer even if writes are refused: the shop needs choices and access token.
         with suppress(KVSError):
             await self.store.write(*writes)
-        # Do not count for a shop that returns: a thousand may, and most catch up.
-        late = [] if report.is_back else _late(stored.report.rules, stored, shop)
         may_hear = self._turns.may_hear(shop, report, check, node.runtime.now())
         answer = Reported(
             dict(choices.values()),
             protocol=node.protocol.version,
             at=round(now, 3),
-            backlogs=(await self._backlogs.count({shop: late}))[shop],
+            backlogs=await self._count(shop, stored),
             check=check if may_hear else "",
             others=others,
         )
@@ -130,6 +128,17 @@ class LinkReports:
             return answer
         cluster = await self._identity()
         return replace(answer, cluster=cluster, last_reason=stored.latest_reason())
+
+    async def _count(self, shop: str, stored: StoredReport) -> list[Backlog]:
+        """Return the backlogs for the answer to a report."""
+        late = _late(stored.report.rules, stored, shop)
+        # Do not count for a shop that returns: a thousand may, and most catch up.
+        if not late or stored.report.is_back:
+            return []
+        if shop:  # A shop must not learn how many keys any other prefix has.
+            link = await self.value(SHOPS + shop, LinkRules)
+            late = [one for one in late if link and one.rule in link.rules()]
+        return (await self._backlogs.count({shop: late}))[shop]
 
     async def _identity(self) -> str:
         """Return the identity of this cluster; empty while it cannot store one."""
