@@ -121,7 +121,7 @@ class LoadShedder:
 
 
 class RequestBudget:
-    """Limits for the requests in flight, either of clients or of peers."""
+    """Limits for the requests in flight, of clients, of peers or of shops."""
 
     def __init__(
         self, requests_max: int, body_bytes_max: int, unit: str = "requests at once"
@@ -170,6 +170,10 @@ class PortState:
         bytes_max = settings.body_bytes_in_flight_max
         self.clients = RequestBudget(settings.requests_in_flight_max, bytes_max)
         self.peers = RequestBudget(PEER_REQUESTS_MAX, bytes_max)
+        # A slow upload of a shop takes a connection, and no time of the node.
+        self.shops = RequestBudget(
+            settings.connections_max // 2, bytes_max, "requests of shops in progress"
+        )
         self.loads = RequestBudget(LOADS_MAX, sys.maxsize, "bulk loads at once")
         self.streams = BoundedCounter(settings.streams_max, "streams at once")
         self.connection_limit = ConnectionLimit(settings.connections_max)
@@ -219,7 +223,10 @@ class PortState:
         yield gauge(
             "kvs_requests_in_flight",
             "Requests whose headers have arrived and which are not answered yet.",
-            {"clients": self.clients.requests.used, "peers": self.peers.requests.used},
+            {
+                "clients": self.clients.requests.used + self.shops.requests.used,
+                "peers": self.peers.requests.used,
+            },
             "asker",
         )
         yield gauge(

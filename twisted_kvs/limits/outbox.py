@@ -47,6 +47,7 @@ class Outbox:
         self._all_unread, self._now = unread, now
         self._waiting: list[bytes] = []
         self._full_since = 0.0
+        self._progress = -1, 0.0
         self.unread_bytes = 0
         """Bytes of this connection's answers that count against the limit for unread
         answers."""
@@ -94,6 +95,22 @@ class Outbox:
         if self.unread_bytes:
             self._all_unread.used -= self.unread_bytes
             self.unread_bytes = 0
+
+    def count_in(self, unread: BoundedCounter) -> None:
+        """Count the unread bytes against another limit from now on."""
+        self._all_unread.used -= self.unread_bytes
+        self._all_unread = unread
+        unread.used += self.unread_bytes
+
+    def progress(self) -> tuple[int, float]:
+        """
+        Return how many bytes TCP has delivered, and for how many seconds the calls of
+        this method have seen that number.
+        """
+        delivered = self.socket.written - self.socket.undelivered_bytes()
+        if self._progress[0] != delivered:
+            self._progress = delivered, self._now()
+        return delivered, self._now() - self._progress[1]
 
     def is_overdue(self, sent_bytes: int = 0) -> bool:
         """

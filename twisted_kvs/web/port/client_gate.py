@@ -54,6 +54,7 @@ class ClientGate:
         if right is _LINK:
             if link_token := self._decode_link(header):
                 self._check_expiry(link_token.sub, link_token.exp)
+                request.link_token = link_token
             return
         token = self._decode(header)
         if token is None:

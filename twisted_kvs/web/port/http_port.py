@@ -38,7 +38,8 @@ class HttpPort(Connections, Factory):
         return must_wait
 
     def _is_working(self) -> bool:
-        return self.state.clients.requests.used > 0 and any(
+        in_flight = self.state.clients.requests.used + self.state.shops.requests.used
+        return in_flight > 0 and any(
             isinstance(connection, Connection)
             and connection.activity is Activity.ANSWERING
             for connection in self._open
