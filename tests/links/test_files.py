@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 from typing import cast
 
@@ -63,6 +64,12 @@ class FileTests(SynchronousTestCase):
         self.assertIn("it is empty", self.refusal("\n"))
         for text in self.text[:-20], self.text * 2, self.file.token, "[" * 10_000:
             self.assertIn("expected the output of kvs link add", self.refusal(text))
+
+    def test_wrapped_lines(self) -> None:
+        """The error names the line that a mail program has wrapped."""
+        wrapped = re.sub(r"(.{76})(?=.)", "\\1\r\n", self.text)
+        number = self.text[: self.text.index('"token"')].count("\n") + 1
+        self.assertRegex(self.refusal(wrapped), f"line {number} ends .* wrapped")
 
     def test_edited_fields(self) -> None:
         """The error names the field that is wrong."""

@@ -14,7 +14,9 @@ from twisted_kvs.service.configuration.text_files import read_text
 
 from .link import REPORT_S
 
-_URL = r"^https?://(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+)(:[0-9]{1,5})?\Z"
+URL_PATH = r"(/[A-Za-z0-9._~%+@:=-]+)*"
+"""The path under which a web server passes requests on to head office."""
+_URL = rf"^https?://(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+)(:[0-9]{{1,5}})?{URL_PATH}\Z"
 _CERTIFICATE = re.compile(
     "-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL
 )
@@ -54,13 +56,28 @@ def parse_link_file(text: str) -> LinkFile:
     try:
         file = msgspec.json.decode(text.encode(errors="replace"), type=LinkFile)
     except (msgspec.DecodeError, RecursionError) as error:
-        reason = str(error) if text.strip() else "it is empty"
+        reason = (_find_wrap(text) or str(error)) if text.strip() else "it is empty"
         raise BadConfiguration(
             f"got an invalid file ({reason}), expected the output of kvs link add"
         ) from None
     file.rules.check()
     file.certificates()
     return file
+
+
+def _find_wrap(text: str) -> str:
+    """
+    Say where a line break splits a string, if any does.
+
+    The lines are not joined again: a break may have replaced a blank in a rule.
+    """
+    for number, line in enumerate(text.strip().split("\n")[:-1], 1):
+        if re.sub(r"\\.", "", line).count('"') % 2:
+            return (
+                f"line {number} ends inside quotes; if a mail program or an editor has "
+                "wrapped long lines, send the file again as an attachment"
+            )
+    return ""
 
 
 def read_link_file(path: str) -> LinkFile:
