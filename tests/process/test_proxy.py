@@ -16,15 +16,10 @@ from twisted_kvs.core.payload import Payload, PayloadCodec
 from .asking import ask
 from .commands import CommandCase
 from .harness import MIB, clean_environment, free_names, wait_until
+from .nginx import MAIN
 
 NGINX = shutil.which("nginx", path="/usr/sbin:/usr/local/sbin:/usr/bin:/usr/local/bin")
 PLAIN = "server { listen %s; location / { proxy_pass http://%s; } }"
-MAIN = """
-daemon off; master_process off; pid nginx.pid; error_log stderr; events {}
-http { access_log off; client_body_temp_path body; proxy_temp_path proxy;
-fastcgi_temp_path fastcgi; uwsgi_temp_path uwsgi; scgi_temp_path scgi;
-%s }
-"""
 
 
 class ProxyTests(CommandCase):

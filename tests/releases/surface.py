@@ -154,6 +154,7 @@ def _need(required: object) -> str:
 
 def _node_options() -> Iterator[str]:
     yield f"twistd kvs ${variables.SECRET}"
+    yield f"twistd kvs ${variables.LINK_PROXY}"
     valued = [(f"{name}=", text) for name, *_, text in options.Options.optParameters]
     flags = [(name, text) for name, _, text in options.Options.optFlags]
     for option, text in valued + flags:

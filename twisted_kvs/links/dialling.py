@@ -1,33 +1,22 @@
 """
-Head office as an ``End``: sends the calls of a link with treq.
+Head office as an ``End``: sends the calls of a link over HTTP.
 
 A network line may fail without a TCP reset, and a NAT may give the shop another
-address.  So each wait has a limit, and after one failure all connections are closed.
-The next request then goes to the next address of head office.
+address.  So each wait ends after a silence (``patience.py``), and after one failure all
+connections are closed.  The next request then goes to the next address of head office.
 """
 
 from __future__ import annotations
 
+import os
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from random import Random
 from typing import Any, cast
-from weakref import WeakSet
 
-from treq.client import HTTPClient
-from twisted.internet import error as errors
-from twisted.internet.defer import CancelledError, Deferred
-from twisted.internet.endpoints import HostnameEndpoint, wrapClientTLS
-from twisted.internet.interfaces import IProtocol, IStreamClientEndpoint
-from twisted.internet.protocol import Protocol, connectionDone
-from twisted.internet.ssl import optionsForClientTLS, trustRootFromCertificates
-from twisted.python.failure import Failure
-from twisted.web.client import URI, Agent, HTTPConnectionPool, ResponseDone
+from twisted.internet.ssl import trustRootFromCertificates
 from twisted.web.http import stringToDatetime
-from twisted.web.http_headers import Headers
-from twisted.web.iweb import IAgentEndpointFactory
-from zope.interface import implementer
 
 from twisted_kvs.core.errors import (
     BadRequest,
@@ -36,117 +25,90 @@ from twisted_kvs.core.errors import (
     Unauthorized,
     error_of,
 )
-from twisted_kvs.peers.sockets.tls import PATIENT
-from twisted_kvs.web.link_api import GZIP, PATH
+from twisted_kvs.service.configuration.link_proxy import LinkProxy
+from twisted_kvs.service.configuration.variables import LINK_PROXY
+from twisted_kvs.timer import Timer
 from twisted_kvs.web.messages.bodies import Error
 
-from . import gzip_messages
+from . import gzip_messages, reasons
 from .calls.base import Answer, Call
-from .calls.ends import ANSWERS, RequestTooLarge
+from .calls.ends import ANSWERS, Closed, RequestTooLarge
 from .calls.mirrors import Follow, Page
 from .ends.feeds import ReadAhead
 from .ends.mirrors import CHECKPOINT_S
-from .ends.store import shielded
 from .link_file import LinkFile
+from .office_connection import ANSWER_S, CONNECT_S, Failed, OfficeConnection, Way
 
-CONNECT_S, ANSWER_S = 10.0, 20.0
-"""The timeouts for connecting, and for the beginning and each piece of an answer."""
-BYTES_PER_S_MIN = 2000
-"""The slowest supported line; a request's timeout allows for an upload at this rate."""
+__all__ = ["ANSWER_S", "CONNECT_S", "RemoteOffice"]
+
+CHECK_S = 1.0
+"""How often the connections are checked for silence."""
+IDLE_S, SPARE_S = 240.0, 3.0
+"""For how long the last used connection stays open without a request, and the others.
+Each takes memory at head office, but a new one takes seconds of a slow line."""
 _ERROR_BYTES_MAX = 64 * 1024
 _FAILOVER_STATUSES = {410, 500, 503, 504, 507}
+_PROXY_VARIABLES = "HTTPS_PROXY", "https_proxy"
 _UNKNOWN_SCOPE = "but invalid: Expected `str` matching regex"
 """How an earlier release refuses the access token of a link, before it looks at the
 path."""
 
 
-@implementer(IAgentEndpointFactory)
 class _Connections:
-    """Connects to head office, and remembers the connections so as to abort them."""
+    """The open connections of a shop: reuses idle ones, and closes silent ones."""
 
-    def __init__(self, file: LinkFile, reactor: Any) -> None:
-        certificates, self._reactor = file.certificates(), reactor
-        self._root = trustRootFromCertificates(certificates) if certificates else None
-        self._open: WeakSet[Any] = WeakSet()
+    def __init__(self, reactor: Any) -> None:
+        self._reactor, self._timer = reactor, Timer(reactor)
+        self._busy: dict[OfficeConnection, None] = {}
+        self._idle_since: dict[OfficeConnection, float] = {}
 
-    def endpointForURI(self, uri: URI) -> IStreamClientEndpoint:
-        host = uri.host.decode().strip("[]")
-        endpoint: Any = HostnameEndpoint(self._reactor, host, uri.port, CONNECT_S)
-        endpoint = _Endpoint(endpoint, self._open)
-        if uri.scheme == b"https":
-            alpn = [b"http/1.1", PATIENT]
-            options = optionsForClientTLS(host, self._root, acceptableProtocols=alpn)
-            endpoint = wrapClientTLS(options, endpoint)
-        return cast(IStreamClientEndpoint, endpoint)
+    def take(self, way: Way) -> OfficeConnection:
+        while self._idle_since:
+            connection, _ = self._idle_since.popitem()
+            if connection.way == way and connection.is_reusable:
+                break
+            connection.close()
+        else:
+            connection = OfficeConnection(way, self._reactor)
+        self._busy[connection] = None
+        if not self._timer.is_set:
+            self._timer.start(CHECK_S, self._check)
+        return connection
 
-    def abort(self) -> None:
-        for protocol in [*self._open]:
-            protocol.transport.abortConnection()
-        self._open.clear()
-
-
-@implementer(IStreamClientEndpoint)
-class _Endpoint:
-    """A TCP endpoint that adds its connections to a set."""
-
-    def __init__(self, inner: IStreamClientEndpoint, opened: WeakSet[Any]) -> None:
-        self._inner, self._opened = inner, opened
-
-    def connect(self, protocolFactory: Any) -> Deferred[IProtocol]:
-        # Keep Twisted from logging each connection.
-        getattr(protocolFactory, "wrappedFactory", protocolFactory).noisy = False
-        return self._inner.connect(protocolFactory).addCallback(self._remember)
-
-    def _remember(self, protocol: IProtocol) -> IProtocol:
-        self._opened.add(protocol)
-        return protocol
-
-
-class _Body(Protocol):
-    """Receives the body of an answer, no faster than it is read."""
-
-    transport: Any
-
-    def __init__(self, clock: Any) -> None:
-        self._clock, self._pieces = clock, deque[bytes]()
-        self._end_reason: Failure | None = None
-        self._arrived: Deferred[None] = Deferred()
-
-    def dataReceived(self, data: bytes) -> None:
-        if self._end_reason is None:
-            self._pieces.append(data)
-        if len(self._pieces) > 1:
-            self.transport.pauseProducing()
-        self._wake()
-
-    def connectionLost(self, reason: Failure = connectionDone) -> None:
-        self._end_reason = reason
-        self._wake()
-
-    def _wake(self) -> None:
-        if not self._arrived.called:
-            self._arrived.callback(None)
-
-    async def read(self, limit_s: float) -> bytes:
-        """Return the next bytes; empty at the end."""
-        if not (self._pieces or self._end_reason):
-            self._arrived = Deferred()
-            self.transport.resumeProducing()
-            await self._arrived.addTimeout(limit_s, self._clock)
-        if self._pieces:
-            return self._pieces.popleft()
-        assert self._end_reason is not None
-        if not self._end_reason.check(ResponseDone):
-            self._end_reason.raiseException()
-        return b""
+    def give_back(self, connection: OfficeConnection) -> None:
+        if connection in self._busy:
+            del self._busy[connection]
+            if connection.is_reusable:
+                self._idle_since[connection] = self._reactor.seconds()
+            else:
+                connection.close()
 
     def close(self) -> None:
-        if self._end_reason is None:
-            self._pieces.clear()
-            self._end_reason = Failure(ResponseDone())
-            # Read on: TLS closes only when it has read the other end's last record.
-            self.transport.resumeProducing()
-            self.transport.loseConnection()
+        connections = [*self._busy, *self._idle_since]
+        self._busy, self._idle_since = {}, {}
+        self._timer.cancel()
+        for connection in connections:
+            connection.close()
+
+    def _check(self) -> None:
+        if not (self._busy or self._idle_since):
+            return
+        self._timer.start(CHECK_S, self._check)
+        now = self._reactor.seconds()
+        moved = {
+            one: one.take_moved_bytes() for one in (*self._busy, *self._idle_since)
+        }
+        for rank, (idle, since) in enumerate(reversed([*self._idle_since.items()])):
+            if now - since >= (SPARE_S if rank else IDLE_S):
+                del self._idle_since[idle]
+                idle.close()
+        total = sum(moved.values())
+        uploads = sum(bool(one.patience and one.patience.upload_bytes) for one in moved)
+        for one, own in moved.items():
+            if one.patience and one.patience.is_over(
+                now, own=own, others=total - own, uploads=uploads
+            ):
+                one.time_out()
 
 
 class RemoteOffice:
@@ -158,160 +120,172 @@ class RemoteOffice:
         reactor: Any,
         rng: Random,
         on_date: Callable[[float], None] = lambda _: None,
+        *,
+        proxy: LinkProxy | None = None,
+        environ: Mapping[str, str] = os.environ,
     ) -> None:
-        """:param on_date: called with head office's wall clock at each answer."""
+        """
+        :param on_date: called with head office's wall clock at each answer.
+        :param environ: only for a hint.  A link ignores ``HTTPS_PROXY``, which is often
+            set for other programs, and would lead a working link another way.
+        """
         self._reactor, self._on_date = reactor, on_date
+        certificates = file.certificates()
+        root = trustRootFromCertificates(certificates) if certificates else None
         # Shuffle the URLs, so that shops spread over the nodes of head office.
-        self._urls = deque(rng.sample(file.office, len(file.office)))
+        urls = rng.sample(file.office, len(file.office))
+        self._ways = deque(Way(url, root, proxy) for url in urls)
         self._tokens = deque([file.token])
         """The file's access token and its renewal; a refused token goes last."""
         self._file_token = file.token
         self._why_refused = ""
         """Why head office refuses the renewed token.  Errors name this reason, since
         the file's token may have expired long ago."""
-        self._pool = HTTPConnectionPool(reactor)
-        self._pool.maxPersistentPerHost = 1
-        self._connections = _Connections(file, reactor)
-        self._http = HTTPClient(
-            Agent.usingEndpointFactory(reactor, self._connections, self._pool)
-        )
+        self._connections = _Connections(reactor)
+        self._dropped_calls: set[type] = set()
+        """The kinds of call whose last request has met a closed connection."""
+        ignored = [name for name in _PROXY_VARIABLES if environ.get(name)]
+        self._hint = ""
+        if ignored and not proxy:
+            self._hint = f"; a link ignores {ignored[0]}: for a proxy, set {LINK_PROXY}"
 
     def use_token(self, renewed: str) -> None:
         self._tokens = deque([renewed, self._file_token])
 
     def close(self) -> None:
         """Close all connections; the calls under way fail."""
-        self._pool.closeCachedConnections()
-        self._connections.abort()
+        self._connections.close()
 
     async def ask(self, call: Call[Answer]) -> Answer:
-        reply = await self._send(call)
+        connection = self._connections.take(self._ways[0])
         try:
+            reply = await self._send(connection, call)
             answer = await reply.next(ANSWERS[type(call)], ANSWER_S)
             await reply.read(ANSWER_S)  # Reading to the end frees the connection.
             return cast(Answer, answer)
         finally:
-            reply.body.close()
+            self._connections.give_back(connection)
 
     async def follow(self, call: Follow) -> ReadAhead:
-        reply = await self._send(call)
+        connection = self._connections.take(self._ways[0])
+        try:
+            reply = await self._send(connection, call)
+        except BaseException:
+            self._connections.give_back(connection)
+            raise
+
+        def close() -> None:
+            connection.close()
+            self._connections.give_back(connection)
+
         return ReadAhead(
-            lambda: reply.next(Page, CHECKPOINT_S + ANSWER_S),
-            reply.body.close,
-            self._reactor,
+            lambda: reply.next(Page, CHECKPOINT_S + ANSWER_S), close, self._reactor
         )
 
-    async def _send(self, call: Call[Any]) -> _Reply:
-        url, token, data = self._urls[0], self._tokens[0], gzip_messages.encode(call)
-        headers = Headers(
-            {"Authorization": [f"Bearer {token}"], "Content-Type": [GZIP]}
-        )
-        limit_s = CONNECT_S + ANSWER_S + len(data) / BYTES_PER_S_MIN
-        sending = self._http.post(
-            url + PATH,
-            data=data,
-            headers=headers,
-            allow_redirects=False,
-            unbuffered=True,
-            reactor=self._reactor,
-        )
-        # Shield the request, or Twisted would wrap a cancellation or timeout in its own
-        # errors.
-        pending = shielded(sending)
+    async def _send(self, connection: OfficeConnection, call: Call[Any]) -> _Reply:
+        token, was_idle = self._tokens[0], connection.has_answered
         try:
-            response = await pending.addTimeout(limit_s, self._reactor)
-        except Exception as error:
-            sending.cancel()
-            raise self.unreachable(url, error) from None
-        reply = _Reply(self, url, _Body(self._reactor))
-        response.deliverBody(reply.body)
-        if response.code == 200:
-            self._why_refused = ""
-            with suppress(ValueError, IndexError):  # A proxy may send no valid date.
-                [date] = response.headers.getRawHeaders(b"date", [])
-                self._on_date(stringToDatetime(date))
-            return reply
+            response = await connection.post(token, gzip_messages.encode(call))
+        except Failed as error:
+            is_dropped = str(error) == reasons.LOST and connection.is_unanswered
+            is_dropped &= was_idle and not connection.is_abandoned
+            if is_dropped and type(call) not in self._dropped_calls:
+                # A proxy or firewall has closed the idle connection, and the line may
+                # be fine.  The call may have run, so only the rule can try again.
+                self._dropped_calls.add(type(call))
+                raise Closed("an idle connection to head office was closed") from None
+            raise self.unreachable(connection, str(error)) from None
+        self._dropped_calls.discard(type(call))
+        reply = _Reply(self, connection)
+        if response.code != 200:
+            raise await self._refusal(reply, response, token)
+        if _header(response, "content-type").startswith("text/html"):
+            raise self.unreachable(connection, reasons.of_page(200))
+        self._why_refused = ""
+        with suppress(ValueError, IndexError):  # A proxy may send no valid date.
+            self._on_date(stringToDatetime(_header(response, "date").encode()))
+        return reply
+
+    async def _refusal(self, reply: _Reply, response: Any, token: str) -> KVSError:
+        status, connection, text = response.code, reply.connection, b""
+        # Read no page of a proxy, which may reset the connection in the middle of it.
+        if _header(response, "content-type").startswith("application/json"):
+            while len(text) < _ERROR_BYTES_MAX and (data := await reply.read(ANSWER_S)):
+                text += data
         try:
-            refusal = await reply.refusal(response.code)
-        finally:
-            reply.body.close()
-        if isinstance(refusal, Unauthorized):
+            error = _error_of(text)
+        except BadRequest:  # A proxy has answered, or the port has not read the path.
+            if status == 413:
+                connection.close()
+                return RequestTooLarge("a proxy refuses a request for its size (413)")
+            return self.unreachable(connection, _explain(connection, response, text))
+        connection.has_answered = True
+        if status == 404 or (status == 401 and _UNKNOWN_SCOPE in str(error)):
+            return self.unreachable(connection, "it needs 0.8.0 or later")
+        if isinstance(error, Unauthorized):
             if self._tokens[0] == token:
                 self._tokens.rotate()
             if token != self._file_token:
-                self._why_refused = str(refusal)
-            refusal = Unauthorized(self._why_refused or str(refusal))
-        if response.code in _FAILOVER_STATUSES and self._urls[0] == url:
-            self._urls.rotate()
-        raise refusal
+                self._why_refused = str(error)
+            error = Unauthorized(self._why_refused or str(error))
+        if status in _FAILOVER_STATUSES and self._ways[0] is connection.way:
+            self._ways.rotate()
+        return error
 
-    def unreachable(self, url: str, error: BaseException | str) -> Exception:
-        """Give up an address, and return the error for its failure."""
-        if isinstance(error, CancelledError):
-            return error
-        if self._urls[0] == url:
-            self._urls.rotate()
+    def unreachable(self, connection: OfficeConnection, why: str) -> KVSError:
+        """Give up the address of a connection, and return the error for its failure."""
+        way = connection.way
+        if self._ways[0] is way and not connection.is_abandoned:
+            self._ways.rotate()
             self.close()
-        why = _describe(error)
-        return PeerUnreachable(f"head office is unreachable at {url}: {why:.300}")
-
-
-def _describe(error: BaseException | str) -> str:
-    while reasons := getattr(error, "reasons", None):
-        error = reasons[0].value
-    if type(error).__name__ == "TimeoutError":
-        return "no answer in time"
-    if isinstance(error, errors.ConnectionRefusedError):
-        return "connection refused"
-    if isinstance(error, errors.ConnectionLost):
-        return "connection lost"
-    # Match the text: pyOpenSSL has no error classes for these failures.
-    if "certificate verify failed" in (text := str(error)):
-        return "its certificate is not from the CA in the link's file, or has expired"
-    if "wrong version number" in text or "record layer failure" in text:
-        return "it does not speak TLS"
-    return text or type(error).__name__
+        connection.close()
+        through = f" through the proxy {way.proxy}" if way.proxy else ""
+        hint = "" if connection.has_answered else self._hint
+        return PeerUnreachable(
+            f"head office is unreachable at {way.url}{through}: {why:.300}{hint}"
+        )
 
 
 class _Reply:
     """The messages in the body of one answer."""
 
-    def __init__(self, office: RemoteOffice, url: str, body: _Body) -> None:
-        self._office, self._url, self.body = office, url, body
+    def __init__(self, office: RemoteOffice, connection: OfficeConnection) -> None:
+        self._office, self.connection = office, connection
         self._splitter, self._texts = gzip_messages.Splitter(), deque[bytes]()
 
-    async def read(self, limit_s: float) -> bytes:
+    async def read(self, silence_s: float) -> bytes:
         try:
-            return await self.body.read(limit_s)
-        except Exception as error:
-            raise self._office.unreachable(self._url, error) from None
+            return await self.connection.read(silence_s)
+        except Failed as error:
+            raise self._office.unreachable(self.connection, str(error)) from None
 
-    async def next(self, kind: object, limit_s: float) -> Any:
+    async def next(self, kind: object, silence_s: float) -> Any:
         while not self._texts:
-            if not (data := await self.read(limit_s)):
-                raise self._office.unreachable(self._url, "it has ended the answer")
+            if not (data := await self.read(silence_s)):
+                raise self._office.unreachable(
+                    self.connection, "it has ended the answer"
+                )
             self._texts += self._splitter.feed(data)
+        self.connection.has_answered = True
         text = self._texts.popleft()
         if text.startswith(b'{"code":'):
             raise _error_of(text)
         return gzip_messages.decode(text, kind)
 
-    async def refusal(self, status: int) -> Exception:
-        text = b""
-        while len(text) < _ERROR_BYTES_MAX and (data := await self.read(ANSWER_S)):
-            text += data
-        try:
-            error = _error_of(text)
-        except BadRequest:  # A proxy has answered, or the port has not read the path.
-            if status == 413:
-                return RequestTooLarge("a proxy refuses a request for its size (413)")
-            why = f"it answers with {status}"
-            with suppress(BadRequest):
-                why += f": {gzip_messages.decode(text, Error).msg}"
-            return self._office.unreachable(self._url, why)
-        if status == 404 or (status == 401 and _UNKNOWN_SCOPE in str(error)):
-            return self._office.unreachable(self._url, "it needs 0.8.0 or later")
-        return error
+
+def _header(response: Any, name: str) -> str:
+    return str(response.headers.getRawHeaders(name.encode(), [b""])[0], "latin-1")
+
+
+def _explain(connection: OfficeConnection, response: Any, text: bytes) -> str:
+    """Return the reason for an answer that is no refusal of a link's call."""
+    try:
+        message = gzip_messages.decode(text, Error).msg
+    except BadRequest:
+        return reasons.of_page(response.code, _header(response, "location"))
+    if response.code == 404 and connection.way.url.count("/") > 2:
+        return "a node has got the URL's path; a web server before it must remove that"
+    return f"it answers with {response.code}: {message}"
 
 
 def _error_of(text: bytes) -> KVSError:

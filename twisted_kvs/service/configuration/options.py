@@ -45,6 +45,7 @@ from .env_values import (
     suggestion,
     unquoted,
 )
+from .link_proxy import LinkProxy, parse_link_proxy
 from .secret_file import read_secret_file
 from .sizes import CAP_BYTES_MAX, check_cap, parse_size
 from .variables import (
@@ -65,6 +66,7 @@ from .variables import (
     JOIN,
     LIMITS,
     LINK,
+    LINK_PROXY,
     LISTEN,
     LOG_FORMAT,
     LOG_LEVEL,
@@ -150,6 +152,8 @@ class Configuration:
     """``KVS_OLD_SITE``, by which the operator confirms a change of site; or empty."""
     link_file: str | None = None
     """Absolute path of the file that links this shop to its head office."""
+    link_proxy: LinkProxy | None = None
+    """The HTTP proxy through which the link dials; None: it dials directly."""
     given: frozenset[str] = frozenset()
     """The variables of the settings that the operator has set, in whichever way."""
     warnings: tuple[str, ...] = ()
@@ -263,6 +267,7 @@ class Options(usage.Options):
             groups=int(self._choice(GROUPS, list(map(str, COUNTS)), "1")),
             old_site=self._site(OLD_SITE),
             link_file=link_file and os.path.abspath(link_file),
+            link_proxy=self._link_proxy(),
             given=frozenset(self._given_names()),
             warnings=(*self._warnings, *typos),
         )
@@ -272,7 +277,13 @@ class Options(usage.Options):
                 f"{LINK.shown} is set, but a cluster with {GROUPS.name} has no links"
             )
 
+    def _link_proxy(self) -> LinkProxy | None:
+        text = unquoted(self._environ.get(LINK_PROXY, ""))
+        return parse_link_proxy(text) if text else None
+
     def _given_names(self) -> Iterator[str]:
+        if self._link_proxy():
+            yield LINK_PROXY
         for variable in (*VARIABLES, *LIMITS):
             if self._raw_value(variable) is not None:
                 yield variable.name

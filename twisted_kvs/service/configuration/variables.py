@@ -194,7 +194,7 @@ LINK = Variable(
     "link",
     "KVS_LINK",
     'file from "kvs link add", the same on all nodes: makes this cluster a shop of a '
-    "head office (default: no link)",
+    "head office; to dial through an HTTP proxy, set KVS_LINK_PROXY (default: no link)",
 )
 OPEN_UNTIL_AUTH = Variable(
     "open-until-auth",
@@ -241,6 +241,8 @@ LOG_REQUESTS = Variable(
     "log-requests", "KVS_LOG_REQUESTS", "log one line for each client request"
 )
 SECRET = "KVS_SECRET"  # noqa: S105 - the name of the variable
+LINK_PROXY = "KVS_LINK_PROXY"
+"""It has no option, since all users of a machine could read the password there."""
 VARIABLES = (
     *(K, VIEW, JOIN, IPPORT, LISTEN, DATA_DIR, SECRET_FILE, AUTH_FILE, DRAIN),
     *(REDIS_LISTEN, REDIS_ANNOUNCE, CORS_ORIGINS, GROUPS, SITE, OLD_SITE, LINK),
@@ -288,5 +290,5 @@ LIMITS = (
         60.0,
     ),
 )
-NAMES = (SECRET, *(variable.name for variable in (*VARIABLES, *FLAGS, *LIMITS)))
+NAMES = (SECRET, LINK_PROXY, *(one.name for one in (*VARIABLES, *FLAGS, *LIMITS)))
 """The names of all environment variables that a node reads."""
