@@ -112,6 +112,24 @@ class RestoreTests(ShopsCase):
             self.assertEqual(shop.strings("price:"), office.strings("price:"))
             self.assertEqual(office.strings(f"{name}:sale:"), shop.strings("sale:"))
 
+    def test_import_that_breaks_off(self) -> None:
+        """Both ends name the pause, until the operator gives the import up."""
+        office, shop = self.office, self.shop
+        office.kvs(f"export --output {self.backup}")
+        *lines, end = self.backup.read_bytes().splitlines(keepends=True)
+        self.backup.write_bytes(b"".join([*lines, b'{"type":"key"}\n', end]))
+        said = office.kvs(f"import {self.backup}", status=2)
+        self.assertIn("kvs link unpause", said)
+        office.restart()
+        shop.ask("LPUSH", "orders", "next")
+        shop.wait_for_reason("paused until an import at head office has finished")
+        self.assertIn("kvs link unpause", office.kvs("status"))
+        self.assertEqual(shop.queue("orders"), ["next"])
+        self.assertIn("The pause has ended", office.kvs("link unpause"))
+        self.assertIn("No import has paused", office.kvs("link unpause"))
+        self.assert_works(shop)
+        self.assertEqual(office.queue("orders").count("next"), 1)
+
     def test_import_beside_a_live_link(self) -> None:
         """An import sets prices back; sales heal, and lists wait for the operator."""
         office, shop = self.office, self.shop

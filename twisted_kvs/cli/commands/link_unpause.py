@@ -7,7 +7,6 @@ import json
 import click
 
 from twisted_kvs.cli.client_options import with_client
-from twisted_kvs.cli.terminal import echo
 from twisted_kvs.client import Client, backup
 from twisted_kvs.client.copying import catch_up
 from twisted_kvs.core.keys.link_pause import PAUSE
@@ -31,4 +30,4 @@ def unpause(client: Client, as_json: bool) -> None:
     if was_paused := client.read(PAUSE) is not None:
         backup.unpause_links(client)
     text = _ENDED if was_paused else "No import has paused a link here."
-    echo(json.dumps({"was_paused": was_paused}) if as_json else text)
+    click.echo(json.dumps({"was_paused": was_paused}) if as_json else text)

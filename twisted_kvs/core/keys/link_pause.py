@@ -74,11 +74,9 @@ class Pause(NamedTuple):
 
     def begun(self, restore: str, scopes: Collection[str]) -> Pause:
         """Return the pause after a restore has taken over these scopes."""
-        if self.restores.get(ALL_RULES) == restore:
-            return self
-        restores = {**self.restores, **dict.fromkeys(scopes, restore)}
-        if ALL_RULES in scopes:
+        if ALL_RULES in scopes or self.restores.get(ALL_RULES) == restore:
             return Pause({ALL_RULES: restore})
+        restores = {**self.restores, **dict.fromkeys(scopes, restore)}
         if len(restores) > SCOPES_MAX:
             return Pause({ALL_RULES: self.restores.get(ALL_RULES, restore)})
         return Pause(restores)

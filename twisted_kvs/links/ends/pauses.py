@@ -10,10 +10,13 @@ from __future__ import annotations
 
 from typing import Any
 
+from msgspec.structs import replace
+
 from twisted_kvs.core.errors import Paused
 from twisted_kvs.core.keys.link_pause import PAUSE, Pause
 from twisted_kvs.core.keys.link_rules import Rule
 from twisted_kvs.core.messages.requests import Write
+from twisted_kvs.links.status import StoredReport
 
 from .store import Command, LinkStore, Record
 
@@ -24,6 +27,17 @@ async def unpaused(store: LinkStore, shop: str, rule: Rule) -> LinkStore:
     if read.version and (why := Pause.decode(read.version.value).reason(shop, rule)):
         raise Paused(why)
     return _FencedStore(store, Record(PAUSE, [], read.etag).condition)
+
+
+def with_pause(stored: StoredReport, shop: str, pause: Pause) -> StoredReport:
+    """Return a report in which no paused rule is live; an idle one has not noticed."""
+    rules = [
+        replace(one, state="behind", reason=why)
+        if one.state == "live" and (why := pause.reason(shop, one.rule))
+        else one
+        for one in stored.report.rules
+    ]
+    return replace(stored, report=replace(stored.report, rules=rules))
 
 
 class _FencedStore(LinkStore):

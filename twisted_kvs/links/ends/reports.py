@@ -18,6 +18,7 @@ from twisted.logger import Logger
 
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.keys.databases import encoded_key
+from twisted_kvs.core.keys.link_pause import PAUSE, Pause
 from twisted_kvs.core.keys.link_rules import RECORDS, LinkRules, Rule
 from twisted_kvs.core.messages.requests import WRITES_MAX, Write
 from twisted_kvs.core.queries.linked_keys import SHOPS
@@ -40,6 +41,7 @@ from twisted_kvs.links.status import (
 )
 
 from .backlogs import Backlogs
+from .pauses import with_pause
 from .store import Command, LinkStore, record_key
 
 LENGTHS_MAX = 100
@@ -203,9 +205,12 @@ class LinkReports:
         reports = await self._values(record_key("report", ""))
         requests, now = await self._values(CHECK_ALL), self._wall_s()
         statuses, late = dict[str, LinkStatus](), dict[str, list[Position]]()
+        pause = Pause.decode(await self._bytes(PAUSE))
         for shop, rules in links.items():
             await self.store.node.runtime.turn.wait_for_time()
             stored = _decode(reports.get(record_key("report", shop)), StoredReport)
+            if stored and pause.restores:
+                stored = with_pause(stored, shop, pause)
             check = _check_id(shop, requests, stored.report) if stored else ""
             statuses[shop] = status = shown(
                 rules, stored, at_office=bool(shop), check=check, now=now

@@ -21,6 +21,7 @@ from dataclasses import dataclass
 from itertools import chain
 
 from msgspec.structs import replace
+from twisted.logger import Logger
 
 from twisted_kvs.core.errors import OwnedByLink
 from twisted_kvs.core.keys.databases import in_words
@@ -41,6 +42,8 @@ _RESTORED = QUEUES, MIRRORS, SHOPS, SHOPS_VERSION
 """A load that has one of these keys restores a whole end of links."""
 _LIST = "a link moves the elements of this list, so they could arrive twice"
 _MIRRORED = "a link mirrors this key, and its owner has deleted it or will send it"
+
+_log = Logger()
 
 
 @dataclass(eq=False)
@@ -171,8 +174,9 @@ class Restore:
         self._signers.add(self._id)
         if (begun := pause.begun(self._id, scopes)) != pause:
             await self.target.write(_replacement(PAUSE, read, begun.encode()))
-        if not pause.restores:
             self._cleared.clear()
+            if not pause.restores:
+                _log.info("an import pauses the rules of links whose keys it writes")
         self.is_pausing = True
 
     async def _end_pause(self, *, for_all: bool) -> None:
@@ -187,6 +191,8 @@ class Restore:
                 # The backup may have had this key before the rules of the shops.
                 writes.append(Write(SHOPS_VERSION, b"0"))
             await self.target.write(*writes)
+            how = "an operator" if for_all else "the import"
+            _log.info("{how} has ended the pause of links", how=how)
         self.is_pausing = False
         self._cleared.clear()
 
@@ -199,16 +205,18 @@ class Restore:
         return not record.fields or record.signer in self._signers or is_earlier
 
     async def _clear_records(self, writes: Sequence[Write]) -> None:
-        """Delete the records that would be wrong once these writes replace lists."""
+        """Reset the records that would be wrong once these writes replace lists."""
         linked = await self._linked_keys()  # A shop may have come before the pause.
         scopes = {self._scope(one.key, linked) for one in writes} - self._cleared
-        deletes = []
+        resets = []
         for key in chain(*(linked.queues.get(one, ()) for one in sorted(scopes))):
             await self.node.runtime.turn.wait_for_time()
             if not self._fits(_record(read := await self.target.read(key))):
-                deletes.append(_replacement(key, read, None))
-        for start in range(0, len(deletes), WRITES_MAX):
-            await self.target.write(*deletes[start : start + WRITES_MAX])
+                # Do not delete it: then the queue's first batch could arrive again.
+                empty = QueueRecord({}).in_doubt(self._new_id())
+                resets.append(_replacement(key, read, empty.signed(self._id)))
+        for start in range(0, len(resets), WRITES_MAX):
+            await self.target.write(*resets[start : start + WRITES_MAX])
         self._cleared |= scopes
 
     async def _signed(self, write: Write) -> Write:

@@ -22,6 +22,7 @@ import msgspec
 
 from twisted_kvs.client import KVSError
 from twisted_kvs.core.formats.functions import Library
+from twisted_kvs.core.keys.link_rules import RECORDS
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.web.bulk.lines import check_line_nesting, parse_line
 
@@ -153,10 +154,12 @@ class BackupIndex:
 
     def missing(self, now: float, *, restored: bool) -> int:
         """Return how many keys were not found: restored keys, or else expected keys."""
+        # Do not count the state of links: a restore leaves some of it out.
         missing: int = self._execute(
             "SELECT count(*) FROM (SELECT db, name FROM last WHERE ends > ? "
-            "AND (first IS NOT NULL) = ? EXCEPT SELECT db, name FROM found)",
-            (now, restored),
+            "AND (first IS NOT NULL) = ? AND instr(name, ?) != 1 "
+            "EXCEPT SELECT db, name FROM found)",
+            (now, restored, RECORDS.encode()),
         ).get
         return missing
 
