@@ -10,8 +10,9 @@ Rule: R47, pages.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from itertools import product
+from typing import TypeAlias
 
 from twisted_kvs.core.crdt.contents import FIELD_TTLS_PREFIX
 from twisted_kvs.core.crdt.heads import DEPTH_MAX
@@ -22,6 +23,10 @@ from twisted_kvs.core.settings import PageSize
 DIGITS = "0123"
 PAGE = "p"
 """Begins the name of a row that is a page; its tree and its path follow."""
+POSITIONS: int = 4**DEPTH_MAX
+"""The position of a name is its longest path, read as a number; it is below this."""
+Span: TypeAlias = tuple[int, int]
+"""The positions from the first number up to, but without, the second."""
 _TREE_DIGITS = 32
 _NO_ITEMS = b"\x92\x80"
 """In MessagePack, a pair that begins with an empty map."""
@@ -66,6 +71,32 @@ def to_cursor(path: str) -> int:
 def from_cursor(cursor: int) -> str:
     """Return the shortest path that begins at a cursor; any number is valid."""
     return "".join([_BYTE_PATHS[b] for b in (cursor % 2**32).to_bytes(4)]).rstrip("0")
+
+
+def position_of(name: bytes) -> int:
+    """Return the cursor at which the deepest page that could hold a name begins."""
+    return int.from_bytes(hashlib.blake2b(name, digest_size=4).digest())
+
+
+def span_of(path: str) -> Span:
+    """Return the positions of the names that a page holds."""
+    return to_cursor(path), to_cursor(path) + 4 ** (DEPTH_MAX - len(path))
+
+
+def merged_spans(spans: Iterable[Span]) -> list[Span]:
+    """Sort spans, and join those that overlap or touch."""
+    merged: list[Span] = []
+    for first, end in sorted(spans):
+        if merged and first <= merged[-1][1]:
+            merged[-1] = merged[-1][0], max(end, merged[-1][1])
+        else:
+            merged.append((first, end))
+    return merged
+
+
+def spans_from(spans: Iterable[Span], position: int) -> list[Span]:
+    """Return what is left of some spans from a position on."""
+    return [(max(first, position), end) for first, end in spans if end > position]
 
 
 def pages_of(key: str, tree: bytes) -> str:

@@ -20,7 +20,7 @@ R47, pages; R50, consumer groups.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 from twisted_kvs.core.causality import Dot, VersionVector, join, leq, restrict
@@ -34,6 +34,7 @@ from twisted_kvs.core.keys.databases import (
 )
 from twisted_kvs.core.keys.rows import ROWS, head_of, is_internal, outside, rows_of
 from twisted_kvs.core.keys.validation import NO_KEY
+from twisted_kvs.core.pages.paths import PAGE
 from twisted_kvs.core.payload import Checkpoint
 from twisted_kvs.core.replica.outcomes import Frontier
 from twisted_kvs.core.replica.pending import PendingSiblings
@@ -68,6 +69,8 @@ class FeedPage(NamedTuple):
     upto: VersionVector
     """For the reader's causal payload: covers every version examined and its past, also
     for keys without a value."""
+    written_pages: Mapping[str, list[str]]
+    """If the feed ``names_pages``: the written rows of each collection in pages."""
 
 
 class FeedCursor(NamedTuple):
@@ -83,6 +86,7 @@ class _PageBuilder:
 
     def __init__(self, bytes_max: int) -> None:
         self.keys: dict[str, Antichain] = {}
+        self.written_pages: dict[str, list[str]] = {}
         self._free_bytes = bytes_max
 
     def add(self, key: str, siblings: Antichain, *, values: bool) -> bool:
@@ -111,6 +115,7 @@ class Feed:
         hidden: bool = False,
         lists: bool = True,
         everywhere: bool = False,
+        names_pages: bool = False,
         bytes_max: int = PAGE_BYTES_MAX,
         examined_max: int = EXAMINED_MAX,
     ) -> None:
@@ -126,6 +131,8 @@ class Feed:
         :param lists: whether the feed may begin with a listing of all keys.  If False,
             the reader keeps no copy of the keys, and is never reset.
         :param everywhere: whether the prefix stands for names in all databases (R35).
+        :param names_pages: whether to report each written page of a large collection,
+            and not only its key.
         :param bytes_max: limit for the keys and values of a page; a larger value comes
             alone.
         :param examined_max: limit for the changes that a page examines, > 0; see
@@ -142,6 +149,7 @@ class Feed:
         self._values = values
         self._belongs_in_listing = has_any_value if hidden else visible
         self._keeps_copy = lists
+        self._names_pages = names_pages
         self._bytes_max = bytes_max
         self._examined_max = examined_max
         self._scan_end: VersionVector | None = None
@@ -230,7 +238,8 @@ class Feed:
             # Give the same vectors to all readers that have received everything.
             since = since._replace(done=vv, seen=vv)
         self._since = since
-        return FeedPage(reset, list(page.keys.items()), since, is_caught_up, upto)
+        keys = list(page.keys.items())
+        return FeedPage(reset, keys, since, is_caught_up, upto, page.written_pages)
 
     def _list(
         self, antichains: PendingSiblings, after: str, page: _PageBuilder
@@ -283,15 +292,19 @@ class Feed:
                 prefixes = (
                     self.prefixes if key >= self._first_key else self._database_prefixes
                 )
-                wanted = key.startswith(prefixes) and key not in page.keys
+                wanted = key.startswith(prefixes)
                 wanted = wanted and key != NO_KEY and not is_internal(key)
-                if wanted and key != stored:
+                is_page = wanted and self._names_pages and _is_page(stored, antichains)
+                wanted = wanted and key not in page.keys
+                if wanted and key != stored and not is_page:
                     wanted = self._is_changed_by(stored, dot, antichains.durable(key))
                 # Values count even if the reader does not want them: they are read.
                 if wanted and not page.add(key, antichains.durable(key), values=True):
                     return (
                         done if previous is None else join(done, until(upto, previous))
                     )
+                if is_page:
+                    page.written_pages.setdefault(key, []).append(stored)
                 previous = dot
             if last is None:
                 self._scan_end = None
@@ -316,6 +329,15 @@ class Feed:
             and row.startswith(rows_of(head_of(row)) + GROUP_ROW)
             and any(count_groups(head.value) for head in heads)
         )
+
+
+def _is_page(stored: str, antichains: PendingSiblings) -> bool:
+    """
+    Whether a key is a page of a collection.  A deleted page does not count: its items
+    have moved to pages that were written, too, or its whole tree is gone.
+    """
+    is_named_so = stored.startswith(rows_of(head_of(stored)) + PAGE)
+    return is_named_so and any(one.value for one in antichains.durable(stored))
 
 
 def for_reader(checkpoint: Checkpoint, durable: Frontier) -> Checkpoint:
