@@ -13,12 +13,13 @@ from tests.groups.machines import MachinesCase, Reply
 from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
 from twisted_kvs.core.keys.link_rules import KINDS, Rule
 from twisted_kvs.links import gzip_messages
-from twisted_kvs.links.calls import pieces
+from twisted_kvs.links.calls import checks, pieces
 from twisted_kvs.links.calls.base import RuleCall
 from twisted_kvs.links.calls.ends import ANSWERS
 from twisted_kvs.links.calls.mirrors import (
     NAMES_MAX,
     Apply,
+    AskRoom,
     Change,
     FindMissing,
     Follow,
@@ -26,10 +27,19 @@ from twisted_kvs.links.calls.mirrors import (
     Load,
     Progress,
     Publish,
+    ReadItems,
+    ReadKeys,
     ReadPart,
     Stored,
+    Update,
 )
-from twisted_kvs.links.calls.queues import Accept, Batch, LastReceived, Offer
+from twisted_kvs.links.calls.queues import (
+    Accept,
+    Batch,
+    LastReceived,
+    Offer,
+    WouldAccept,
+)
 from twisted_kvs.links.calls.reports import Report
 from twisted_kvs.links.node_links import SURVEY_S
 from twisted_kvs.web.link_api import BODY_BYTES_MAX
@@ -57,6 +67,14 @@ CALLS: list[tuple[RuleCall[Any], set[Rule]]] = [
     (Load(PUSH), {PUSH}),
     (Apply(PUSH, NO_RECORD, Progress(), []), {PUSH}),
     (Publish(PUSH, "", "a"), {PUSH}),
+    (Update(PUSH, NO_RECORD, Progress(), []), {PUSH}),
+    (AskRoom(PUSH), {PUSH}),
+    (ReadKeys(PUSH, "", ["a"]), {PULL, PUSH}),
+    (ReadItems(PUSH, "", HASH, 100), {PULL, PUSH}),
+    (checks.ListRanges(PUSH, ""), {PULL, PUSH}),
+    (checks.CompareRanges(PUSH, "", [checks.Range("", b"")]), {PUSH}),
+    (checks.ListDigests(PUSH, "", ""), {PULL, PUSH}),
+    (WouldAccept(PUSH, 1), {SEND}),
     (Offer(PUSH, [], "id"), {RECEIVE}),
     (LastReceived(PUSH), {SEND}),
     (Accept(PUSH, Batch("id", 1, 1), [b"e"]), {SEND}),

@@ -1,83 +1,71 @@
 """
 Keeps the keys of a prefix at the target equal to those at the source, without I/O.
 
-The source's change feed contains small values in full.  A large value is copied in
-parts between the reads of the feed, so that it delays no other key.  If the feed
-resets, the mirror writes all keys over the old keys, and then deletes the keys that the
-source no longer has.
+Head office changes prices all day, while the line to a shop is cut again and again.  To
+copy all prices after each cut would take longer than the line stays up.  So a mirror
+follows the source's change feed, and stores its checkpoint with each write at the
+target.  If the feed resets, the mirror writes all keys over the old keys, and then
+deletes the keys that the source no longer has.
+
+Between two pages of the feed, a mirror does a little of its other work: large values
+(``large_values.py``), refused keys (``wanted_keys.py``) and checks (``checks.py``).
 
 Invariants: the target has each change up to the checkpoint in its record, except for
-the large values and the deletes that the record marks as pending.  Nothing is written
-or deleted unless the source has all writes of that checkpoint, or an operator has
-chosen to go on.
+the large values and deletes that the record marks as pending, and for the keys that it
+has refused.  Nothing is written or deleted unless the source has all writes of that
+checkpoint, or an operator has chosen to go on.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncIterator, Mapping
 from contextlib import closing
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from twisted_kvs.core.errors import (
-    BadRequest,
-    CapReached,
-    ConditionFailed,
-    TooLarge,
-    WritesMissing,
-)
+from twisted_kvs.core.errors import ConditionFailed, WritesMissing
 
-from .calls.ends import Feed
-from .calls.mirrors import (
-    Apply,
-    Change,
-    FindMissing,
-    ListNames,
-    Load,
-    Page,
-    Progress,
-    Publish,
-    ReadPart,
-    Stored,
-)
+from .calls.ends import Closed, Feed
+from .calls.mirrors import Change, FindMissing, ListNames, Page, Progress, ReadKeys
 from .calls.reports import Choice, Hold
-from .transfer import Transfer
+from .checks import Check
+from .large_values import LargeValues
+from .mirror_record import Found, MirrorRecord
+from .transfer import FRESH_S, Transfer
+from .wanted_keys import WantedKeys
 
-KEYS_MAX, BYTES_MAX, PAGES_MAX = 499, 2**20, 16
+KEYS_MAX, BYTES_MAX, PAGES_MAX, GATHER_S = 499, 2**20, 16, 2.0
 """Changes are applied together when the feed has caught up, or at one of these limits.
 ``KEYS_MAX`` leaves room for the record in one batch of writes."""
+TOGETHER_BYTES = 256 * 1024
+"""Unless it is catching up, a mirror keeps so many bytes together even on a slow line,
+so that the keys of one write appear at once."""
 LARGE_MAX = 100
 """The feed pauses while more large values than this wait; this bounds the record."""
 SEEN_MAX = 100_000
 """How many names a mirror remembers after a reset of the feed.  The search for obsolete
 keys need not ask the source about these names."""
-RECOPY_DELAY_FACTOR, REFUSED_RETRY_S = 3, 60.0
-"""The delay before a large value is copied again: ``RECOPY_DELAY_FACTOR`` times the
-duration of its last copy, or ``REFUSED_RETRY_S`` if the target has refused the
-value."""
 IDLE_S = {"pull": 5.0, "push": 300.0}
 """An idle mirror checks or writes its record this often, to notice a restore or a merge
 at the target.  A ``--push`` mirror checks seldom, since head office is the target of
 all its shops."""
+CHECK_EVERY_S = 86400.0
+"""A mirror checks itself up to a quarter sooner, so that shops drift apart."""
 EXAMPLES_MAX = 5
 
 
 @dataclass
-class _Copy:
-    """The large value that is being copied."""
+class _Batch:
+    """The changes of some pages of the feed, and the record that follows them."""
 
-    change: Change
-    began: float
-    cursor: str = "0"
-    offset: int = 0
-    etags: set[str] = field(default_factory=set)
-    """The ETag that the value had when each part was read."""
-
-    @property
-    def is_mixed(self) -> bool:
-        """Whether the value has changed during the copy."""
-        return len(self.etags) > 1 or "" in self.etags
+    progress: Progress
+    large: dict[str, Change]
+    changes: dict[str, list[Change]] = field(default_factory=dict)
+    """By name: the last state of a key, or the patches of a collection."""
+    size: int = 0
+    has_reset: bool = False
 
 
 @dataclass(eq=False)
@@ -89,36 +77,64 @@ class Mirror(Transfer):
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        self._stored, self._record = Stored([], ""), Progress()
-        self._stored_at = self._checked_at = 0.0
+        self._record = MirrorRecord(self, fills=self.fills)
+        self._wanted = WantedKeys(self)
+        self._large = LargeValues(self, self._record, self._wanted)
         self._is_live = False
+        self._polled_at = self._current_at = -math.inf
+        """When the feed was last read, and until when its pages have all changes."""
         self._seen_at_source: set[str] = set()
-        self._copy: _Copy | None = None
-        self._recopy_at: dict[str, float] = {}
-        """The earliest time for the next copy of each large value."""
-        self._discarded_names: set[str] = set()
-        """The large values that changed during their last copy.  The next copy is
-        published in any case, or a busy value would never arrive."""
         self._reverse_mirror: Mirror | None = None
+        self._check: Check | None = None
+        self._checks_begun = self._checks_needed = 0
+        """Like ``checks_asked``: at the last begin of a check or full copy, and at the
+        last doubt about the target.  The daily check is no such doubt."""
+        self._daily_check_at = math.inf
+        self._doubt_target()
+
+    def ask_for_check(self) -> None:
+        self._doubt_target()
+        if self._record.has_new_calls:
+            self.interrupt()
+
+    def _doubt_target(self) -> None:
+        self._checks_needed = self.checks_asked = self.checks_asked + 1
 
     async def run(self, choices: Mapping[str, Choice]) -> None:
-        self._stored = await self.target.ask(Load(self.rule))
-        self._copy, self._is_live, self._checked_at = None, False, self.world.now()
+        record, has_new_calls = self._record, self._record.has_new_calls
+        await self._resume(choices)
+        since = self.checkpoint = record.progress.since
+        try:
+            with closing(await self._follow(since, with_patches=has_new_calls)) as feed:
+                while not (self.fills and self.busy_since is None):
+                    if record.has_new_calls != has_new_calls:
+                        self._large.clear()
+                        self._wanted.clear()
+                        self._doubt_target()
+                        raise Closed("an end has got another protocol version")
+                    await self._step(feed)
+                    self._update_status()
+        finally:
+            self._note_hold_id()
+
+    async def _resume(self, choices: Mapping[str, Choice]) -> None:
+        record = self._record
+        found = await record.load()
+        self._is_live, self._seen_at_source = False, set()
+        self._large.resume(found)
+        has_skipped = any(one.has_skipped for one in record.stored.records)
+        if found is Found.OTHER_RECORD or (found is Found.LAST_WRITE and has_skipped):
+            self._doubt_target()
         if not self.fills:
-            self._record = await self._starting_record(choices)
-            self._seen_at_source = set()
-        with closing(feed := await self._follow(self._record.since)):
-            while not (self.fills and self.busy_since is None):
-                await self._copy_next(feed)
-                record = self._record
-                has_more = bool(record.large) or record.sweep is not None
-                self.waiting = len(record.large)
-                self._advance(is_done=self._is_live and not has_more)
+            record.progress = await self._starting_record(choices)
+
+    def _note_hold_id(self) -> None:
+        self._set_hold_id(record.id for record in self._record.stored.records)
 
     async def _starting_record(self, choices: Mapping[str, Choice]) -> Progress:
         """Return the record to continue from; an empty record copies all keys."""
-        records = self._stored.records
-        self._set_hold_id(record.id for record in records)
+        records = self._record.stored.records
+        self._note_hold_id()
         if choice := choices.get(self.hold_id):
             if choice == "fill" and self.rule.starts_at_shop:
                 await self._fill_source()
@@ -170,126 +186,179 @@ class Mirror(Transfer):
             examples=examples[:EXAMPLES_MAX],
         )
 
-    async def _copy_next(self, feed: Feed) -> None:
-        """Apply new changes, copy a part of a large value, and delete obsolete keys."""
-        large, now = self._record.large, self.world.now()
-        self._recopy_at = {name: at for name, at in self._recopy_at.items() if at > now}
-        idle_s = self._checked_at + IDLE_S[self.rule.kind] - now
-        waits_s = [
-            max(idle_s, 0),
-            *(self._recopy_at.get(name, now) - now for name in large),
-        ]
-        if self._copy or (self._is_live and self._record.sweep is not None):
-            waits_s.append(0)
-        wait_s = min(waits_s)
-        if (len(large) <= LARGE_MAX or wait_s) and (page := await feed.next(wait_s)):
+    async def _step(self, feed: Feed) -> None:
+        """Apply new changes, and do a little of each other work."""
+        record, now = self._record, self.world.now()
+        idle_at = record.confirmed_at + IDLE_S[self.rule.kind]
+        wait_s = max(min(idle_at, self._work_at()) - now, 0)
+        has_room = len(record.progress.large) <= LARGE_MAX or wait_s
+        if has_room and (page := await self._next_page(feed, wait_s)):
             await self._receive(page, feed)
-        elif idle_s <= 0:
-            if (await self.target.ask(Load(self.rule))).etag != self._stored.etag:
-                raise ConditionFailed("the record of the mirror has changed")
-            self._checked_at = now
-        await self._copy_large_value()  # Also drops the copy of a deleted value.
-        if self._is_live and self._record.sweep is not None:
-            await self._delete_obsolete_keys(self._record.sweep)
+        elif idle_at <= now and not await record.is_unchanged():
+            raise ConditionFailed("the record of the mirror has changed")
+        await self._large.step()  # Also drops the copy of a deleted value.
+        if self._is_live and record.progress.sweep is not None:
+            await self._delete_obsolete_keys(record.progress.sweep)
+        if record.has_new_calls:
+            await self._continue_check()
+            await self._wanted.unblock()
+            if self._wanted.due and len(record.progress.large) <= LARGE_MAX:
+                await self._copy_wanted_keys()
+
+    def _work_at(self) -> float:
+        """Return when there is other work than the feed."""
+        progress = self._record.progress
+        is_checking = self._may_check and self.checks_done < self.checks_asked
+        is_checking &= not (self._large.suspects or self._wanted.due)
+        if is_checking or (self._is_live and progress.sweep is not None):
+            return -math.inf
+        if len(progress.large) > LARGE_MAX:
+            return self._large.next_at
+        if self._is_live and self._current_at < self.world.now() - FRESH_S:
+            return -math.inf  # Find out whether the last page is still the latest.
+        return min(self._large.next_at, self._wanted.next_at)
+
+    def _update_status(self) -> None:
+        progress, now = self._record.progress, self.world.now()
+        lacking = len(progress.large.keys() - self._large.suspects)
+        self.waiting = lacking + self._wanted.lacking
+        self.stuck_reason = self._wanted.reason or self._large.stuck_reason
+        is_done = self._is_live and not self.waiting and progress.sweep is None
+        self._advance(is_done=is_done)
+        if self._record.has_new_calls and self.checks_done < self._checks_needed:
+            self.busy_since = -math.inf  # Nobody knows since when the ends may differ.
+        elif is_done and self._current_at < now - FRESH_S:
+            self.busy_since = self._current_at
+
+    # The feed.
+
+    async def _next_page(self, feed: Feed, wait_s: float) -> Page | None:
+        # A page that is waiting already has been read after the last poll, which may
+        # have been before a long upload.
+        if page := await feed.next(0):
+            self._current_at = self._polled_at
+        else:
+            page = await feed.next(wait_s) if wait_s > 0 else None
+            self._current_at = self.world.now()
+        self._polled_at = self.world.now()
+        return page
 
     async def _receive(self, first: Page, feed: Feed) -> None:
         """
         Collect changes until the feed has caught up or a limit is reached, and apply
         them.  An earlier checkpoint may lie inside a batch of writes.
         """
-        changes, size, record = dict[str, Change](), 0, self._record
-        large, must_write = dict(record.large), not self._stored.records
+        record, until = self._record, self.world.now() + GATHER_S
+        batch = _Batch(record.progress, dict(record.progress.large))
+        bytes_max = self.terms.batch_bytes if self.rule.starts_at_shop else BYTES_MAX
+        bytes_max = max(bytes_max, TOGETHER_BYTES) if self._is_live else bytes_max
         page: Page | None = first
         for pages_left in reversed(range(PAGES_MAX)):
             if page is None:
                 break
-            if page.reset:
-                changes, large, must_write, self._seen_at_source = {}, {}, True, set()
-                record = Progress(sweep=None if self.fills else "")
-            for change in page.changes:
-                changes.pop(change.name, None)
-                (large if change.is_large else changes)[change.name] = change
-                if not change.is_large:
-                    large.pop(change.name, None)
-                if record.sweep is not None and len(self._seen_at_source) < SEEN_MAX:
-                    self._seen_at_source.add(change.name)
-                size, must_write = size + len(change.name) + len(change.write), True
-            record, self._is_live = replace(record, since=page.checkpoint), page.live
-            is_full = len(changes) >= KEYS_MAX or size >= BYTES_MAX
-            if is_full or len(large) > LARGE_MAX or not pages_left:
+            self._add_page(batch, page)
+            is_full = len(batch.changes) >= KEYS_MAX or batch.size >= bytes_max
+            if is_full or len(batch.large) > LARGE_MAX or not pages_left:
                 break
-            page = await feed.next(0 if page.live else None)
-        if must_write or self.world.now() - self._stored_at >= IDLE_S[self.rule.kind]:
-            await self._apply([*changes.values()], replace(record, large=large))
+            page = await self._next_page(
+                feed, 0 if page.live else until - self.world.now()
+            )
+        is_due = self.world.now() - record.written_at >= IDLE_S[self.rule.kind]
+        if batch.size or batch.has_reset or is_due or not record.stored.records:
+            changes = [change for some in batch.changes.values() for change in some]
+            await self._update(changes, replace(batch.progress, large=batch.large))
+        self.checkpoint = batch.progress.since
+        if batch.has_reset:  # The full copy makes the ends equal, as a check would.
+            self._check, self._checks_begun = None, self.checks_asked
 
-    async def _apply(
-        self, changes: list[Change], record: Progress, *, is_part: bool = False
-    ) -> None:
-        record = replace(record, id=self.world.new_id())
-        self._stored = await self.target.ask(
-            Apply(self.rule, self._stored, record, changes, is_part, self.fills)
-        )
-        self._record = record
-        self._stored_at = self._checked_at = self.world.now()
-        self._set_hold_id([record.id])
+    def _add_page(self, batch: _Batch, page: Page) -> None:
+        if page.reset:
+            batch.progress = Progress(sweep=None if self.fills else "")
+            batch.changes, batch.large, batch.has_reset = {}, {}, True
+            self._seen_at_source = set()
+            self._large.clear()
+            self._wanted.clear()
+        for change in page.changes:
+            self._add_change(batch, change)
+            is_sweeping = batch.progress.sweep is not None
+            if is_sweeping and len(self._seen_at_source) < SEEN_MAX:
+                self._seen_at_source.add(change.name)
+        batch.progress = replace(batch.progress, since=page.checkpoint)
+        self._is_live = page.live
 
-    async def _copy_large_value(self) -> None:
-        large, now = self._record.large, self.world.now()
-        self._discarded_names.intersection_update(large)
-        if self._copy is None or self._copy.change.name not in large:
-            ready = (name for name in large if self._recopy_at.get(name, 0) <= now)
-            change = next(map(large.get, ready), None)
-            self._copy = _Copy(change, now) if change else None
-        if not large:
-            self.stuck_reason = ""
-        if (copy := self._copy) is None:
-            return
-        try:
-            if not await self._transfer_part(copy):
-                return
-            delay_s = RECOPY_DELAY_FACTOR * (self.world.now() - copy.began)
-            self.stuck_reason = ""
-        except (BadRequest, CapReached, TooLarge) as error:
-            # Delete the parts, so that they do not keep the target at its cap.
-            await self._apply([Change(copy.change.name)], self._record, is_part=True)
-            delay_s = REFUSED_RETRY_S
-            self.stuck_reason = f"{self.rule.name}{copy.change.name:.200}: {error}"
-        self._copy, self._recopy_at[copy.change.name] = None, self.world.now() + delay_s
+    def _add_change(self, batch: _Batch, change: Change) -> None:
+        name = change.name
+        batch.size += 1 + len(name) + len(change.write) + len(change.items)
+        if not change.is_large:
+            self._large.forget(name)
+            self._wanted.discard(name)
+            batch.large.pop(name, None)
+            batch.changes[name] = [change]
+        elif self._large.take(change, batch.large):
+            batch.changes.setdefault(name, []).append(change)
 
-    async def _transfer_part(self, copy: _Copy) -> bool:
-        """Copy one part of a large value; return whether that was the last."""
-        record, change = self._record, copy.change
-        part = await self.source.ask(
-            ReadPart(self.rule, record.since, change, copy.cursor, copy.offset)
-        )
-        small_value = []
-        if part and not copy.offset and part.cursor == "0" and len(part.changes) == 1:
-            small_value = part.changes
-        elif part:
-            await self._apply(part.changes, record, is_part=True)
-            copy.cursor, copy.offset = part.cursor, part.offset
-            copy.etags.add(part.etag)
-            if part.cursor != "0":
-                return False
-            if copy.is_mixed and change.name not in self._discarded_names:
-                self._discarded_names.add(change.name)
-                return True
-            if part.offset:
-                etag = self._stored.etag
-                await self.target.ask(Publish(self.rule, etag, change.name, self.fills))
-        large = dict(record.large)
-        self._discarded_names.discard(change.name)
-        if (latest := large.pop(change.name)) is not change:
-            large[change.name] = latest  # It has changed again, and goes last.
-        await self._apply(small_value, replace(record, large=large))
-        return True
+    async def _update(self, changes: list[Change], progress: Progress) -> None:
+        if changes:
+            self._note_work()
+        self._large.note_refusals(await self._record.update(changes, progress))
 
     async def _delete_obsolete_keys(self, cursor: str) -> None:
-        record = self._record
+        progress = self._record.progress
         page = await self.target.ask(ListNames(self.rule, cursor))
         if unseen := [name for name in page.names if name not in self._seen_at_source]:
-            call = FindMissing(self.rule, record.since, unseen)
+            call = FindMissing(self.rule, progress.since, unseen)
             unseen = (await self.source.ask(call)).names
-        await self._apply([*map(Change, unseen)], replace(record, sweep=page.next))
+        await self._update([*map(Change, unseen)], replace(progress, sweep=page.next))
         if page.next is None:
             self._seen_at_source = set()
+
+    # Checks, and the keys that they find.
+
+    @property
+    def _may_check(self) -> bool:
+        record = self._record
+        return record.has_new_calls and self._is_live and record.progress.sweep is None
+
+    async def _continue_check(self) -> None:
+        wanted, now = self._wanted, self.world.now()
+        if now >= self._daily_check_at:
+            self._daily_check_at, self.checks_asked = math.inf, self.checks_asked + 1
+        if wanted.forgotten and not (wanted.blocked or wanted.due or self._check):
+            self._doubt_target()
+        if not self._may_check or wanted.due or self._large.suspects:
+            return
+        if self._check is None or self._check.has_ended:
+            if self.checks_done < self._checks_begun:
+                self._check, self.checks_done = None, self._checks_begun
+                self._daily_check_at = now + CHECK_EVERY_S * self.world.rng.uniform(
+                    0.75, 1
+                )
+            if self.checks_done == self.checks_asked:
+                return
+            if wanted.lacking:
+                # The check finds these keys again, and tries each once more.
+                self._checks_needed = self.checks_asked
+            wanted.clear()
+            self._check, self._checks_begun = Check(self, wanted), self.checks_asked
+        await self._check.step()
+
+    async def _copy_wanted_keys(self) -> None:
+        record, wanted = self._record, self._wanted
+        call = ReadKeys(self.rule, self.checkpoint, wanted.next_batch())
+        states = await self.source.ask(call)
+        wants = {change.name: wanted.due[change.name] for change in states.changes}
+        large, suspects = dict(record.progress.large), set[str]()
+        for change in states.changes:
+            if wants[change.name].is_suspect and change.name not in large:
+                suspects.add(change.name)
+            elif wants[change.name].is_suspect and change.is_large and not change.shape:
+                continue  # It waits for a copy anyway.
+            self._large.forget(change.name)
+            large.pop(change.name, None)
+            large |= {change.name: change} if change.is_large else {}
+        changes = [change for change in states.changes if not change.is_large]
+        await self._update(changes, replace(record.progress, large=large))
+        self._large.suspects |= suspects & large.keys()
+        for name, want in wants.items():
+            if wanted.due.pop(name, None) and name not in states.changing:
+                self.repaired += want.is_repair

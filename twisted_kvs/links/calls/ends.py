@@ -6,13 +6,13 @@ from typing import Protocol
 
 from twisted_kvs.core.errors import KVSError
 
-from . import mirrors, pieces, queues, reports
+from . import checks, mirrors, pieces, queues, reports
 from .base import Answer, Call, answer_type
 from .mirrors import Follow, Page
 
 ANSWERS: dict[type, object] = {
     call: answer_type(call)
-    for subject in (reports, mirrors, queues, pieces)
+    for subject in (reports, mirrors, checks, queues, pieces)
     for call in subject.CALLS
 }
 """The type of the answer to each call."""

@@ -2,25 +2,53 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, TypeAlias
 
 from msgspec import Meta, Raw
 
-from .base import Count, Message, RuleCall
+from twisted_kvs.core.keys.databases import NAME_BYTES_MAX
+from twisted_kvs.core.messages.requests import KEYS_MAX
+from twisted_kvs.core.pages.paths import POSITIONS
+
+from .base import Count, Message, RuleCall, Text
 
 NAMES_MAX = 1000
 """The limit for the names in one call."""
+CHANGES_MAX, SPANS_MAX, RECORDS_MAX = 2000, 2000, 100
+"""The limits for the changes in one call, for the spans of one change, and for the
+records that partitions have left."""
+NO_JSON = Raw()
+"""A field is left out of a message only if it is this very object."""
+NEVER = 2**53 - 1
+"""As the room that a key needs: the target refuses it for another reason."""
+Name: TypeAlias = Annotated[str, Meta(max_length=3 * NAME_BYTES_MAX)]
+"""What follows the prefix in a key, percent-encoded."""
+Cursor: TypeAlias = Annotated[str, Meta(max_length=2**17)]
+"""A checkpoint, or a place in a listing or in a value."""
+_Position: TypeAlias = Annotated[int, Meta(ge=0, le=POSITIONS)]
+Spans: TypeAlias = Annotated[
+    list[tuple[_Position, _Position]], Meta(max_length=SPANS_MAX)
+]
 
 
 class Change(Message, frozen=True):
     """The state of one key at the source."""
 
-    name: str
-    """What follows the prefix, percent-encoded."""
-    write: Raw = Raw()
+    name: Name
+    write: Raw = NO_JSON
     """The value's fields, as in a line of a bulk load; empty for a deleted key."""
     is_large: bool = False
     """Whether ``write`` lacks the items; fetch them with ``ReadPart``."""
+    shape: Text = ""
+    """Set if this is a patch of a large collection; see ``commands/patches.py``."""
+    spans: Spans = []
+    """The parts of the collection that have changed."""
+    items: Raw = NO_JSON
+    """All items in these spans, as the fields of a value; if empty, fetch them with
+    ``ReadItems``."""
+
+
+Changes: TypeAlias = Annotated[list[Change], Meta(max_length=CHANGES_MAX)]
 
 
 class Page(Message, frozen=True, eq=False, weakref=True):
@@ -40,22 +68,25 @@ class Page(Message, frozen=True, eq=False, weakref=True):
 class Progress(Message, frozen=True):
     """The progress record of a mirror, stored at its target."""
 
-    id: str = ""
+    id: Text = ""
     """Random, so that the records of two sides of a partition differ."""
-    since: str = ""
+    since: Cursor = ""
     """The checkpoint of the source that the target has reached."""
-    large: dict[str, Change] = {}
+    large: Annotated[dict[str, Change], Meta(max_length=CHANGES_MAX)] = {}
     """The large values that are still to be copied, by name."""
-    sweep: str | None = None
+    sweep: Cursor | None = None
     """After a reset of the feed: the cursor from which the target's keys must still be
     checked for existence at the source.  None if no such check is pending."""
+    has_skipped: bool = False
+    """Whether the write of this record has left out keys.  A link that has missed its
+    answer finds them by a check."""
 
 
 class Stored(Message, frozen=True):
     """The record of a mirror with its ETag; a partition may leave several records."""
 
-    records: list[Progress]
-    etag: str
+    records: Annotated[list[Progress], Meta(max_length=RECORDS_MAX)]
+    etag: Text
 
 
 class Part(Message, frozen=True):
@@ -68,6 +99,8 @@ class Part(Message, frozen=True):
     """How many items this part and the earlier ones have."""
     etag: str = ""
     """The key's ETag; empty if the key has changed while this part was read."""
+    shape: str = ""
+    """Set for a collection in pages."""
 
 
 class Names(Message, frozen=True):
@@ -77,10 +110,34 @@ class Names(Message, frozen=True):
     next: str | None = None
 
 
+class Updated(Message, frozen=True):
+    """What a target has made of an ``Update``."""
+
+    stored: Stored
+    refused: dict[str, int] = {}
+    """The keys that were not written, each with about the room that it needs.  Of a
+    patch, the target has taken what needs no room."""
+    reason: str = ""
+    """Why one of these keys was refused."""
+    unpatched: list[str] = []
+    """The patched keys that have no collection of that kind here."""
+
+
+class States(Message, frozen=True):
+    """The answer to ``ReadKeys``."""
+
+    changes: list[Change]
+    changing: list[str] = []
+    """The names that may have changed since the checkpoint, so that the feed will
+    report them."""
+
+
 class Follow(RuleCall[Page], frozen=True):
     """Stream the changes of a mirror's source, or the names of a list that changes."""
 
-    since: str = ""
+    since: Cursor = ""
+    with_patches: bool = False
+    """Whether large collections should come as patches."""
     allowed = "pull", "push", "receive"
     is_repeatable = True
 
@@ -88,9 +145,9 @@ class Follow(RuleCall[Page], frozen=True):
 class ReadPart(RuleCall[Part | None], frozen=True):
     """Return items of a large value; None if the key no longer has such a value."""
 
-    since: str
+    since: Cursor
     change: Change
-    cursor: str = "0"
+    cursor: Cursor = "0"
     offset: Count = 0
     allowed = "pull", "push"
     is_repeatable = True
@@ -99,8 +156,8 @@ class ReadPart(RuleCall[Part | None], frozen=True):
 class FindMissing(RuleCall[Names], frozen=True):
     """Return the names without a value; fail if writes of ``since`` are missing."""
 
-    since: str
-    names: Annotated[list[str], Meta(max_length=NAMES_MAX)]
+    since: Cursor
+    names: Annotated[list[Name], Meta(max_length=NAMES_MAX)]
     allowed = "pull", "push"
     is_repeatable = True
 
@@ -108,7 +165,7 @@ class FindMissing(RuleCall[Names], frozen=True):
 class ListNames(RuleCall[Names], frozen=True):
     """Return the names at the target that follow the cursor ``after``."""
 
-    after: str = ""
+    after: Cursor = ""
     is_repeatable = True
 
 
@@ -123,7 +180,7 @@ class Apply(RuleCall[Stored], frozen=True):
 
     stored: Stored
     record: Progress
-    changes: list[Change]
+    changes: Changes
     is_part: bool = False
     """Whether the changes build a large value, which stays hidden until ``Publish``."""
     only_new: bool = False
@@ -133,9 +190,49 @@ class Apply(RuleCall[Stored], frozen=True):
 class Publish(RuleCall[None], frozen=True):
     """Give a large value its name; fail if the record has another ETag."""
 
-    etag: str
-    name: str
+    etag: Text
+    name: Name
     only_new: bool = False
 
 
-CALLS = Follow, ReadPart, FindMissing, ListNames, Load, Apply, Publish
+# 0.8.0 lacks the calls below.
+
+
+class Update(RuleCall[Updated], frozen=True):
+    """Like ``Apply``, but with patches; a refused key does not keep out the others."""
+
+    stored: Stored
+    record: Progress
+    changes: Changes
+
+
+class AskRoom(RuleCall[int], frozen=True):
+    """Return about how many more bytes the target takes from mirrors."""
+
+
+class ReadKeys(RuleCall[States], frozen=True):
+    """Return the first of some keys; fail if writes of ``since`` are missing."""
+
+    since: Cursor
+    names: Annotated[list[Name], Meta(min_length=1, max_length=KEYS_MAX)]
+    allowed = "pull", "push"
+    is_repeatable = True
+
+
+class ReadItems(RuleCall[Change | None], frozen=True):
+    """
+    Return a patch for the beginning of ``change.spans``; None if the collection has
+    another shape now.  Fail if writes of ``since`` are missing.
+    """
+
+    since: Cursor
+    change: Change
+    bytes_max: Count
+    allowed = "pull", "push"
+    is_repeatable = True
+
+
+CALLS = (
+    *(Follow, ReadPart, FindMissing, ListNames, Load, Apply, Publish),
+    *(Update, AskRoom, ReadKeys, ReadItems),
+)

@@ -10,6 +10,10 @@ from .base import Count, Message, RuleCall, Text
 
 ELEMENTS_MAX = 100
 """The limit for the elements in a batch."""
+BYTES_MAX = 256 * 1024
+"""A batch with more than one element has at most this many bytes."""
+RECEIVED_MAX = 100
+"""The limit for the last batches that partitions have left at a target."""
 
 
 class Batch(Message, frozen=True):
@@ -41,13 +45,16 @@ class Offered(Message, frozen=True):
 class Offer(RuleCall[Offered], frozen=True):
     """Remove the elements that the target has, and return the next ones."""
 
-    received: list[Batch]
+    received: Annotated[list[Batch], Meta(max_length=RECEIVED_MAX)]
     """The target's last batch; a partition may leave several."""
     id: Text
     """The id to use if the source begins a new batch."""
     count_max: Annotated[int, Meta(ge=1, le=ELEMENTS_MAX)] = ELEMENTS_MAX
-    overrides: str | None = None
+    overrides: Text | None = None
     """The id of a ``conflict`` that an operator has chosen to go on from."""
+    bytes_max: Count = BYTES_MAX
+    refused: Text = ""
+    """The id of a batch that the target has refused; its elements are left out."""
     allowed = ("receive",)
     is_repeatable = True
 
@@ -69,4 +76,11 @@ class Accept(RuleCall[list[Batch]], frozen=True):
     allowed = ("send",)
 
 
-CALLS = Offer, LastReceived, Accept
+class WouldAccept(RuleCall[None], frozen=True):
+    """Fail if the target would refuse an element of this size; 0.8.0 lacks the call."""
+
+    size: Count
+    allowed = ("send",)
+
+
+CALLS = Offer, LastReceived, Accept, WouldAccept

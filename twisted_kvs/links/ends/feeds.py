@@ -36,7 +36,9 @@ class Pages:
     async def open(
         cls, end: MirrorEnd, call: Follow, cache: WeakKeyDictionary[Watched, Page]
     ) -> Pages:
-        return cls(end, await end.watch(call.since), cache)
+        return cls(
+            end, await end.watch(call.since, with_patches=call.with_patches), cache
+        )
 
     async def read(self) -> Page:
         if (watched := await self._watch.next()) is None:

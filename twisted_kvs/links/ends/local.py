@@ -18,10 +18,10 @@ from twisted_kvs.links.calls.mirrors import (
 )
 from twisted_kvs.links.calls.reports import Report
 
+from . import dispatch
 from .feeds import Pages, ReadAhead
 from .mirrors import MirrorEnd
 from .pauses import unpaused
-from .queues import QueueEnd
 from .reports import LinkReports
 from .store import LinkStore, shielded
 
@@ -46,9 +46,8 @@ class LocalEnd:
         if isinstance(call, Report):
             return await (self.reports or LinkReports(self.store)).save(self.shop, call)
         assert isinstance(call, RuleCall), call
-        end = MirrorEnd if call.rule.is_mirror else QueueEnd
         store = await unpaused(self.store, self.shop, call.rule)
-        return await end(store, self.shop, call.rule).answer(call)
+        return await dispatch.answer(store, self.shop, call)
 
     async def pages(self, call: Follow) -> Pages:
         await unpaused(self.store, self.shop, call.rule)

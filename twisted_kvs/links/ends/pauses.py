@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from twisted_kvs.core.errors import Paused
 from twisted_kvs.core.keys.link_pause import PAUSE, Pause
 from twisted_kvs.core.keys.link_rules import Rule
-from twisted_kvs.core.messages.requests import Write
+from twisted_kvs.core.messages.requests import WRITES_MAX, Write
 from twisted_kvs.links.status import StoredReport
 
 from .store import Command, LinkStore, Record
@@ -48,7 +48,10 @@ class _FencedStore(LinkStore):
         self._fence = fence
 
     async def write(self, *writes: Write, **options: Any) -> str:
-        return await super().write(*writes, self._fence, **options)
+        # A mirror's fullest batch has no room for it.  The check after the import
+        # repairs what such a batch has written too late.
+        fence = [self._fence] * (len(writes) < WRITES_MAX)
+        return await super().write(*writes, *fence, **options)
 
     async def run(
         self, *commands: Command, only_if: tuple[Write, ...] = (), **options: Any

@@ -11,30 +11,26 @@ from __future__ import annotations
 
 import hashlib
 from collections import Counter
-from collections.abc import Awaitable
 from dataclasses import dataclass
 from itertools import accumulate, chain
-from typing import Any
 
 from msgspec.structs import replace
 
-from twisted_kvs.core.errors import BadRequest, NotServing, TooLarge
+from twisted_kvs.core.errors import CapReached, NotServing, TooLarge
 from twisted_kvs.core.keys.link_rules import Rule
-from twisted_kvs.links.calls.base import RuleCall
 from twisted_kvs.links.calls.queues import (
+    BYTES_MAX,
     ELEMENTS_MAX,
     Accept,
     Batch,
-    LastReceived,
     Offer,
     Offered,
+    WouldAccept,
 )
 from twisted_kvs.links.transfer import ROLES
 
 from .store import Command, LinkStore, Record, fields_of, record_key
 
-BYTES_MAX = 256 * 1024
-"""A batch with more than one element has at most this many bytes."""
 UNCONFIRMED_MAX = 8
 """Limit for the unconfirmed batches.  If an older batch still arrives, the queue waits
 for an operator."""
@@ -67,16 +63,6 @@ class QueueEnd:
             only_if=(record.condition,),
         )
 
-    def answer(self, call: RuleCall[Any]) -> Awaitable[object]:
-        match call:
-            case Offer():
-                return self.offer(call)
-            case LastReceived():
-                return self.last_received()
-            case Accept():
-                return self.accept(call)
-        raise BadRequest("a queue has no such call, or the call needs a stream")
-
     # The source.
 
     async def offer(self, call: Offer) -> Offered:
@@ -107,7 +93,8 @@ class QueueEnd:
         waiting, elements = await self._peek(record, 0, call.count_max)
         if not elements:
             return Offered(0)
-        fit_count = sum(size <= BYTES_MAX for size in accumulate(map(len, elements)))
+        bytes_max = min(call.bytes_max, BYTES_MAX)
+        fit_count = sum(size <= bytes_max for size in accumulate(map(len, elements)))
         digests = [*map(_digest, elements[: fit_count or 1])]
         for batch in unconfirmed:
             count = len(batch.digests)
@@ -120,7 +107,8 @@ class QueueEnd:
             )
             await self._save(record, [last, *unconfirmed[1 - UNCONFIRMED_MAX :], batch])
         batch = replace(batch, digests=[])
-        return Offered(waiting, batch, elements[:count], is_repeat=bool(unconfirmed))
+        elements = [] if batch.id == call.refused else elements[:count]
+        return Offered(waiting, batch, elements, is_repeat=bool(unconfirmed))
 
     async def _peek(
         self, record: Record[Batch], skip: int, count: int
@@ -161,6 +149,13 @@ class QueueEnd:
 
     async def last_received(self) -> list[Batch]:
         return _latest((await self._load()).values)
+
+    async def would_accept(self, call: WouldAccept) -> None:
+        await self.store.run(self._on_list(b"LLEN"))  # Fails for another type.
+        if call.size > (limit := self.store.node.settings.value_bytes_max):
+            raise TooLarge(f"it has {call.size} bytes; KVS_VALUE_BYTES_MAX is {limit}")
+        if not await self.store.room(for_mirror=False):
+            raise CapReached("the data has reached 'maxmemory', or the disk is full")
 
     async def accept(self, call: Accept) -> list[Batch]:
         record, batch = await self._load(), replace(call.batch, digests=[])

@@ -20,9 +20,9 @@ from twisted_kvs.commands.command import RedisCall
 from twisted_kvs.commands.list_chunks import chunk_of
 from twisted_kvs.commands.replies import Reply, unpack_reply
 from twisted_kvs.commands.steps import plan
-from twisted_kvs.commands.table import KEY_COMMANDS
+from twisted_kvs.commands.table import KEY_COMMANDS, NODE_COMMANDS
 from twisted_kvs.core.crdt.contents import ValueKind
-from twisted_kvs.core.errors import BadRequest, KVSError, NotServing
+from twisted_kvs.core.errors import BadRequest, KVSError, NotServing, TooLarge
 from twisted_kvs.core.keys.link_rules import RECORDS
 from twisted_kvs.core.messages.requests import (
     KEYS_MAX,
@@ -169,7 +169,9 @@ class LinkStore:
         """
         limit = self.node.settings.value_bytes_max
         calls = [
-            RedisCall(KEY_COMMANDS[name], [*words], limit, db)
+            RedisCall(
+                KEY_COMMANDS.get(name) or NODE_COMMANDS[name], [*words], limit, db
+            )
             for db, (name, *words) in commands
         ]
         planned = plan(calls, {}, None)
@@ -206,6 +208,15 @@ class LinkStore:
         listing = _expect(result, Listed)
         return listing if values else _check_fresh(listing)
 
+    async def list_range(self, prefix: str, after: str) -> Listed:
+        """List the next keys of one stored range, with values; never stale ones."""
+        selection = Selection(prefix=prefix, after=after, limit=LISTED_MAX)
+        options = RequestOptions(selection=selection)
+        result = await self.node.reads.route_read(
+            Operation.KEYS, "", EMPTY_PAYLOAD, options
+        )
+        return _check_fresh(_expect(result, Listed))
+
     async def entries(self, prefix: str) -> list[Entry]:
         """Return all keys of a ``listing``, with values; they may be stale."""
         entries, cursor = list[Entry](), cast(str | None, "")
@@ -213,6 +224,20 @@ class LinkStore:
             listing = await self.listing(prefix, cursor, values=True)
             entries, cursor = entries + listing.entries, listing.next
         return entries
+
+    async def first_entries(self, keys: list[str], past: Payload) -> dict[str, Entry]:
+        """Return the first of up to ``KEYS_MAX`` keys, as many as one read takes."""
+        if not keys:
+            return {}
+        options = RequestOptions(selection=Selection(keys=tuple(keys)))
+        try:
+            result = await self.node.reads.route_read(Operation.KEYS, "", past, options)
+            listing = _check_fresh(_expect(result, Listed))
+        except TooLarge:
+            if len(keys) == 1:
+                raise
+            return await self.first_entries(keys[: len(keys) // 2], past)
+        return {entry.key: entry for entry in listing.entries}
 
     async def etags(
         self, keys: list[str], past: Payload = EMPTY_PAYLOAD

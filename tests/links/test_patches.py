@@ -1,0 +1,153 @@
+"""A change of a large hash, set or sorted set costs its own size."""
+
+from __future__ import annotations
+
+from tests.links.mirror_cases import COUNT, LineCase, fill_hash
+from tests.selection import slow
+from twisted_kvs.commands import patches
+from twisted_kvs.core.settings import Settings
+from twisted_kvs.links.calls.mirrors import ReadItems, ReadPart
+
+PAGE_BYTES = 4000
+"""More than one changed page takes on the line, and a tenth of a whole collection."""
+
+
+@slow
+class PatchTests(LineCase):
+    """Both ends have a large hash, which is mirrored."""
+
+    def setUp(self) -> None:
+        self.start()
+        self.keys = (self.office, "price:all"), (self.shop, "sale:all")
+        for end, key in self.keys:
+            fill_hash(end, key)
+        self.advance(3)
+        self.assert_mirrored()
+        self.forget_calls()
+
+    def assert_cheap(self, *words: str | int) -> None:
+        for end, key in self.keys:
+            before = self.carried()
+            end(words[0], key, *words[1:])
+            self.advance(0.5)
+            self.assertLess(self.carried() - before, PAGE_BYTES, words)
+        self.assert_mirrored()
+
+    def test_each_kind_of_change(self) -> None:
+        """A field, a TTL or a field's TTL costs one page, in both directions."""
+        self.assert_cheap("HSET", "f7", "new")
+        self.assert_cheap("HSET", "unknown", "new")
+        self.assert_cheap("HINCRBY", "count", 5)
+        self.assert_cheap("HDEL", "f8")
+        self.assert_cheap("EXPIRE", 900)
+        self.assert_cheap("PERSIST")
+        self.assert_cheap("HEXPIRE", 900, "FIELDS", 1, "f9")
+        words = "HPEXPIRETIME", "price:all", "FIELDS", 1, "f9"
+        self.assertEqual(self.shop(*words), self.office(*words))
+        self.assert_cheap("HPERSIST", "FIELDS", 1, "f9")
+        self.assertEqual(self.shop(*words), [-1])
+        self.assertEqual(self.calls_of(ReadItems), [], "the stream has the items")
+
+    def test_sets_and_sorted_sets(self) -> None:
+        """A changed member costs one page."""
+        members = [f"{n**7 % 10**18:x}" for n in range(COUNT)]
+        self.office("SADD", "price:set", b"\xff", *members)
+        self.office("ZADD", "price:zset", *[w for one in members for w in ("0.1", one)])
+        self.advance(3)
+        before = self.carried()
+        self.office("SREM", "price:set", members[5])
+        self.office("ZINCRBY", "price:zset", "inf", members[5])
+        self.advance(0.5)
+        self.assertLess(self.carried() - before, 2 * PAGE_BYTES)
+        self.assert_mirrored()
+
+    def test_changes_during_a_cut(self) -> None:
+        """Pages that have changed many times travel once, and no others."""
+        self.chain.cut_line()
+        for n in range(700):
+            self.office("HSET", "price:all", f"f{n % 3}", n)
+            self.office("SET", f"other:{n}", n)
+        self.office("MSET", *[w for n in range(400) for w in (f"price:{n}", "x" * 400)])
+        before = self.carried()
+        self.chain.heal()
+        self.chain.reach("live")
+        self.assert_mirrored()
+        self.assertEqual(self.calls_of(ReadPart), [])
+        self.assertLess(self.carried() - before, 5 * PAGE_BYTES)
+
+    def test_a_change_while_the_shop_is_down(self) -> None:
+        """A new link does not know the hash, and compares it instead of copying it."""
+        self.shop.kill()
+        self.office("HSET", "price:all", "f7", "new")
+        self.office("HDEL", "price:all", "f8")
+        self.shop.start()
+        self.advance(5)
+        self.assert_mirrored()
+        self.assertEqual(self.calls_of(ReadPart), [])
+
+    def test_a_replaced_hash_appears_at_once(self) -> None:
+        """The shop shows no mix of two hashes that have little in common."""
+        self.chain.delay_s = 0.05
+        fill_hash(self.office, "next", COUNT - 500, "next")
+        self.office("RENAME", "next", "price:all")
+        shown = set()
+        for _ in range(60):
+            self.advance(0.05)
+            fields = self.shop("HMGET", "price:all", *[f"f{n}" for n in range(20)])
+            shown.add(fields.count(b"next"))
+        self.assertEqual(shown, {0, 20})
+        self.assert_mirrored()
+
+    def test_a_hash_replaced_by_a_similar_one(self) -> None:
+        """The fields that the new hash lacks go, although no page reports them."""
+        self.office("COPY", "price:all", "next")
+        self.office("HDEL", "next", "f1", "f2")
+        self.office("RENAME", "next", "price:all")
+        self.advance(3)
+        self.assert_mirrored()
+        self.assertEqual(self.calls_of(ReadPart), [])
+
+    def test_a_renewal_after_the_copy_has_expired(self) -> None:
+        """A patch does not create a hash that has only its own fields."""
+        self.office("EXPIRE", "price:all", 3)
+        self.advance(1)
+        self.chain.cut_line()
+        self.office("PERSIST", "price:all")
+        self.office("HSET", "price:all", "f7", "new")
+        self.advance(3)
+        self.assertEqual(self.shop("EXISTS", "price:all"), 0)
+        self.chain.heal()
+        self.chain.reach("live")
+        self.assert_mirrored()
+
+    def test_a_busy_hash_catches_up(self) -> None:
+        """A hash that changes during its copy is copied once, and then patched."""
+        self.chain.delay_s = 0.1
+        fill_hash(self.office, "price:busy")
+        for n in range(60):
+            self.office("HSET", "price:busy", f"f{n}", "new")
+            self.advance(0.1)
+        self.assertEqual(self.shop("HGET", "price:busy", "f50"), b"new")
+        self.assertEqual([c.cursor for c in self.calls_of(ReadPart)].count("0"), 1)
+        self.advance(1)
+        self.assert_mirrored()
+
+
+@slow
+class FullTargetTests(LineCase):
+    """A shop has no room for a second copy of a large hash."""
+
+    def test_most_fields_are_deleted_while_the_shop_is_down(self) -> None:
+        """The deletes arrive as patches."""
+        self.patch(patches, "EXAMINED_MAX", 200)
+        self.start(shop=Settings(data_bytes_max=400_000))
+        fill_hash(self.office, "price:all")
+        self.advance(3)
+        self.assert_mirrored()
+        self.shop("SET", "own", "x" * 300_000)
+        self.shop.kill()
+        self.office("HDEL", "price:all", *[f"f{n}" for n in range(COUNT - 1200)])
+        self.shop.start()
+        self.advance(10)
+        self.assertEqual(self.shop("HLEN", "price:all"), 1200)
+        self.assert_mirrored()

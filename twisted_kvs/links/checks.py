@@ -1,0 +1,92 @@
+"""
+Finds the keys that differ between the two ends of a mirror, without I/O.
+
+A shop cancels ``sale:2``, and the link deletes it at head office.  Then an import at
+head office writes the key again.  The shop's change feed has nothing to report, so the
+cancelled sale would stay for ever, while the link says "live".
+
+So a mirror has anti-entropy, as replicas have.  The source divides its keys into
+ranges, with one digest for each, and the target computes the same digests.  Only for a
+range that differs do both list their keys.  An equal mirror costs less than a byte for
+each key.
+
+A check only names keys.  The mirror copies them between the pages of its feed, so a
+change in flight costs a needless copy, and nothing else.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+
+from .calls.checks import CompareRanges, KeyDigest, ListDigests, ListRanges
+from .transfer import Transfer
+from .wanted_keys import Want, WantedKeys
+
+EXPIRING_S = 60.0
+"""The ends may disagree about a key that expires this close to now, so that is no
+repair."""
+
+
+class Check:
+    """One walk through all keys of a mirror.  It survives errors of the link."""
+
+    def __init__(self, transfer: Transfer, wanted: WantedKeys) -> None:
+        self._transfer, self._wanted = transfer, wanted
+        self._after: str | None = ""
+        """The place where the next ranges begin; None after the last."""
+        self._differing = deque[tuple[str, str]]()
+        """The ranges that differ, each as the place before it and its last place."""
+
+    @property
+    def has_ended(self) -> bool:
+        return self._after is None and not self._differing
+
+    async def step(self) -> None:
+        """Compare some ranges, or the keys of one range."""
+        if self._differing:
+            await self._compare_keys()
+        elif self._after is not None:
+            await self._compare_ranges(self._after)
+
+    async def _compare_ranges(self, after: str) -> None:
+        transfer = self._transfer
+        found = await transfer.source.ask(ListRanges(transfer.rule, after))
+        call = CompareRanges(transfer.rule, after, found.ranges)
+        places = [after, *(one.last for one in found.ranges)]
+        for index in await transfer.target.ask(call):
+            first, last = places[index : index + 2]
+            if self._differing and self._differing[-1][1] == first:
+                first, _ = self._differing.pop()
+            self._differing.append((first, last))
+        for name in found.large:
+            self._wanted.add(name, Want(is_suspect=True))
+        self._after = places[-1] or None
+
+    async def _compare_keys(self) -> None:
+        transfer, (after, last) = self._transfer, self._differing[0]
+        # Each end lists only so many keys, so shorten the range until both cover it.
+        source = await transfer.source.ask(ListDigests(transfer.rule, after, last))
+        target = await transfer.target.ask(
+            ListDigests(transfer.rule, after, source.last)
+        )
+        while source.last != target.last:
+            call = ListDigests(transfer.rule, after, target.last)
+            source = await transfer.source.ask(call)
+            if source.last != target.last:
+                call = ListDigests(transfer.rule, after, source.last)
+                target = await transfer.target.ask(call)
+        only_at_target = {key.name: key for key in target.keys}
+        for key in source.keys:
+            copy = only_at_target.pop(key.name, None)
+            if copy is None or copy.digest != key.digest:
+                need = max(key.size - (copy.size if copy else 0), 0)
+                is_repair = not self._is_expiring(copy or key)
+                self._wanted.add(key.name, Want(need, key.size, is_repair))
+        for key in only_at_target.values():
+            self._wanted.add(key.name, Want(is_repair=not self._is_expiring(key)))
+        self._differing.popleft()
+        if source.last != last:
+            self._differing.appendleft((source.last, last))
+
+    def _is_expiring(self, key: KeyDigest) -> bool:
+        return abs(key.expires / 1e6 - self._transfer.world.wall_s()) < EXPIRING_S

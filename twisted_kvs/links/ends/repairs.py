@@ -1,0 +1,90 @@
+"""Reads keys, or spans of a collection, at a mirror's source, to copy them again."""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+from msgspec.structs import replace
+
+from twisted_kvs.commands.collection_chunks import (
+    CHUNK_BYTES,
+    CHUNK_ITEMS,
+    CollectionChunk,
+)
+from twisted_kvs.core.errors import BadRequest
+from twisted_kvs.core.pages.paths import POSITIONS, Span, merged_spans, spans_from
+from twisted_kvs.core.payload import Payload
+from twisted_kvs.links.calls.mirrors import Change, ReadItems, ReadKeys, States
+
+from .mirrors import MirrorEnd, items_field, kind_of_large
+from .walks import Item, read_items_from
+
+FEED_PAGES_MAX, CHUNKS_MAX = 8, 16
+"""One call reads at most so many pages of the feed, or chunks of a collection."""
+
+
+async def read_keys(end: MirrorEnd, call: ReadKeys) -> States:
+    """Answer ``ReadKeys``."""
+    past, changes = await end.payload(call.since), list[Change]()
+    keys = {name: end.key(name) for name in call.names if end.name_fits(name)}
+    entries = await end.store.first_entries([*keys.values()], past)
+    for name in call.names:
+        if name in keys and keys[name] not in entries:
+            break
+        change = end.change_of(entries[keys[name]]) if name in keys else Change(name)
+        shape = await end.shape(name, past) if change.is_large else ""
+        changes.append(replace(change, name=name, shape=shape))
+    return States(changes, await _changing(end, call))
+
+
+async def _changing(end: MirrorEnd, call: ReadKeys) -> list[str]:
+    changed: set[str] = set()
+    with closing(await end.watch(call.since, values=False)) as watch:
+        for _ in range(FEED_PAGES_MAX):
+            if (page := await watch.next()) is None or page.reset:
+                break
+            changed.update(end.name(entry.key) for entry in page.entries)
+            if page.live:
+                return [name for name in call.names if name in changed]
+    return call.names
+
+
+async def read_items(end: MirrorEnd, call: ReadItems) -> Change | None:
+    """Answer ``ReadItems``."""
+    change, past = call.change, await end.payload(call.since)
+    if not (kind := kind_of_large(change)).is_collection:
+        raise BadRequest("only a hash, set or zset has spans")
+    spans, bytes_max = merged_spans(change.spans), min(call.bytes_max, CHUNK_BYTES)
+    items, reached = await _items_in(end, change, spans, bytes_max, past)
+    if await end.shape(change.name, past) != change.shape:
+        return None
+    contents = {item.name: item.content for item in items}
+    expiries = {item.name: item.expires for item in items if item.expires}
+    return replace(
+        change,
+        spans=[(first, min(last, reached)) for first, last in spans if first < reached],
+        items=items_field(CollectionChunk(kind, contents, 1, 0, expiries).pack()),
+    )
+
+
+async def _items_in(
+    end: MirrorEnd, change: Change, spans: list[Span], bytes_max: int, past: Payload
+) -> tuple[list[Item], int]:
+    """Return the first items in some spans, and the position where they end."""
+    items, size = list[Item](), 0
+    for _ in range(CHUNKS_MAX):
+        if not spans:
+            break
+        chunk, chunk_end = await read_items_from(end, change, spans[0][0], past)
+        for item in chunk:
+            while spans and spans[0][1] <= item.position:
+                spans = spans[1:]
+            if not spans or item.position < spans[0][0]:
+                continue
+            size += len(item.name) + len(item.content)
+            is_full = size > bytes_max or len(items) >= CHUNK_ITEMS
+            if is_full and items and items[-1].position < item.position:
+                return items, item.position
+            items.append(item)
+        spans = spans_from(spans, chunk_end)
+    return items, spans[0][0] if spans else POSITIONS

@@ -1,0 +1,410 @@
+"""
+Brings the large values of a mirror to its target, without I/O.
+
+A hash of 100,000 prices takes minutes on a slow line.  Inside the feed it would delay
+all other keys, and each changed price would send it again.  So the feed only names a
+large value, and the record lists it until it has arrived in one of three ways:
+
+- A copy builds the value under a hidden name, part by part, and then renames it.
+- A comparison finds the spans in which the target's collection differs.
+- Patches replace such spans, and those that the feed reports.
+
+Invariant: if the mirror knows the shape of a collection (``commands/patches.py``), the
+target has that collection as of the checkpoint.  The exceptions are its dirty spans,
+what a comparison has not reached, and what the target has refused.  Shapes and spans
+are only in memory.  Without them, the next change begins with a comparison.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from twisted_kvs.core.errors import BadRequest, CapReached, StorageFull, TooLarge
+from twisted_kvs.core.pages.paths import POSITIONS, Span, merged_spans, spans_from
+
+from .calls.checks import CompareRanges, ListRanges
+from .calls.mirrors import (
+    NEVER,
+    NO_JSON,
+    AskRoom,
+    Change,
+    FindMissing,
+    Part,
+    Publish,
+    ReadItems,
+    ReadKeys,
+    ReadPart,
+    Updated,
+)
+from .mirror_record import Found, MirrorRecord
+from .transfer import Transfer, retry_after_s
+from .wanted_keys import Want, WantedKeys
+
+RECOPY_DELAY_FACTOR, REFUSED_RETRY_S, REPLACED_RETRY_S = 3, 60.0, 1.0
+"""The delay before a large value is tried again: ``RECOPY_DELAY_FACTOR`` times the
+duration of its last copy; at least ``REFUSED_RETRY_S`` if the target has refused it;
+or ``REPLACED_RETRY_S`` while the feed has yet to report that it was replaced."""
+SHAPES_MAX, DIRTY_MAX = 10_000, 20_000
+"""How many shapes a mirror remembers, and how many dirty spans of one collection."""
+PATCH_SPANS_MAX = 200
+"""How many spans one call asks for.  A comparison pauses while more are dirty."""
+_NO_ROOM = CapReached, StorageFull
+_REFUSALS = BadRequest, TooLarge, *_NO_ROOM
+
+
+class _Copy(NamedTuple):
+    """How far the copy of a large value has come."""
+
+    change: Change
+    began: float
+    cursor: str = "0"
+    offset: int = 0
+    size: int = 0
+    etags: frozenset[str] = frozenset()
+    """The ETags that the value had when its parts were read."""
+    shapes: frozenset[str] = frozenset()
+
+    def after(self, part: Part) -> _Copy:
+        return self._replace(
+            cursor=part.cursor,
+            offset=part.offset,
+            size=self.size + sum(len(change.write) for change in part.changes),
+            etags=self.etags | {part.etag},
+            shapes=self.shapes | {part.shape},
+        )
+
+    @property
+    def is_complete(self) -> bool:
+        return bool(self.etags) and self.cursor == "0"
+
+    @property
+    def is_mixed(self) -> bool:
+        """Whether the value has changed during the copy."""
+        return len(self.etags) > 1 or "" in self.etags
+
+    @property
+    def shape(self) -> str:
+        """The shape that the value has kept during the copy; else empty."""
+        return min(self.shapes) if len(self.shapes) == 1 else ""
+
+
+@dataclass
+class _Comparison:
+    """How far the comparison of a large value has come."""
+
+    change: Change
+    may_copy: bool
+    """Whether to copy the value instead, if most of its first ranges differ."""
+    after: str = ""
+
+
+class LargeValues:
+    """The large values of one mirror."""
+
+    def __init__(
+        self, transfer: Transfer, record: MirrorRecord, wanted: WantedKeys
+    ) -> None:
+        self._transfer, self._record, self._wanted = transfer, record, wanted
+        self.clear()
+
+    def clear(self) -> None:
+        """Forget all that is known about the target."""
+        self.suspects: set[str] = set()
+        """The values that only wait for a check to compare them."""
+        self.stuck_reason = ""
+        """Why a target of 0.8.0 has refused a value."""
+        self._shapes: dict[str, str] = {}
+        self._dirty: dict[str, list[Span]] = {}
+        self._comparison: _Comparison | None = None
+        self._copy: _Copy | None = None
+        self._unconfirmed_copy: _Copy | None = None
+        """The copy with the part that is on its way to the target."""
+        self._is_copy_outdated = False
+        """Whether the feed has reported the value since its copy began."""
+        self._retry_at: dict[str, float] = {}
+        self._discarded_names: set[str] = set()
+        """The values that were replaced during their last copy.  The next copy is
+        published in any case, or a busy value would never arrive."""
+        self._refused_copies: dict[str, tuple[Want, str]] = {}
+        """The collections that are patched, because there was no room for a copy."""
+
+    def resume(self, found: Found) -> None:
+        """Go on after an error with what is still true."""
+        if found is Found.OTHER_RECORD:
+            self.clear()
+        elif self._unconfirmed_copy and found is not Found.UNCHANGED:
+            has_arrived = found is Found.LAST_WRITE
+            self._copy = self._unconfirmed_copy if has_arrived else None
+        self._unconfirmed_copy = None
+
+    def forget(self, name: str) -> None:
+        """Forget what is known about one value at the target."""
+        self._shapes.pop(name, None)
+        self._dirty.pop(name, None)
+        self._refused_copies.pop(name, None)
+        self.suspects.discard(name)
+        if self._comparison and self._comparison.change.name == name:
+            self._comparison = None
+        if self._copy and self._copy.change.name == name:
+            self._is_copy_outdated = True
+
+    def take(self, change: Change, waiting: dict[str, Change]) -> bool:
+        """
+        Take the change of a large value from the feed.  Return True if it is a patch
+        that can be written as it is; else note it for later.
+
+        :param waiting: ``Progress.large`` of the next record.
+        """
+        name = change.name
+        is_patch = bool(change.shape) and self._shapes.get(name) == change.shape
+        if is_patch and change.items and name not in waiting:
+            return True
+        self.suspects.discard(name)
+        dirty = merged_spans([*self._dirty.get(name, ()), *change.spans])
+        if is_patch and len(dirty) <= DIRTY_MAX:
+            self._dirty[name] = dirty
+        else:
+            self.forget(name)
+        if name in self._wanted.blocked and not (is_patch or name in waiting):
+            self._wanted.note_change(name)
+        else:
+            waiting[name] = replace(change, spans=[], items=NO_JSON)
+        return False
+
+    def note_refusals(self, updated: Updated) -> None:
+        """Want the keys that an update has left out."""
+        for name, need in updated.refused.items():
+            self._wanted.refuse(name, Want(need, need), updated.reason)
+        for name in updated.unpatched:
+            if refusal := self._refused_copies.get(name):
+                self._wanted.refuse(name, *refusal)
+            else:
+                self._wanted.add(name, Want())
+            self.forget(name)
+
+    @property
+    def next_at(self) -> float:
+        """When there is something to do."""
+        if self._copy or self._comparison:
+            return -math.inf
+        waiting = self._record.progress.large
+        return min(
+            (self._retry_at.get(n, -math.inf) for n in waiting), default=math.inf
+        )
+
+    async def step(self) -> None:
+        """Move one part of one large value."""
+        if (change := self._next_value()) is None:
+            return
+        name = change.name
+        if not (self._copy or self._comparison or name in self._shapes):
+            await self._begin(change)
+        if self._comparison and len(self._dirty.get(name, ())) < PATCH_SPANS_MAX:
+            await self._compare(self._comparison)
+        if self._copy:
+            await self._continue_copy(self._copy)
+        elif name in self._shapes and (self._dirty.get(name) or not self._comparison):
+            await self._patch(self._record.progress.large[name])
+
+    def _next_value(self) -> Change | None:
+        waiting, now = self._record.progress.large, self._transfer.world.now()
+        self._retry_at = {name: at for name, at in self._retry_at.items() if at > now}
+        self._discarded_names.intersection_update(waiting)
+        self.suspects.intersection_update(waiting)
+        if not waiting:
+            self.stuck_reason = ""
+        if self._copy and self._copy.change.name not in waiting:
+            self._copy = None
+        if self._comparison and self._comparison.change.name not in waiting:
+            self.forget(self._comparison.change.name)
+        if current := self._copy or self._comparison:
+            return waiting[current.change.name]
+        return next((c for n, c in waiting.items() if n not in self._retry_at), None)
+
+    def _waiting_after(self, name: str, *, has_arrived: bool) -> dict[str, Change]:
+        """Return ``Progress.large`` without a value, or with it in the last place."""
+        waiting = dict(self._record.progress.large)
+        change = waiting.pop(name)
+        return waiting if has_arrived else waiting | {name: change}
+
+    async def _begin(self, change: Change) -> None:
+        transfer, name = self._transfer, change.name
+        if self._record.has_new_calls and (change.shape or name in self.suspects):
+            call = FindMissing(transfer.rule, "", [name])
+            if not (await transfer.target.ask(call)).names:
+                self._begin_comparison(change, may_copy=True)
+                return
+        self._begin_copy(change)
+
+    # Comparisons and patches.
+
+    def _learn_shape(self, name: str, shape: str) -> None:
+        if shape and self._record.has_new_calls:
+            if len(self._shapes) >= SHAPES_MAX:
+                self.forget(next(iter(self._shapes)))
+            self._shapes[name] = shape
+
+    def _begin_comparison(self, change: Change, *, may_copy: bool) -> None:
+        # From now on the feed's spans become dirty, so a busy collection catches up.
+        self._learn_shape(change.name, change.shape)
+        self._comparison = _Comparison(change, may_copy)
+
+    async def _compare(self, comparison: _Comparison) -> None:
+        transfer, change, after = self._transfer, comparison.change, comparison.after
+        found = await transfer.source.ask(ListRanges(transfer.rule, after, change))
+        if found.shape != change.shape:
+            self._wait_for_feed(change.name)
+            return
+        call = CompareRanges(transfer.rule, after, found.ranges, change)
+        differing = await transfer.target.ask(call)
+        if differing and change.name in self.suspects:
+            await self._count_repair(change.name)
+        is_replaced = not after and 2 * len(differing) > len(found.ranges)
+        if differing and (not change.shape or (is_replaced and comparison.may_copy)):
+            self.forget(change.name)
+            self._begin_copy(self._record.progress.large[change.name])
+            return
+        ends = [int(one.last) + 1 if one.last else POSITIONS for one in found.ranges]
+        starts = [int(after) + 1 if after else 0, *ends]
+        if differing:
+            spans = [(starts[index], ends[index]) for index in differing]
+            self._dirty[change.name] = merged_spans(
+                [*self._dirty.get(change.name, ()), *spans]
+            )
+        if last := found.ranges[-1].last:
+            comparison.after = last
+            return
+        self._comparison = None
+        if not change.shape:
+            waiting = self._waiting_after(change.name, has_arrived=True)
+            await self._record.apply([], replace(self._record.progress, large=waiting))
+
+    async def _count_repair(self, name: str) -> None:
+        transfer = self._transfer
+        call = ReadKeys(transfer.rule, transfer.checkpoint, [name])
+        transfer.repaired += not (await transfer.source.ask(call)).changing
+        self.suspects.discard(name)
+
+    def _wait_for_feed(self, name: str) -> None:
+        self.forget(name)
+        self._retry_at[name] = self._transfer.world.now() + REPLACED_RETRY_S
+
+    async def _patch(self, change: Change) -> None:
+        transfer, name, progress = self._transfer, change.name, self._record.progress
+        dirty = self._dirty.get(name, [])
+        asked = replace(change, spans=dirty[:PATCH_SPANS_MAX])
+        call = ReadItems(
+            transfer.rule, progress.since, asked, transfer.terms.batch_bytes
+        )
+        if (patch := await transfer.source.ask(call)) is None:
+            self._wait_for_feed(name)
+            return
+        dirty = spans_from(dirty, patch.spans[-1][1]) if patch.spans else dirty
+        has_arrived = not (dirty or self._comparison)
+        waiting = self._waiting_after(name, has_arrived=has_arrived)
+        updated = await self._record.update([patch], replace(progress, large=waiting))
+        self._dirty[name] = dirty
+        self.note_refusals(updated)
+        if has_arrived:
+            self._dirty.pop(name, None)
+            self._refused_copies.pop(name, None)
+        elif name in updated.unpatched:
+            waiting = self._waiting_after(name, has_arrived=True)
+            await self._record.apply([], replace(progress, large=waiting))
+
+    # Copies.
+
+    def _begin_copy(self, change: Change) -> None:
+        self._copy = _Copy(change, self._transfer.world.now())
+        self._is_copy_outdated = False
+
+    async def _continue_copy(self, copy: _Copy) -> None:
+        """Copy one part of a large value, and publish the value after the last."""
+        transfer, record = self._transfer, self._record
+        if copy.is_complete:  # An error has come after the last part.
+            try:
+                await self._publish(copy)
+            except _REFUSALS:  # The value may have been published already.
+                self._copy = None
+            return
+        since = record.progress.since
+        call = ReadPart(transfer.rule, since, copy.change, copy.cursor, copy.offset)
+        if (part := await transfer.source.ask(call)) is None:
+            await self._end_copy(copy._replace(shapes=frozenset()), [])  # It is gone.
+            return
+        is_whole = not copy.offset and part.cursor == "0" and len(part.changes) == 1
+        copy = copy.after(part)
+        try:
+            if is_whole:
+                await self._end_copy(copy, part.changes)
+                return
+            self._unconfirmed_copy = copy
+            await record.apply(part.changes, record.progress, is_part=True)
+            self._copy, self._unconfirmed_copy = copy, None
+            if copy.is_complete:
+                await self._publish(copy)
+        except _REFUSALS as error:
+            await self._give_up_copy(copy, error)
+
+    async def _publish(self, copy: _Copy) -> None:
+        transfer, record, name = self._transfer, self._record, copy.change.name
+        if copy.is_mixed and not copy.shape and name not in self._discarded_names:
+            self._discarded_names.add(name)
+            self._pause_after(copy)
+            return
+        if copy.offset:
+            call = Publish(transfer.rule, record.stored.etag, name, record.fills)
+            await transfer.target.ask(call)
+        await self._end_copy(copy, [])
+
+    async def _end_copy(self, copy: _Copy, whole: list[Change]) -> None:
+        """:param whole: the value, if it has only one part."""
+        record, name = self._record, copy.change.name
+        has_arrived = not (self._is_copy_outdated or (copy.is_mixed and copy.shape))
+        waiting = self._waiting_after(name, has_arrived=has_arrived)
+        await record.apply(whole, replace(record.progress, large=waiting))
+        self._discarded_names.discard(name)
+        self.stuck_reason = ""
+        if not (copy.shape and record.has_new_calls):
+            self._pause_after(copy)
+            return
+        self._copy = None
+        if has_arrived:
+            self._learn_shape(name, copy.shape)
+        elif waiting[name].shape == copy.shape:
+            self._begin_comparison(waiting[name], may_copy=False)
+
+    def _pause_after(self, copy: _Copy) -> None:
+        now, self._copy = self._transfer.world.now(), None
+        self._retry_at[copy.change.name] = now + RECOPY_DELAY_FACTOR * (
+            now - copy.began
+        )
+
+    async def _give_up_copy(self, copy: _Copy, error: Exception) -> None:
+        transfer, record, name = self._transfer, self._record, copy.change.name
+        self._copy = self._unconfirmed_copy = None
+        # Delete the parts, so that they do not keep the target at its cap.
+        await record.apply([Change(name)], record.progress, is_part=True)
+        change, need = record.progress.large[name], NEVER
+        if isinstance(error, _NO_ROOM) and record.has_new_calls:
+            # The size of the value is unknown.  Demand a quarter more room than there
+            # is, so that all tries together cost only a few times as much as the last.
+            room = await transfer.target.ask(AskRoom(transfer.rule))
+            need = min(room + room // 4 + 1, NEVER - 1)
+        retry_at = transfer.world.now() + max(REFUSED_RETRY_S, retry_after_s(copy.size))
+        want = Want(need, not_before=retry_at)
+        reason = f"{transfer.rule.name}{name:.200}: {error}"
+        if not record.has_new_calls:
+            self._retry_at[name], self.stuck_reason = retry_at, reason
+        elif need < NEVER and change.shape:
+            # Patches need no second copy, and those that remove items need no room.
+            self._begin_comparison(change, may_copy=False)
+            self._refused_copies[name] = want, reason
+        else:
+            self._wanted.refuse(name, want, reason)
+            waiting = self._waiting_after(name, has_arrived=True)
+            await record.apply([], replace(record.progress, large=waiting))

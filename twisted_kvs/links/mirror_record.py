@@ -1,0 +1,85 @@
+"""Writes to the target of a mirror, each time together with its progress record."""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+
+from msgspec.structs import replace
+
+from .calls.mirrors import Apply, Change, Load, Progress, Stored, Update, Updated
+from .transfer import Transfer
+
+
+class Found(Enum):
+    """What a mirror finds at its target after an error, or at its start."""
+
+    UNCHANGED = auto()
+    LAST_WRITE = auto()
+    """Its last write has arrived, although the answer has not."""
+    PART_OF_LAST_WRITE = auto()
+    OTHER_RECORD = auto()
+    """Another link has written, or the target was restored.  So what the mirror
+    remembers about the target may be wrong."""
+
+
+class MirrorRecord:
+    """The record of one mirror.  A write fails if the target has another record."""
+
+    def __init__(self, transfer: Transfer, *, fills: bool) -> None:
+        """:param fills: whether keys that have a value stay as they are."""
+        self._transfer, self.fills = transfer, fills
+        self.stored = Stored([], "")
+        self.progress = Progress()
+        """What the next write builds on; unlike ``stored``, it may be a new start."""
+        self.written_at = self.confirmed_at = 0.0
+        """When the record was last written, and when it was last seen unchanged."""
+        self._last_id = ""
+
+    @property
+    def has_new_calls(self) -> bool:
+        return self._transfer.terms.has_new_calls and not self.fills
+
+    async def load(self) -> Found:
+        """Read the record of the target."""
+        transfer, before = self._transfer, self.stored
+        self.stored = await transfer.target.ask(Load(transfer.rule))
+        self.confirmed_at = transfer.world.now()
+        ids = [record.id for record in self.stored.records]
+        if self.stored.etag == before.etag:
+            return Found.UNCHANGED
+        if ids == [record.id for record in before.records]:
+            return Found.PART_OF_LAST_WRITE
+        return Found.LAST_WRITE if ids == [self._last_id] else Found.OTHER_RECORD
+
+    async def is_unchanged(self) -> bool:
+        transfer = self._transfer
+        stored = await transfer.target.ask(Load(transfer.rule))
+        self.confirmed_at = transfer.world.now()
+        return stored.etag == self.stored.etag
+
+    async def apply(
+        self, changes: list[Change], progress: Progress, *, is_part: bool = False
+    ) -> None:
+        """Write all changes, or raise the target's refusal."""
+        rule, progress = self._transfer.rule, self._with_new_id(progress)
+        call = Apply(rule, self.stored, progress, changes, is_part, self.fills)
+        self._note_write(await self._transfer.target.ask(call), progress)
+
+    async def update(self, changes: list[Change], progress: Progress) -> Updated:
+        """Write the changes that the target takes; one of 0.8.0 takes all or none."""
+        if not self.has_new_calls:
+            await self.apply(changes, progress)
+            return Updated(self.stored)
+        rule, progress = self._transfer.rule, self._with_new_id(progress)
+        call = Update(rule, self.stored, progress, changes)
+        updated = await self._transfer.target.ask(call)
+        self._note_write(updated.stored, progress)
+        return updated
+
+    def _with_new_id(self, progress: Progress) -> Progress:
+        self._last_id = self._transfer.world.new_id()
+        return replace(progress, id=self._last_id, has_skipped=False)
+
+    def _note_write(self, stored: Stored, progress: Progress) -> None:
+        self.stored, self.progress = stored, progress
+        self.written_at = self.confirmed_at = self._transfer.world.now()

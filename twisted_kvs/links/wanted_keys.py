@@ -1,0 +1,144 @@
+"""
+The keys that a mirror must copy although its feed will not report them, without I/O.
+
+Head office is at its cap, and refuses 1,000 sales of a shop.  To upload them every few
+seconds, until there is room, would cost gigabytes a day.  So the mirror goes on with
+its feed, and remembers only the names.  It asks the target for its room, and then reads
+those keys again that fit.  A check adds the keys that it finds to differ.
+
+The names are only in memory: each link begins with a check, which finds them again.
+"""
+
+from __future__ import annotations
+
+import math
+from itertools import islice
+from typing import NamedTuple
+
+from twisted_kvs.core.messages.requests import KEYS_MAX
+
+from .calls.mirrors import NEVER, AskRoom
+from .transfer import Transfer
+
+BLOCKED_MAX = 100_000
+"""How many names wait for room.  Of further keys only the number is kept."""
+ROOM_FIRST_S, ROOM_MAX_S = 0.5, {"pull": 2.0, "push": 30.0}
+"""The pause between two questions for room doubles up to a limit.  A ``--push`` mirror
+asks over the line."""
+
+
+class Want(NamedTuple):
+    """Why a key is wanted, and when it may be copied."""
+
+    need: int = 0
+    """The room that the target must have."""
+    size: int = 0
+    """About how many bytes the key has, if that is known."""
+    is_repair: bool = False
+    """Whether a check has found that the key differs."""
+    is_suspect: bool = False
+    """Whether this is a large value that a check has yet to compare."""
+    not_before: float = 0.0
+    """For a refused large value: when a new state of it may be tried without room."""
+    has_changed: bool = False
+
+
+class WantedKeys:
+    """The wanted keys of one mirror; each is either due, or blocked."""
+
+    def __init__(self, transfer: Transfer) -> None:
+        self._transfer = transfer
+        self.clear()
+
+    def clear(self) -> None:
+        self.due: dict[str, Want] = {}
+        self.blocked: dict[str, Want] = {}
+        self.forgotten = 0
+        """How many blocked keys did not fit into memory."""
+        self._reason, self._room = "", 0
+        self._ask_at, self._pause_s = -math.inf, ROOM_FIRST_S
+
+    @property
+    def lacking(self) -> int:
+        """How many of the keys are known to differ at the target."""
+        due = sum(not want.is_suspect for want in self.due.values())
+        return due + len(self.blocked) + self.forgotten
+
+    @property
+    def reason(self) -> str:
+        """Why keys are blocked; empty if none is."""
+        if (
+            not self.blocked or self._ask_at == -math.inf
+        ):  # The target is not asked yet.
+            return ""
+        return f"{self._transfer.target_role} refuses keys: " + (
+            self._reason
+            or "mirrors leave a tenth of its cap ('maxmemory') free; delete keys, or "
+            "raise KVS_DATA_BYTES_MAX"
+        )
+
+    @property
+    def next_at(self) -> float:
+        """When there is something to do."""
+        return -math.inf if self.due else self._ask_at if self.blocked else math.inf
+
+    def add(self, name: str, want: Want) -> None:
+        """Want a key, unless it is wanted already."""
+        if name in self.blocked or (name in self.due and want.is_suspect):
+            return
+        if want.need <= self._room:
+            self.due[name], self._room = want, self._room - want.need
+        else:
+            self._block(name, want)
+
+    def refuse(self, name: str, want: Want, reason: str) -> None:
+        """Block a key that the target has refused."""
+        if earlier := self.due.get(name):
+            # The room was only an estimate, so demand more of it next time.
+            need = min(max(want.need, 2 * earlier.need), NEVER)
+            want = want._replace(need=need, is_repair=earlier.is_repair)
+        if not self.blocked:
+            self._pause_s = ROOM_FIRST_S
+            self._ask_at = self._transfer.world.now() + ROOM_FIRST_S
+        self._reason, self._room = reason, 0
+        self._block(name, want)
+
+    def _block(self, name: str, want: Want) -> None:
+        self.discard(name)
+        if len(self.blocked) < BLOCKED_MAX:
+            self.blocked[name] = want
+        else:
+            self.forgotten += 1
+
+    def discard(self, name: str) -> None:
+        self.due.pop(name, None)
+        self.blocked.pop(name, None)
+
+    def note_change(self, name: str) -> None:
+        """Note that a blocked large value has changed, so that it may fit now."""
+        self.blocked[name] = self.blocked[name]._replace(has_changed=True)
+
+    async def unblock(self) -> None:
+        """Ask the target for its room if it is time, and let the keys go that fit."""
+        transfer, now = self._transfer, self._transfer.world.now()
+        if self.due or not self.blocked or now < self._ask_at:
+            return
+        self._room = await transfer.target.ask(AskRoom(transfer.rule))
+        for name, want in [*self.blocked.items()]:
+            if want.need < self._room:
+                self._room -= want.need
+            elif not (want.has_changed and want.not_before <= now):
+                continue
+            self.due[name] = self.blocked.pop(name)
+        limit_s = ROOM_MAX_S[transfer.rule.kind]
+        self._pause_s = ROOM_FIRST_S if self.due else min(2 * self._pause_s, limit_s)
+        self._ask_at = now + self._pause_s if self.blocked else -math.inf
+
+    def next_batch(self) -> list[str]:
+        """Return the first due names, as many as fit into a batch."""
+        names, bytes_left = list[str](), self._transfer.terms.batch_bytes
+        for name, want in islice(self.due.items(), KEYS_MAX):
+            if (bytes_left := bytes_left - want.size) < 0 and names:
+                break
+            names.append(name)
+        return names
