@@ -42,21 +42,19 @@ from twisted_kvs.core.keys.link_rules import Rule
 from . import gzip_messages
 from .calls.base import Answer, Call, RuleCall
 from .calls.ends import ANSWERS, AnswerTooLong, End, Feed, RequestTooLarge
-from .calls.mirrors import Apply, Follow
+from .calls.mirrors import Follow
 from .calls.pieces import (
-    REPLACES_MAX,
     REQUEST_BYTES_MAX,
     BeginUpload,
     Piece,
     PutPiece,
     RunUpload,
-    digest_of,
 )
-from .calls.queues import Accept
 from .downloads import Download
 from .paced_feeds import PacedFeed
 from .throughput import WINDOW_BYTES_MIN, Throughput
 from .transfer import Terms, World
+from .upload_room import beginning_of
 
 BATCH_BYTES_MAX = 2**20
 BATCH_SHARE = 0.7
@@ -184,7 +182,7 @@ class Line:
                 if len(body) <= self._request_bytes or not self.terms.has_new_calls:
                     raise
         with self._busy(call.rule):
-            answer = await self._upload(self._beginning(call, len(text), body), body)
+            answer = await self._upload(beginning_of(call, body, len(text)), body)
         return cast(Answer, gzip_messages.decode(bytes(answer), ANSWERS[type(call)]))
 
     async def _exchange(self, call: RuleCall[Answer], size: int = 0) -> Answer:
@@ -227,26 +225,6 @@ class Line:
         )
 
     # Uploads.
-
-    def _beginning(
-        self, call: RuleCall[Any], text_bytes: int, body: bytes
-    ) -> BeginUpload:
-        """Return the call that tells head office how much room an upload needs."""
-        begin = BeginUpload(call.rule, digest_of(body), len(body))
-        if isinstance(call, Accept):
-            return replace(begin, adds=len(body))
-        if not isinstance(call, Apply) or call.only_new:
-            return begin
-        names, written, bytes_left = list[str](), 0, self._request_bytes // 2
-        for change in sorted(call.changes, key=lambda one: -len(one.write)):
-            bytes_left -= len(change.name) + 3
-            if not change.write or len(names) == REPLACES_MAX or bytes_left < 0:
-                break
-            names.append(change.name)
-            written += len(change.write)
-        # Count as if only these values were compressed, and so never too much.
-        adds = max(len(body) - (text_bytes - written), 0)
-        return replace(begin, adds=adds, replaces=[] if call.is_part else names)
 
     async def _upload(self, begin: BeginUpload, body: bytes) -> msgspec.Raw:
         offset = await self._exchange(begin)

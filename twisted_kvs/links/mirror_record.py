@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from .calls.mirrors import Apply, Change, Load, Progress, Stored, Update, Updated
 from .transfer import Transfer
+from .upload_room import update_what_fits
 
 
 class Found(Enum):
@@ -72,7 +73,7 @@ class MirrorRecord:
             return Updated(self.stored)
         rule, progress = self._transfer.rule, self._with_new_id(progress)
         call = Update(rule, self.stored, progress, changes)
-        updated = await self._transfer.target.ask(call)
+        updated = await update_what_fits(self._transfer.target, call)
         self._note_write(updated.stored, progress)
         return updated
 

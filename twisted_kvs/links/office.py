@@ -21,6 +21,7 @@ import msgspec
 from attrs import define
 from msgspec.structs import replace
 
+from twisted_kvs.cluster.turn_budget import TurnBudget
 from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.errors import (
     BadRequest,
@@ -85,6 +86,9 @@ class Office:
         self._store, self._auth_file = store, auth_file
         self.reports = LinkReports(store)
         self._calls = BoundedCounter(CALLS_MAX, "requests of shops at once")
+        self._turn = TurnBudget(store.node.runtime.clock)
+        """Shops have a budget of their own, so that other clients do not queue behind
+        them.  The port refuses the requests that it reads late in a long turn."""
         self._calls_by_shop = Counter[str]()
         self._upload_bytes = BoundedCounter(
             UPLOAD_BYTES_MAX, "bytes of uploads at once"
@@ -100,6 +104,7 @@ class Office:
     ) -> Answer | Stream:
         """Answer the body of a request; ``text`` is the encoded access token."""
         with self._counting(token.rules):
+            await self._turn.wait_for_time()
             call = _parse(gzip_messages.only_message(body), token.rules)
             await self._register(token)
             if isinstance(call, Follow):
@@ -140,7 +145,7 @@ class Office:
                 del counts[link.name]
 
     def _end(self, token: LinkToken) -> LocalEnd:
-        return LocalEnd(self._store, token.sub, self._pages, self.reports)
+        return LocalEnd(self._store, token.sub, self._pages, self.reports, self._turn)
 
     async def _run(self, token: LinkToken, call: Call[Any]) -> Any:
         match call:

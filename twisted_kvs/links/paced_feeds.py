@@ -124,12 +124,7 @@ class PacedFeed:
             stream.feed.close()
 
     async def next(self, wait_s: float | None = None) -> Page | None:
-        """
-        Return the next changes, or None after ``wait_s`` and at most one more piece.
-
-        Also without ``wait_s``, return None while a page takes long in pieces.  The
-        mirror then stores the pages that it has gathered, which a cut would cost.
-        """
+        """Return the next changes, or None after ``wait_s`` and one more request."""
         began = self._now()
         while not self._is_closed:
             await self.open()
@@ -146,8 +141,7 @@ class PacedFeed:
             elif self._fetches:
                 if (page := await self._fetch()) and not self._is_closed:
                     return page
-                waited_s = self._now() - began
-                is_over = waited_s >= (LATE_S if wait_s is None else wait_s)
+                is_over = wait_s is not None and self._now() - began >= wait_s
                 if is_over and not self._is_closed:
                     return None
         raise Closed

@@ -24,7 +24,7 @@ TRANSIENT = (
     PARTS,
     PAUSE,
     CHECK,
-    *(f"{RECORDS}{one}:" for one in ("report", "resume", "cluster")),
+    *(f"{RECORDS}{one}:" for one in ("report", "resume", "cluster", "upload")),
 )
 """The prefixes of the keys that a backup does not bring back.  An old report would show
 a wrong status, an old choice would end a hold that no operator has seen, and a copied

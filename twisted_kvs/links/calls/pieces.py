@@ -16,6 +16,7 @@ from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.keys.link_rules import KINDS
 
 from .base import Count, Message, RuleCall
+from .mirrors import Name
 
 REQUEST_BYTES_MAX = 256 * 1024
 """The limit for a request of a shop; proxies allow more by default."""
@@ -25,8 +26,6 @@ upload, and a shorter piece of a download might hold only zlib's tables."""
 WINDOW_S = 2.5
 """A request, an answer or a burst of pages should occupy the line for this long.  An
 order waits for up to three of them."""
-REPLACES_MAX = 100
-"""Limit for the keys whose size head office looks up before an upload."""
 VERSIONS_MAX = 8
 """Limit for the versions of one answer that a shop downloads side by side.  Each node
 of head office computes the answer at another time, and so may have its own version."""
@@ -55,8 +54,8 @@ class BeginUpload(RuleCall[int], frozen=True):
     size: Count
     adds: Count = 0
     """About how many bytes the call writes at least."""
-    replaces: Annotated[list[str], Meta(max_length=REPLACES_MAX)] = []
-    """The names of the mirror's keys that get those bytes."""
+    replaces: Name | None = None
+    """The mirror's key that gets those bytes."""
     allowed = KINDS
 
 

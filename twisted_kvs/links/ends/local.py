@@ -10,6 +10,7 @@ from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
+from twisted_kvs.cluster.turn_budget import TurnBudget
 from twisted_kvs.core.messages.results import Watched
 from twisted_kvs.links.calls.base import Answer, Call, RuleCall
 from twisted_kvs.links.calls.mirrors import (
@@ -36,10 +37,14 @@ class LocalEnd:
     page_cache: WeakKeyDictionary[Watched, Page]
     reports: LinkReports | None = None
     """What the node remembers between reports, such as how far it has counted."""
+    turn: TurnBudget | None = None
+    """At head office: the time that the calls of shops get in one reactor turn."""
 
     async def ask(self, call: Call[Answer]) -> Answer:
         # Yield to the event loop: without a data directory, no call ever waits.
         await deferLater(self.store.node.runtime.clock, 0)
+        if self.turn:
+            await self.turn.wait_for_time()
         return cast(Answer, await shielded(self._answer(call)))
 
     async def _answer(self, call: Call[Any]) -> object:

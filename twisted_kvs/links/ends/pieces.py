@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import dataclass
-from urllib.parse import unquote_to_bytes
 
 import msgspec
 from msgspec.structs import replace
@@ -21,7 +20,6 @@ from twisted.internet.task import deferLater
 
 from twisted_kvs.core.errors import BadRequest, CapReached, TooLarge
 from twisted_kvs.core.keys.link_rules import MESSAGE_BYTES_MAX, PARTS, RECORDS, Rule
-from twisted_kvs.core.keys.validation import stored_key
 from twisted_kvs.core.messages.requests import WRITES_MAX, Write
 from twisted_kvs.core.values import OCTETS, Binary, content_view, pack
 from twisted_kvs.limits.admission import BoundedCounter
@@ -34,6 +32,7 @@ from twisted_kvs.links.calls.pieces import (
     digest_of,
 )
 
+from .mirrors import MirrorEnd
 from .store import LinkStore, record_key
 
 UPLOAD_TTL_S = 3 * 86400
@@ -47,7 +46,7 @@ _READS_AT_ONCE = 50
 _LOST = "head office has lost the pieces of a long call; the shop sends it again"
 
 
-class _Upload(msgspec.Struct, frozen=True):
+class _StoredUpload(msgspec.Struct, frozen=True):
     """The record of an upload."""
 
     digest: str
@@ -70,24 +69,24 @@ class UploadEnd:
     def _record_key(self) -> str:
         return record_key("upload", self.shop, self.rule)
 
-    def _piece_key(self, upload: _Upload, number: int) -> str:
-        prefix = RECORDS if upload.is_above_cap else PARTS
+    def _piece_key(self, upload: _StoredUpload, number: int) -> str:
+        prefix = f"{RECORDS}upload:" if upload.is_above_cap else PARTS
         return f"{prefix}piece:{self.shop}:{self.rule}:{upload.digest}:{number}"
 
-    async def _load(self) -> tuple[_Upload | None, tuple[str, ...]]:
+    async def _load(self) -> tuple[_StoredUpload | None, tuple[str, ...]]:
         """Return the record, and the condition that it is unchanged."""
         read = await self.store.read(self._record_key, asks_all=True)
         expects = (read.etag,) if read.etag else ()
         with suppress(msgspec.DecodeError):
             text = read.version.value if read.version else None
-            return msgspec.json.decode(text or b"", type=_Upload), expects
+            return msgspec.json.decode(text or b"", type=_StoredUpload), expects
         return None, expects
 
-    def _saving(self, upload: _Upload, expects: tuple[str, ...]) -> Write:
+    def _saving(self, upload: _StoredUpload, expects: tuple[str, ...]) -> Write:
         text = msgspec.json.encode(upload)
         return Write(self._record_key, text, expects, ttl_s=UPLOAD_TTL_S)
 
-    async def _remove(self, upload: _Upload, expects: tuple[str, ...]) -> None:
+    async def _remove(self, upload: _StoredUpload, expects: tuple[str, ...]) -> None:
         """Delete an upload; of two requests that do so at once, one fails."""
         writes = [Write(self._record_key, None, expects)]
         writes += [Write(self._piece_key(upload, n)) for n in range(upload.count)]
@@ -108,7 +107,7 @@ class UploadEnd:
         is_above_cap = 1.25 * call.size > room
         if is_above_cap:
             await self._check_room(call, room)
-        upload = _Upload(call.digest, call.size, is_above_cap)
+        upload = _StoredUpload(call.digest, call.size, is_above_cap)
         await self.store.write(self._saving(upload, expects))
         return 0
 
@@ -117,19 +116,17 @@ class UploadEnd:
         # Compression adds some percent to a value that it cannot shorten.
         needed = int(0.9 * max(call.adds, call.size - ABOVE_CAP_BYTES))
         lacking = needed - room - PIECE_BYTES_MIN
-        for name in dict.fromkeys(call.replaces) if self.rule.kind == "push" else ():
-            if lacking > 0:
-                lacking -= await self._stored_bytes(name)
-        if lacking > 0:
+        if lacking > 0 and lacking > await self._stored_bytes(call.replaces):
             raise CapReached(
-                f"head office has room for {room} more bytes, and the shop sends at "
-                f"least {needed}; delete keys there, or raise KVS_DATA_BYTES_MAX"
+                "head office has no room for a long value; delete keys there, or raise "
+                "KVS_DATA_BYTES_MAX"
             )
 
-    async def _stored_bytes(self, name: str) -> int:
-        rule = self.rule
-        key = stored_key(rule.db, rule.name_at(self.shop) + unquote_to_bytes(name))
-        version = (await self.store.read(key)).version
+    async def _stored_bytes(self, name: str | None) -> int:
+        end = MirrorEnd(self.store, self.shop, self.rule)
+        if name is None or self.rule.kind != "push" or not end.name_fits(name):
+            return 0
+        version = (await self.store.read(end.key(name))).version
         return len(version.value or b"") if version else 0
 
     async def put(self, call: PutPiece) -> int:
@@ -172,7 +169,7 @@ class UploadEnd:
             raise UploadLost(_LOST)
         return body
 
-    async def _read(self, upload: _Upload, number: int) -> memoryview:
+    async def _read(self, upload: _StoredUpload, number: int) -> memoryview:
         """Return the content of a piece; empty if no member has it."""
         if (number + 1) % _READS_AT_ONCE == 0:
             await deferLater(self.store.node.runtime.clock, 0)

@@ -1,0 +1,72 @@
+"""
+Spares the line the upload of a value for which head office has no room, without I/O.
+
+A shop pushes a new photo of 10 MB to a full head office, and then deletes old photos.
+The upload would take 20 minutes at 64 kbit/s, only to be refused, and the deletes would
+wait for it.  So the call that begins an upload says how much room it needs.  If head
+office refuses that, the mirror sends its other changes without the long value.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from twisted_kvs.core.errors import CapReached
+
+from .calls.base import RuleCall
+from .calls.ends import End
+from .calls.mirrors import Apply, Change, Update, Updated
+from .calls.pieces import BeginUpload, digest_of
+from .calls.queues import Accept
+
+LONG_BYTES = 16 * 1024
+"""A shorter value is uploaded with its batch, and refused afterwards.  To leave out
+such values one by one would take longer."""
+
+
+def beginning_of(call: RuleCall[Any], body: bytes, text_bytes: int) -> BeginUpload:
+    """
+    Return the call that begins an upload; it never claims more room than is needed.
+
+    :param body: the compressed call, which had ``text_bytes`` before.
+    """
+    written, replaces = 0, None
+    if isinstance(call, Accept):
+        written = text_bytes
+    elif isinstance(call, Apply) and call.is_part:
+        written = sum(len(change.write) for change in call.changes)
+    elif isinstance(call, Update) and (longest := _longest(call)):
+        # A patch may replace as much as it writes.
+        written, replaces = len(longest.write) * (not longest.is_large), longest.name
+    # Count as if the rest of the call had not been compressed at all.
+    adds = max(len(body) - (text_bytes - written), 0)
+    return BeginUpload(call.rule, digest_of(body), len(body), adds, replaces)
+
+
+async def update_what_fits(target: End, call: Update) -> Updated:
+    """Answer an ``Update``; values that were not even uploaded count as refused."""
+    try:
+        return await target.ask(call)
+    except CapReached as error:
+        if (longest := _longest(call)) is None:
+            raise
+        reason = str(error)
+    others = [change for change in call.changes if change.name != longest.name]
+    record = replace(call.record, has_skipped=True)
+    updated = await update_what_fits(
+        target, replace(call, record=record, changes=others)
+    )
+    # A value in base64 takes three quarters of its text, and any other takes more.
+    refused = updated.refused | {longest.name: 3 * _size(longest) // 4}
+    return replace(updated, refused=refused, reason=updated.reason or reason)
+
+
+def _longest(call: Update) -> Change | None:
+    longest = max(call.changes, key=_size, default=None)
+    return longest if longest and _size(longest) >= LONG_BYTES else None
+
+
+def _size(change: Change) -> int:
+    return len(change.write) + len(change.items)
