@@ -30,10 +30,10 @@ async def unpaused(store: LinkStore, shop: str, rule: Rule) -> LinkStore:
 
 
 def with_pause(stored: StoredReport, shop: str, pause: Pause) -> StoredReport:
-    """Return a report in which no paused rule is live; an idle one has not noticed."""
+    """Return a report that names the pause, which idle and held rules notice late."""
     rules = [
-        replace(one, state="behind", reason=why)
-        if one.state == "live" and (why := pause.reason(shop, one.rule))
+        replace(one, state="held" if one.state == "held" else "behind", reason=why)
+        if one.state != "cut" and (why := pause.reason(shop, one.rule))
         else one
         for one in stored.report.rules
     ]
