@@ -28,7 +28,7 @@ TRANSIENT = (
 )
 """The prefixes of the keys that a backup does not bring back.  An old report would show
 a wrong status, an old choice would end a hold that no operator has seen, and a copied
-identity would hide that two shops use one file."""
+identity would hide that two shops use one file.  Parts and uploads begin anew."""
 ALL_RULES = "*"
 """The scope of a restore that has the records of links."""
 SCOPES_MAX = 100
