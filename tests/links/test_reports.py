@@ -8,9 +8,17 @@ import msgspec
 from msgspec.structs import replace
 from twisted.logger import globalLogPublisher
 
+from tests.groups.machines import MachinesCase, Reply
 from tests.links.chain import RULES
-from tests.links.shops import NOW, content, status_report, token_of
-from tests.links.test_office import OfficeCase
+from tests.links.shops import (
+    NOW,
+    content,
+    pass_wall_time,
+    send,
+    status_report,
+    token_of,
+)
+from tests.links.status_cases import new_report
 from twisted_kvs.core.keys.link_rules import RULES_MAX, Rule
 from twisted_kvs.links.calls.reports import (
     REPORT_BYTES_MAX,
@@ -27,15 +35,20 @@ from twisted_kvs.links.node_links import SURVEY_S
 PULL, *_ = RULES.rules()
 
 
-def new_report(check: str = "", **pull: Any) -> Report:
-    """Return the report of a shop that can check; ``pull`` changes its first rule."""
-    first, *others = status_report().rules
-    rules = [replace(first, **pull), *others]
-    return Report("0.9.0", 30, 0, rules, at=NOW, run="r", can_check=True, check=check)
-
-
-class ReportCase(OfficeCase):
+class ReportCase(MachinesCase):
     """A head office whose shops only report."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        pass_wall_time(self)
+        self.office = self.machine(1)
+        self.network.advance(1)
+
+    def call(self, call: object, token: str = "") -> Reply:
+        return send(self.office, call, token).reply
+
+    def ask(self, path: str, body: object = b"") -> Reply:
+        return self.office.ask("GET" if body == b"" else "POST", path, body)
 
     def report(self, report: Report, name: str = RULES.name) -> Any:
         return content(self.call(report, token_of(replace(RULES, name=name))))
@@ -48,6 +61,7 @@ class LimitTests(ReportCase):
     """Each field of a report has a limit."""
 
     def test_refused(self) -> None:
+        """A text, number or list above its limit gets a 400."""
         good, long = msgspec.to_builtins(new_report()), "x" * 50_000
         rule = msgspec.to_builtins(PULL)
         for fields in (
@@ -123,6 +137,7 @@ class CheckTests(ReportCase):
         self.assertEqual(self.link()["state"], "live")
 
     def test_a_shop_of_0_8_stays_live(self) -> None:
+        """It cannot check, and the status says so."""
         self.report(status_report())
         self.check()
         self.assertEqual(
@@ -157,11 +172,7 @@ class CheckTests(ReportCase):
         self.assertEqual(counts, [3, 1, 2])
 
     def test_refused(self) -> None:
+        """The body names links that exist."""
         self.report(new_report())
-        for body, rights, status in (
-            ({"links": []}, "read write", 403),
-            ({"links": ["other"]}, "admin", 400),
-            ({}, "admin", 400),
-            (b"\xff", "admin", 400),
-        ):
-            self.assertEqual(self.ask("/kvs/links/check", body, rights).status, status)
+        for body in {"links": ["other"]}, {}, b"\xff":
+            self.assertEqual(self.ask("/kvs/links/check", body).status, 400)

@@ -42,6 +42,9 @@ class Clocks:
         """How far the shop's clock is ahead; 0 unless that exceeds ``SKEW_S``."""
         self.changes = 0
         """How often a clock has jumped, or their difference has changed."""
+        self.settled_changes = 0
+        """``changes`` when the clocks were last seen to agree.  A check is useless
+        before that: the keys that it repairs would expire again."""
 
     def look(self, *, wall_s: float, now: float) -> None:
         """Notice a jump of the shop's clock."""
@@ -52,13 +55,13 @@ class Clocks:
         """Take the time in an answer that arrives at ``wall_s``, after ``took_s``."""
         # Head office has read its clock at some moment while the call was under way.
         least_s, most_s = wall_s - took_s - office_s, wall_s - office_s
-        if least_s - SLACK_S <= self._ahead_s <= most_s + SLACK_S:
-            return
-        ahead_s = min(max(least_s, 0.0), most_s)
-        ahead_s = ahead_s if abs(ahead_s) > SKEW_S else 0.0
-        if abs(ahead_s - self._ahead_s) > SKEW_S:
-            self.changes += 1
-        self._ahead_s = ahead_s
+        if not least_s - SLACK_S <= self._ahead_s <= most_s + SLACK_S:
+            ahead_s = min(max(least_s, 0.0), most_s)
+            ahead_s = ahead_s if abs(ahead_s) > SKEW_S else 0.0
+            self.changes += ahead_s != self._ahead_s
+            self._ahead_s = ahead_s
+        if not self._ahead_s:
+            self.settled_changes = self.changes
 
     @property
     def reason(self) -> str:

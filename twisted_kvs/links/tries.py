@@ -93,7 +93,7 @@ class Tries:
 
     def wait_s(self, now: float, report_s: float, rng: Random) -> float:
         """Return how long to wait for the next try."""
-        if self.error is None:
+        if self._running_since is not None:  # The try has ended without an error.
             return backoff_s(0, RETRY_S, rng)
         if isinstance(self.error, WritesMissing):
             return backoff_s(self._failures, HELD_RETRY_MAX_S, rng)

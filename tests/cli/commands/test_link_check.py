@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from tests.cli.machines import CommandsCase
 from tests.links.shops import NOW, content, pass_wall_time, report, send, status_report
-from tests.links.test_reports import new_report
+from tests.links.status_cases import new_report
 
 
 class OfficeTests(CommandsCase):
@@ -40,6 +40,7 @@ class OfficeTests(CommandsCase):
         self.assertEqual(self.printed("link check shop7"), "shop7: repaired 3 keys\n")
 
     def test_it_waits_with_a_limit(self) -> None:
+        """It fails when the time is up, unless it was told not to wait."""
         self.report(self.report())
         self.assertIn("still checking", self.printed("link check --all --wait 5", 1))
         self.assertIn("still checking", self.printed("link check --all --no-wait"))
@@ -59,6 +60,7 @@ class OfficeTests(CommandsCase):
         )
 
     def test_bad_input(self) -> None:
+        """The error says what the command expects."""
         self.assertIn("no links", self.printed("link check", 2))
         self.report()
         self.assertIn("expected the NAME", self.printed("link check", 2))

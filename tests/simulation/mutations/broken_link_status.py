@@ -1,0 +1,103 @@
+"""Ways to make the status of a link untrue."""
+
+from __future__ import annotations
+
+from tests.simulation.mutations.mutation import Mutation
+
+_STATUS = "tests.links.test_status"
+_REPORTS = "tests.links.test_reports"
+_SHARED = "tests.links.test_shared_files.SharedFileTests"
+
+MUTATIONS = (
+    Mutation(
+        "links",
+        "a restart during a cut forgets the checkpoints",
+        "known = old.report.positions if is_same else []",
+        "known = []",
+        f"{_STATUS}.WaitingTests.test_a_restart_during_a_cut",
+    ),
+    Mutation(
+        "links",
+        "an incomplete count is shown as exact",
+        "now - scan.caught_up_at > FRESH_S",
+        "False",
+        f"{_STATUS}.WaitingTests.test_the_limit",
+    ),
+    Mutation(
+        "links",
+        "head office reads each change once for each cut shop",
+        "mirror.scan = first",
+        "pass",
+        f"{_STATUS}.WaitingTests.test_many_shops_share_a_scan",
+    ),
+    Mutation(
+        "links",
+        "a shop learns how many keys any prefix has",
+        "if link and one.rule in link.rules()]",
+        "if link]",
+        f"{_REPORTS}.LimitTests.test_only_its_own_rules_are_counted",
+    ),
+    Mutation(
+        "links",
+        "head office does not hear why a link was cut",
+        "last_reason=None if is_shop else self._untold_reason",
+        "last_reason=None",
+        f"{_STATUS}.ReasonTests.test_after_a_cut",
+    ),
+    Mutation(
+        "links",
+        "a mirror is live although the clocks differ",
+        "reason or is_late or is_skewed or",
+        "reason or is_late or",
+        f"{_STATUS}.ClockTests.test_both_ends_say_so",
+    ),
+    Mutation(
+        "links",
+        "a slow answer counts as a wrong clock",
+        "wall_s - took_s - office_s, wall_s - office_s",
+        "wall_s - office_s, wall_s - office_s",
+        f"{_STATUS}.ClockTests.test_a_slow_line",
+    ),
+    Mutation(
+        "links",
+        "no check follows a jump of a clock",
+        "clock_changes=0 if is_shop else self._clocks.settled_changes",
+        "clock_changes=0",
+        f"{_STATUS}.ClockTests.test_keys_that_have_expired_early_return",
+    ),
+    Mutation(
+        "links",
+        "a mirror that owes a check is shown as live",
+        "if not report.can_check or report.check == check:",
+        "if True:",
+        f"{_REPORTS}.CheckTests.test_not_live_until_checked",
+    ),
+    Mutation(
+        "links",
+        "all shops check at once",
+        "if len(self._ends) < TURNS_MAX:",
+        "if True:",
+        f"{_REPORTS}.CheckTests.test_shops_take_turns",
+    ),
+    Mutation(
+        "links",
+        "a choice deletes the sales of another shop with the same file",
+        'if self._answer_of(self.office).others == "none":',
+        "if True:",
+        f"{_SHARED}.test_a_choice_before_the_first_shop_reports_again",
+    ),
+    Mutation(
+        "links",
+        "two shops that report in turn count as a replaced machine",
+        "one.is_active or one.cluster == cluster for",
+        "one.is_active for",
+        f"{_SHARED}.test_all_ends_name_it",
+    ),
+    Mutation(
+        "links",
+        "a refused rule is tried every few seconds",
+        "refused_s = REFUSED_SHARE * (now - self._failing_since)",
+        "refused_s = 0.0",
+        f"{_STATUS}.RefusalTests.test_tries_become_rare",
+    ),
+)
