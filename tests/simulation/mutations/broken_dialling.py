@@ -63,4 +63,11 @@ MUTATIONS = (
         "for one in others) < 0:",
         f"{_PORT}.LimitTests.test_streams",
     ),
+    Mutation(
+        "links",
+        "closed connections keep their TLS sessions",
+        "protocol, self._protocol = self._protocol, Protocol()",
+        "protocol = self._protocol",
+        f"{_PORT}.MemoryTests.test_a_closed_connection_is_freed_at_once",
+    ),
 )

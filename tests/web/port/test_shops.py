@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+import gc
+import ssl
+import weakref
 from typing import Any
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.protocol import Protocol
+from twisted.internet.testing import StringTransport
+from twisted.trial.unittest import SynchronousTestCase
 
 from tests.links.chain import RULES
 from tests.links.shops import token_of
@@ -19,6 +25,7 @@ from twisted_kvs.limits.shops import (
     SPARE_CONNECTIONS,
 )
 from twisted_kvs.metrics import Kind
+from twisted_kvs.peers.sockets.tls import HANDSHAKE, TlsServer
 from twisted_kvs.web.api import Stream
 from twisted_kvs.web.port.request import HttpRequest, Right, Route
 
@@ -141,6 +148,23 @@ class PatienceTests(ShopCase):
         self.site.state.drain()
         self.wait(2)
         self.assertEqual(Answer(client.heard).status, 503)
+
+
+class MemoryTests(SynchronousTestCase):
+    """A thousand shops open and close many TLS connections."""
+
+    def test_a_closed_connection_is_freed_at_once(self) -> None:
+        """Its TLS session does not wait for the garbage collector."""
+        protocol, context = Protocol(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        server = TlsServer(protocol, lambda: context, refuse=protocol.connectionMade)
+        server.makeConnection(StringTransport())
+        server.dataReceived(bytes([HANDSHAKE]))
+        session = weakref.ref(server.getHandle())
+        gc.disable()
+        self.addCleanup(gc.enable)
+        server.connectionLost()
+        del server, protocol
+        self.assertIsNone(session())
 
 
 class LimitTests(ShopCase):

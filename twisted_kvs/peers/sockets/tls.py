@@ -23,7 +23,7 @@ from twisted.internet.interfaces import (
     IStreamClientEndpoint,
     ITransport,
 )
-from twisted.internet.protocol import Factory, connectionDone
+from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import classImplements, implementer
 
@@ -130,7 +130,10 @@ class TlsConnection:
         """Hook for subclasses, called when the TLS handshake is complete."""
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        self._protocol.connectionLost(reason)
+        # Break the reference cycle, or OpenSSL's 45 KB would stay until the next full
+        # garbage collection.
+        protocol, self._protocol = self._protocol, Protocol()
+        protocol.connectionLost(reason)
 
     # The transport of the protocol above.
 
@@ -221,6 +224,10 @@ class TlsServer(TlsConnection):
             is_patient = data[0] == HANDSHAKE and PATIENT in data
             if not (is_patient and self._defer(self._begin)):
                 self._begin()
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        self._refuse = None  # It refers to the protocol, too.
+        super().connectionLost(reason)
 
     def _begin(self) -> None:
         data, self._deferred_input, self._has_begun = self._deferred_input, b"", True
