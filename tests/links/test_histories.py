@@ -46,10 +46,10 @@ class HistoryCase(SynchronousTestCase):
                 self.patch(module, name, value)
 
     def play(
-        self, history: str, shops: int = 1, offices: int = 1, seed: int = 0
+        self, history: str, shops: int = 1, offices: int = 1, seed: int = 0, **more: str
     ) -> None:
         """Run a history with so many nodes at each end, and settle."""
-        Play(shops, offices, seed).run(history)
+        Play(shops, offices, seed, **more).run(history)
         self.assertEqual(self.flushLoggedErrors(), [])
 
 
@@ -115,3 +115,14 @@ class DrawnTests(HistoryCase):
     def test_restores(self, history: str, shops: int, offices: int, seed: int) -> None:
         """Only a choice deletes, repeats or loses, and no more than its hold counts."""
         self.play(history, shops, offices, seed)
+
+    @few
+    @given(
+        histories(FAULTS, FAULT_SCENARIOS, RESTORES, RESTORE_SCENARIOS),
+        NODES,
+        SEEDS,
+        st.sampled_from(["shop", "office"]),
+    )
+    def test_an_older_end(self, history: str, nodes: int, seed: int, end: str) -> None:
+        """The calls of 0.8.0 keep these promises, too."""
+        self.play(history, nodes, nodes, seed, older=end)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from tests.links.chain import Cluster
@@ -13,6 +14,10 @@ from twisted_kvs.links.calls.reports import Hold
 from twisted_kvs.node import Node
 
 NAMES = "abcdef"
+BULK = "bulk"
+"""What the names of a flood's keys begin with.  These are texts without a TTL."""
+EDITED = "first", "second", "third", "fourth"
+"""The items of a large collection that clients change singly."""
 ITEMS = 7
 """Each write of a collection adds so many new items, so none ever has fewer."""
 
@@ -47,6 +52,18 @@ class Flow:
     """Whether a node of the target has been away for ``AWAY_S``."""
     chosen: dict[str, Hold] = field(default_factory=dict)
     """The holds for which an operator has chosen, by their ids."""
+    losable: set[bytes] | None = None
+    """The only elements that a hold may count as lost; None: any."""
+    changed_at: dict[bytes, float] = field(default_factory=dict)
+    """When a client has last changed each key of the mirror."""
+    pushed_at: dict[bytes, float] = field(default_factory=dict)
+    upset_at: float = 0.0
+    """When an end was last restored, or has run without the link."""
+    tampered: set[bytes] = field(default_factory=set)
+    """The keys that a client has changed at the target."""
+    expiring: set[bytes] = field(default_factory=set)
+    """The keys that have got a TTL, or one for a field."""
+    has_wrong_clock: bool = False
 
     def counted(self, what: str) -> int:
         return sum(getattr(one, what) for one in self.chosen.values())
@@ -70,22 +87,55 @@ class Flow:
     def lacking(self) -> str:
         """Return what has not arrived yet."""
         if waiting := self.source.queue(self.lists[0]):
-            return f"{self.lists[0]} has {waiting}"
-        wanted, found = map(Cluster.contents, (self.source, self.target), self.prefixes)
-        return "" if found == wanted else f"{self.prefixes[1]} {found}, not {wanted}"
+            return f"{self.lists[0]} has {_short(waiting)}"
+        return "".join(
+            f"{self.prefixes[1]}{name!r} is {found!r:.200}, not {wanted!r:.200}; "
+            for name, (wanted, found) in [*self._differences().items()][:3]
+        )
+
+    def _differences(self) -> dict[bytes, tuple[object, object]]:
+        """Return the value at the source and the target of each key that differs."""
+        wanted, found = map(_contents, (self.source, self.target), self.prefixes)
+        pairs = {n: (wanted.get(n), found.get(n)) for n in sorted({*wanted, *found})}
+        return {name: pair for name, pair in pairs.items() if pair[0] != pair[1]}
+
+    def overdue_keys(self, before: float) -> list[bytes]:
+        """Return the keys that differ, although their last change is so old."""
+        excused = self.expiring if self.has_wrong_clock else set()
+
+        def find() -> set[bytes]:
+            names = self._differences().keys() - excused
+            return {n for n in names if self.changed_at.get(n, 0) < before}
+
+        if self.upset_at >= before or not (names := find()):
+            return []
+        # Look twice, since a key may expire between the reads of the two ends.
+        return sorted(names & find() if names & self.expiring else names)
+
+    def overdue_elements(self, before: float) -> list[bytes]:
+        """Return the elements that wait, although they were pushed so early."""
+        waiting = self.source.queue(self.lists[0]) if self.upset_at < before else []
+        return [one for one in waiting if self.pushed_at[one] < before]
+
+    def is_from_client(self, name: bytes) -> bool:
+        """Whether an overdue key or element must be due to a client of the source."""
+        at = self.changed_at.get(name, self.pushed_at.get(name, 0))
+        return at > self.upset_at and name not in self.tampered
 
     def check_queue(self) -> None:
         """Check the elements that have arrived, and go on from these."""
         found = self.target.queue(self.lists[1])
-        details = f"{self.lists[1]} has {found}, of {self.pushed}; {self.chosen}"
+        details = f"{self.lists[1]} has {_short(found)}, of {_short(self.pushed)}; "
+        details += str(self.chosen)
         repeats = (Counter(found) - Counter(self.pushed)).total()
-        lost = (
-            Counter(self.pushed) - Counter(self.may_be_lost) - Counter(found)
-        ).total()
+        lost = Counter(self.pushed) - Counter(self.may_be_lost) - Counter(found)
         assert self.may_repeat or repeats <= self.counted("repeats"), (
             f"repeats: {details}"
         )
-        assert lost <= self.counted("lost"), f"lost: {details}"
+        assert lost.total() <= self.counted("lost"), f"lost: {_short(lost)}; {details}"
+        if self.losable is not None:
+            later = lost.keys() - self.losable
+            assert not later, f"lost after the failure: {_short(later)}; {details}"
         orders = [found]
         if self.has_diverged:  # Concurrent pushes have no order in the source itself.
             names = self.source.names
@@ -95,5 +145,23 @@ class Flow:
             firsts = [one for one in dict.fromkeys(order) if one in self.origins]
             checked = firsts if self.may_repeat or self.counted("repeats") else order
             assert all(one in remaining for one in checked), f"out of order: {details}"
-        self.has_diverged = False
+        self.has_diverged, self.losable = False, None
+        self.tampered.clear()
         self.pushed, self.may_be_lost, self.gone, self.chosen = found, [], set(), {}
+
+
+def _short(elements: Iterable[bytes]) -> list[bytes]:
+    return [element[:12] for element in elements]
+
+
+def _contents(end: Cluster, prefix: str) -> dict[bytes, object]:
+    """Return the keys with a prefix, with the TTLs of the edited fields."""
+    found = end.contents(prefix, skipped=BULK)
+    for name, value in found.items():
+        if isinstance(value, tuple) and value[0] == "hash":
+            words = prefix.encode() + name, "FIELDS", len(EDITED), *EDITED
+            found[name] = *value, end("HPEXPIRETIME", *words)
+    if keys := end("KEYS", f"{prefix}{BULK}*"):
+        names = (key[len(prefix) :] for key in keys)
+        found.update(zip(names, end("MGET", *keys), strict=True))
+    return found

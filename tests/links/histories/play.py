@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib  # Trial would take a global ``suppress`` for a list of warnings.
+from collections.abc import Iterable
 from itertools import count
 from typing import Any
 
@@ -28,7 +29,8 @@ SETTLE_S = 90
 class Play:
     """Runs the operations of a history, and checks the link's promises."""
 
-    def __init__(self, shops: int, offices: int, seed: int) -> None:
+    def __init__(self, shops: int, offices: int, seed: int, **more: Any) -> None:
+        """:param more: further arguments of ``Chain``."""
         forgetful = Settings(graves_min=1)
         self.chain = chain = Chain(
             shop_nodes=shops,
@@ -36,6 +38,7 @@ class Play:
             shop=forgetful,
             office=forgetful,
             seed=seed,
+            **more,
         )
         shop, office = chain.shop, chain.office
         up = ("sale:", "shop7:sale:"), ("orders", "orders"), ("push", "send")
@@ -79,12 +82,20 @@ class Play:
             return False
         node = nodes[next(self._numbers) % len(nodes)]
         client, self._last_node = cluster.client(node), node.me
-        for words in ("MULTI",), *commands:
-            client.ask(*words)
-        replies = client.ask("EXEC", limit_s=70)
-        return isinstance(replies, list) and not any(
-            isinstance(one, RefusedCommand) for one in replies
-        )
+        replies = [client.ask(*words) for words in (("MULTI",), *commands)]
+        last = client.ask("EXEC", limit_s=70)
+        replies += last if isinstance(last, list) else [last]
+        errors = [one for one in replies if isinstance(one, RefusedCommand)]
+        self._after_run(end, commands, errors)
+        return isinstance(last, list) and not errors
+
+    def _after_run(
+        self, end: str, commands: Iterable[tuple[Any, ...]], errors: Iterable[Exception]
+    ) -> None:
+        flow, now = self._flows[end], self.chain.machines.clock.seconds()
+        for word in (word for command in commands for word in command):
+            if isinstance(word, str) and word.startswith(flow.prefixes[0]):
+                flow.changed_at[word.removeprefix(flow.prefixes[0]).encode()] = now
 
     # The operations.
 
@@ -118,17 +129,24 @@ class Play:
         """Give a key a TTL; 0 deletes it."""
         flow = self._flows[end]
         flow.deleted.add(key)
+        if after_ms:
+            flow.expiring.add(key.encode())
         self._run(end, ("PEXPIRE", flow.prefixes[0] + key, after_ms))
 
     def push(self, end: str, elements: int, how: str = "new") -> None:
         """Push ``new`` elements, or ones that are all the ``same``."""
-        flow, number = self._flows[end], next(self._numbers)
+        number = next(self._numbers)
         new = [b"%d.%d" % (number, n) for n in range(elements)]
         new = new if how == "new" else [b"same"] * elements
+        self._push(end, new)
+
+    def _push(self, end: str, new: list[bytes]) -> None:
+        flow = self._flows[end]
         flow.pushed += new
+        flow.pushed_at |= dict.fromkeys(new, self.chain.machines.clock.seconds())
         if not self._run(end, ("LPUSH", flow.lists[0], *new)):
             flow.may_be_lost += new
-        if how == "new":
+        if b"same" not in new:
             flow.origins |= dict.fromkeys(new, self._last_node)
 
     def cut_line(self) -> None:
@@ -251,19 +269,23 @@ class Play:
             self.chain.machines.wait(resuming, limit_s=5)
         return True
 
+    def _settle_s(self) -> float:
+        return SETTLE_S
+
     def settle(self) -> None:
         """End all faults, choose for a restore's holds, and wait for all data."""
         self._end_faults()
         chain, flows, lacking = self.chain, self._flows.values(), ""
-        for _ in range(SETTLE_S):
+        for _ in range(limit_s := int(self._settle_s())):
             self.wait(1)
             self._choose()
             status = chain.status()
             if status is None or status.state != "live" or chain.late:
-                lacking = f"the link is not live: {status}"
+                rules = status.rules if status else ()
+                lacking = f"not live: {[one for one in rules if one.state != 'live']}"
             elif not (lacking := "".join(map(Flow.lacking, flows))):
                 break
-        assert not lacking, lacking
+        assert not lacking, f"no progress in {limit_s} s: {lacking}"
         for flow in flows:
             flow.check_queue()
         self._choice = None
