@@ -144,7 +144,11 @@ IMPORTS = _at_an_end(
         operation("wait", seconds="0.1 5 20"),
         TROUBLE,
         _maybe(_joined("wipe end=HERE", TRADE, WAITS)),
-        st.one_of(_LOAD, _BROKEN_LOAD, _joined(_BROKEN_LOAD, TRADE, _LOAD | operation("unpause", end="HERE"))),
+        st.one_of(
+            _LOAD,
+            _BROKEN_LOAD,
+            _joined(_BROKEN_LOAD, TRADE, _LOAD | operation("unpause", end="HERE")),
+        ),
         TRADE,
         TROUBLE,
     ),

@@ -301,6 +301,8 @@ class Play:
             self.settle()
         except AssertionError as error:  # For trial, only ``FailTest`` is a failure.
             raise FailTest(error) from error
+        finally:
+            self.chain.close()
 
 
 def _parsed(word: str) -> object:
