@@ -101,8 +101,9 @@ class LimitTests(ReportCase):
             rules=[RuleStatus(rule, "behind") for rule in rules],
             positions=[Position(rule, "") for rule in rules],
         )
-        [backlog] = self.report(report)["backlogs"]
-        self.assertEqual((backlog["rule"]["name"], backlog["waiting"]), ("price:", 1))
+        backlogs = self.report(report)["backlogs"]
+        counts = {one["rule"]["name"]: one["waiting"] for one in backlogs}
+        self.assertEqual(counts, {"price:": 1})
 
     def test_a_wrong_checkpoint(self) -> None:
         """The number of keys that wait is then unknown."""

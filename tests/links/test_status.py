@@ -12,7 +12,7 @@ from tests.links.status_cases import StatusCase
 from tests.links.wire import Wire
 from tests.selection import slow
 from twisted_kvs.core.messages.requests import Write
-from twisted_kvs.links.calls.reports import Position
+from twisted_kvs.links.calls.reports import Position, Reason
 from twisted_kvs.links.ends import backlogs
 from twisted_kvs.links.ends.backlogs import Backlogs
 from twisted_kvs.links.ends.mirrors import MirrorEnd
@@ -32,9 +32,9 @@ class WaitingTests(StatusCase):
     """Mirrors count the changed keys that their target lacks."""
 
     def cut_and_write(self) -> None:
-        """Let three sales and two prices wait; an earlier one of each has arrived."""
+        """Let three sales and two prices wait; earlier ones have arrived."""
         self.start()
-        self.shop("MSET", "sale:old", 1, "sale:gone", 1)
+        self.shop("MSET", *pairs("sale:old", 9), "sale:gone", 1)
         self.office("SET", "price:old", 1)
         self.advance(6)
         self.chain.cut_line()
@@ -71,6 +71,7 @@ class WaitingTests(StatusCase):
         self.shop("SET", "sale:c", 1)
         self.assertEqual(self.waiting(self.shop, "push"), (4, False))
         self.assertEqual(self.link(self.shop).behind_since, since)
+        self.assertIsNone(self.link(self.shop).last_reason)  # It is still the reason.
 
     def test_before_the_first_contact(self) -> None:
         """All keys of a shop wait."""
@@ -184,9 +185,9 @@ class ReasonTests(StatusCase):
         self.advance(20)
         for end, ahead_s, slack_s in (self.office, 0, 3), (self.shop, 4, 8):
             link = self.link(end)
-            assert link.last_reason is not None
-            self.assertEqual(link.last_reason.text, "the line is down")
-            self.assertApproximates(link.last_reason.at, back_at + ahead_s, slack_s)
+            last = link.last_reason or Reason("", 0)
+            self.assertEqual(last.text, "the line is down")
+            self.assertApproximates(last.at, back_at + ahead_s, slack_s)
             self.assertIsNone(link.behind_since)
 
     def test_after_a_restart(self) -> None:

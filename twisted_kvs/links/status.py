@@ -23,7 +23,15 @@ from msgspec.structs import replace
 
 from twisted_kvs.core.keys.link_rules import LinkRules, Rule
 
-from .calls.reports import TEXT_MAX, Backlog, Reason, Report, RuleStatus, State
+from .calls.reports import (
+    TEXT_MAX,
+    Backlog,
+    Position,
+    Reason,
+    Report,
+    RuleStatus,
+    State,
+)
 
 SILENT_REPORTS = 2.5
 """A link counts as cut off if no report has come for so many of its intervals."""
@@ -140,20 +148,26 @@ def joined(
                 repaired=min(last.repaired + max(repairs, 0), 2**53 - 1),
             )
         )
-    # After a start, a mirror has no checkpoint until it has reached both ends.
-    is_same = old.report.cluster == report.cluster or not report.cluster
-    known = old.report.positions if is_same else []
-    positions = {one.rule: one for one in [*known, *report.positions]}
     merged = replace(
         report,
+        contact=report.contact or old.report.contact,
         rules=rules,
-        positions=[
-            positions[r] for r in {one.rule: 0 for one in rules} if r in positions
-        ],
+        positions=_positions(old.report, report),
         last_reason=_last_reason(old, report),
     )
     in_run = [(one.rule, one.repaired) for one in report.rules if one.repaired]
     return StoredReport(now, merged, others, in_run)
+
+
+def _positions(old: Report, new: Report) -> list[Position]:
+    """Keep the last positions: after a start, a mirror has none until it has run."""
+    is_replaced = old.cluster and new.cluster and old.cluster != new.cluster
+    positions = {} if is_replaced else {one.rule: one for one in old.positions}
+    for one in new.positions:
+        if one.checkpoint or one.rule not in positions:
+            positions[one.rule] = one
+    rules = {one.rule for one in new.rules}
+    return [one for one in positions.values() if one.rule in rules]
 
 
 def _after_jump(old: StoredReport, report: Report, now: float) -> StoredReport:
@@ -236,6 +250,8 @@ def shown(
                 more_may_wait=status.more_may_wait or is_vague,
             )
         rules.append(status)
+    last = stored.latest_reason() if is_silent else report.last_reason
+    is_current = last and any(r.reason and last.text.endswith(r.reason) for r in rules)
     return LinkStatus(
         name=link.name,
         end="office" if at_office else "shop",
@@ -246,7 +262,7 @@ def shown(
         rules=rules,
         more_may_wait=True,
         behind_since=min(filter(None, [r.behind_since for r in rules]), default=None),
-        last_reason=stored.latest_reason() if is_silent else report.last_reason,
+        last_reason=None if is_current else last,
         is_shared=is_shared or (report.is_shared and not is_silent),
         can_check=report.can_check,
     )

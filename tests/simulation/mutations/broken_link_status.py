@@ -12,8 +12,8 @@ MUTATIONS = (
     Mutation(
         "links",
         "a restart during a cut forgets the checkpoints",
-        "known = old.report.positions if is_same else []",
-        "known = []",
+        "positions = {} if is_replaced else",
+        "positions = {} if True else",
         f"{_STATUS}.WaitingTests.test_a_restart_during_a_cut",
     ),
     Mutation(

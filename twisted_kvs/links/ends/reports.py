@@ -18,8 +18,8 @@ from twisted.logger import Logger
 
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.keys.databases import encoded_key
-from twisted_kvs.core.keys.link_pause import PAUSE, Pause
-from twisted_kvs.core.keys.link_rules import RECORDS, LinkRules, Rule
+from twisted_kvs.core.keys.link_pause import CHECK, PAUSE, Pause
+from twisted_kvs.core.keys.link_rules import LinkRules, Rule
 from twisted_kvs.core.messages.requests import WRITES_MAX, Write
 from twisted_kvs.core.queries.linked_keys import SHOPS
 from twisted_kvs.links.calls.reports import (
@@ -46,9 +46,6 @@ from .store import Command, LinkStore, record_key
 
 LENGTHS_MAX = 100
 """How many lists have their length read in one turn."""
-CHECK_ALL = f"{RECORDS}check"
-"""A new value of this key asks all links of the cluster for a check.  With a colon and
-a shop's name, it asks one link."""
 _IDENTITY = record_key("cluster", "")
 _T = TypeVar("_T")
 
@@ -179,7 +176,7 @@ class LinkReports:
 
     async def ask_for_check(self, shops: Sequence[str] | None = None) -> None:
         """Store a request for a check of some links, or of all."""
-        keys = [CHECK_ALL] if shops is None else [_check_keys(one)[1] for one in shops]
+        keys = [CHECK] if shops is None else [_check_keys(one)[1] for one in shops]
         writes = [_write(key, self._new_id()) for key in keys]
         for start in range(0, len(writes), WRITES_MAX):
             await self.store.write(*writes[start : start + WRITES_MAX])
@@ -203,7 +200,7 @@ class LinkReports:
         if not links:
             return []
         reports = await self._values(record_key("report", ""))
-        requests, now = await self._values(CHECK_ALL), self._wall_s()
+        requests, now = await self._values(CHECK), self._wall_s()
         statuses, late = dict[str, LinkStatus](), dict[str, list[Position]]()
         pause = Pause.decode(await self._bytes(PAUSE))
         for shop, rules in links.items():
@@ -252,7 +249,8 @@ def _write(key: str, value: object) -> Write:
 
 
 def _check_keys(shop: str) -> tuple[str, str]:
-    return CHECK_ALL, f"{CHECK_ALL}:{shop}"
+    """Return the keys whose new value asks all links for a check, and one link."""
+    return CHECK, f"{CHECK}:{shop}"
 
 
 def _check_id(shop: str, requests: Mapping[str, bytes | None], report: Report) -> str:
