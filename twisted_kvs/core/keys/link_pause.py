@@ -20,12 +20,8 @@ PAUSE_PROTOCOL = 11
 PAUSE = f"{RECORDS}pause"
 CHECK = f"{RECORDS}check"
 """This key gets a new value when a pause ends, so that links compare their ends."""
-TRANSIENT = (
-    PARTS,
-    PAUSE,
-    CHECK,
-    *(f"{RECORDS}{one}:" for one in ("report", "resume", "cluster", "upload")),
-)
+_TRANSIENT_KINDS = "report", "resume", "cluster", "upload", "piece"
+TRANSIENT = PARTS, PAUSE, CHECK, *(f"{RECORDS}{one}:" for one in _TRANSIENT_KINDS)
 """The prefixes of the keys that a backup does not bring back.  An old report would show
 a wrong status, an old choice would end a hold that no operator has seen, and a copied
 identity would hide that two shops use one file.  Parts and uploads begin anew."""
