@@ -1,0 +1,501 @@
+"""An import costs at most what has changed since its backup, and a hold counts that."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from twisted.internet.defer import ensureDeferred
+
+from tests.links.chain import RULES, ChainCase, Cluster
+from tests.links.histories.backups import Terminal
+from tests.selection import slow
+from tests.web.bulk.bulk_case import PATH, TYPE, put, text
+from tests.web.fakes import RawClient
+from twisted_kvs.cli.commands.backup import import_
+from twisted_kvs.cli.commands.link_unpause import unpause
+from twisted_kvs.cli.transfer.backups import files
+from twisted_kvs.cli.transfer.loads import resumed_loads
+from twisted_kvs.cli.transfer.redis_format import as_commands
+from twisted_kvs.client import backup
+from twisted_kvs.core.errors import BadRequest, ConditionFailed, OwnedByLink
+from twisted_kvs.core.keys.link_pause import CHECK, PAUSE
+from twisted_kvs.core.keys.link_rules import LinkRules, Rule
+from twisted_kvs.links.calls.queues import Accept, Batch
+from twisted_kvs.links.calls.reports import Hold
+from twisted_kvs.links.ends.pauses import unpaused
+from twisted_kvs.links.ends.queues import QueueEnd
+from twisted_kvs.links.ends.store import LinkStore
+
+LONG = [f"old{n}" for n in range(50)]
+"""A backup has a list of so many elements after all other keys."""
+LIVE = {"type": "checkpoint", "checkpoint": "c", "live": True}
+
+
+class ImportCase(ChainCase):
+    """A chain whose operator makes and imports backups."""
+
+    def setUp(self) -> None:
+        self.said: list[str] = []
+
+    def terminal(self, end: Cluster | None = None) -> Terminal:
+        return Terminal(self.chain, end or self.office)
+
+    def export(self, prefix: str = "", **options: Any) -> list[bytes]:
+        with self.terminal(options.pop("end", None)) as client:
+            pieces = backup.export(client, prefix, **options)
+            return b"".join(pieces).splitlines(keepends=True)
+
+    def export_as_0_8_0(self) -> list[bytes]:
+        return [line for line in self.export() if b'"links"' not in line]
+
+    def load(self, lines: Any, end: Cluster | None = None, **options: Any) -> None:
+        """Send one bulk load, as the Python client and an older ``kvs`` do."""
+        with self.terminal(end) as client:
+            backup.load(client, lines, warn=self.said.append, **options)
+
+    def kvs_import(
+        self, lines: list[bytes], before_line: Callable[[], Any] = lambda: None
+    ) -> None:
+        terminal = self.terminal()
+        terminal.before_line = before_line
+        with TemporaryDirectory() as directory:
+            (path := Path(directory, "backup")).write_bytes(b"".join(lines))
+            terminal.run_command(import_, str(path))
+
+    def slowly(self, lines: list[bytes]) -> Iterator[bytes]:
+        for line in lines:
+            yield line
+            self.advance(15)
+
+    def order(self, *names: str) -> None:
+        self.shop("LPUSH", "orders", *names)
+        self.advance(1)
+
+    def job(self, *names: str) -> None:
+        self.office("LPUSH", "shop7:jobs", *names)
+        self.advance(1)
+
+    def holds(self) -> dict[str, Hold]:
+        self.advance(10)
+        found = self.chain.status()
+        assert found is not None
+        return {one.rule.kind: one.hold for one in found.rules if one.hold}
+
+    def paused(self) -> set[str]:
+        """Give each rule something to do, and return the kinds of the paused rules."""
+        self.office("SET", "price:probe", 1)
+        self.shop("SET", "sale:probe", 1)
+        self.order("probe")
+        self.job("probe")
+        self.advance(20)
+        found = self.chain.status()
+        assert found is not None
+        return {x.rule.kind for x in found.rules if "kvs link unpause" in x.reason}
+
+    def new_orders(self) -> list[bytes]:
+        """Return the orders at both ends whose names begin with "new"."""
+        orders = self.office.queue("orders") + self.shop.queue("orders")
+        return [one for one in orders if one.startswith(b"new")]
+
+
+@slow
+class EmptyOfficeTests(ImportCase):
+    """Head office has lost its data, and the shop goes on selling."""
+
+    def lose_office(self, **more: Any) -> list[bytes]:
+        self.start(**more)
+        self.order(*LONG)
+        lines = self.export_as_0_8_0()
+        self.office.restore()
+        self.order("new0")
+        return lines
+
+    def assert_restored(self) -> None:
+        self.advance(60)
+        self.assertEqual(self.office.queue("orders"), [*map(str.encode, LONG), b"new0"])
+        self.assertEqual(self.office("EXISTS", PAUSE), 0)
+
+    def test_orders_wait_for_the_long_list(self) -> None:
+        """The node alone makes a backup of 0.8.0 safe."""
+        self.load(self.slowly(self.lose_office()))
+        self.assert_restored()
+
+    def test_pause_lasts_from_load_to_load(self) -> None:
+        """Each line is a load of its own, and the shop dials a proxy."""
+        lines = self.lose_office(office_nodes=3, k=2)
+        self.chain.dials = 2
+        self.patch(resumed_loads, "LOAD_BYTES", 1)
+        self.patch(files, "PIECE_BYTES", 1)
+        self.kvs_import(lines, lambda: self.advance(10))
+        self.assert_restored()
+
+    def first_order_during(self, export: Callable[[], list[bytes]]) -> list[bytes]:
+        """Return a backup; the shop has sent nothing before, so it will not hold."""
+        self.start()
+        self.office("LPUSH", "orders", "old")
+        self.office("SET", "apples", 1)
+        lines = export()
+        self.chain.cut_line()
+        self.office.restore()
+        self.order("new0")
+        self.advance(5)
+        return lines
+
+    def dial_after_the_first_write(self) -> None:
+        self.advance(1)
+        if self.office("EXISTS", "apples"):
+            self.chain.heal()
+        self.advance(10)
+
+    def test_first_contact_during_a_pipe(self) -> None:
+        """A new backup pauses all rules with its first line."""
+        lines, terminal = self.first_order_during(self.export), self.terminal()
+        terminal.before_line = self.dial_after_the_first_write
+        with terminal:
+            backup.load(terminal, lines)
+        self.advance(60)
+        self.assertEqual(self.office.queue("orders"), [b"old", b"new0"])
+
+    def test_first_contact_during_a_file_of_0_8_0(self) -> None:
+        """The command finds the records in the file before it writes a key."""
+        lines = self.first_order_during(self.export_as_0_8_0)
+        self.kvs_import(lines, self.dial_after_the_first_write)
+        self.advance(60)
+        self.assertEqual(self.office.queue("orders"), [b"old", b"new0"])
+
+    def test_broken_off(self) -> None:
+        """The pause outlasts a restart at each node, and a second run ends it."""
+        lines = self.lose_office(office_nodes=3, k=2)
+        self.load(lines[:-2])
+        self.assertEqual(self.said, [backup.PAUSED])
+        self.advance(2)
+        self.office.kill()
+        self.office.start()
+        self.advance(10)
+        self.load([text(put("price:tea"), LIVE)])
+        self.load(self.export("price:"))
+        for self.chain.dials in range(3):
+            self.advance(30)
+            self.assertEqual(self.shop.queue("orders"), [b"new0"])
+        self.kvs_import(lines)
+        self.assert_restored()
+
+
+@slow
+class RunningOfficeTests(ImportCase):
+    """An import into a head office whose link is live."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.start()
+
+    def test_replaced_orders_are_counted(self) -> None:
+        """The hold comes at once, although the queue is idle."""
+        self.order("a")
+        lines = self.export()
+        self.order("b", "c")
+        self.kvs_import(lines)
+        self.assertEqual(self.office.queue("orders"), [b"a"])
+        self.assertEqual({k: v.lost for k, v in self.holds().items()}, {"send": 2})
+
+    def test_shop_without_a_record_in_the_backup(self) -> None:
+        """The hold counts the orders that the backup's list has replaced."""
+        self.office("LPUSH", "orders", "of another shop")
+        lines = self.export()
+        self.order("a", "b")
+        self.load(lines)
+        self.assertEqual({k: v.lost for k, v in self.holds().items()}, {"send": 2})
+
+    def test_prefix_with_delivered_jobs(self) -> None:
+        """The jobs are not delivered again, although the backup has no record."""
+        self.chain.cut_line()
+        self.job("a", "b")
+        lines = self.export("shop7:")
+        self.chain.heal()
+        self.chain.reach("live")
+        self.kvs_import(lines)
+        holds = {kind: one.repeats for kind, one in self.holds().items()}
+        self.assertEqual(holds, {"receive": 2})
+        self.assertEqual(self.shop.queue("jobs"), [b"a", b"b"])
+
+    def test_unconfirmed_batch_and_no_list_in_the_backup(self) -> None:
+        """The list keeps the batch, and the restored record would let it in again."""
+        self.order("a")
+        self.office("DEL", "orders")
+        lines = self.export()
+        self.lose_next_confirmation()
+        self.order("new")
+        self.load(lines)
+        self.chain.heal()
+        self.advance(60)
+        self.assertEqual(self.office.queue("orders"), [b"new"])
+        self.assertEqual(self.holds()["send"].repeats, 1)
+
+    def lose_next_confirmation(self) -> None:
+        def loses(call: object) -> float | None:
+            if not isinstance(call, Accept):
+                return None
+            self.chain.cut_line()
+            self.chain.loses = lambda _: None
+            return 0
+
+        self.chain.loses = loses
+
+    def test_batch_that_arrives_during_the_export(self) -> None:
+        """It is in the backup's long list, but not in its record."""
+        self.order(*LONG)
+        self.lose_next_confirmation()
+        fetch = backup._BackupLines._fetch
+
+        def fetch_later(*arguments: Any) -> Iterator[bytes]:
+            self.order("new")
+            return fetch(*arguments)
+
+        self.patch(backup._BackupLines, "_fetch", fetch_later)
+        lines = self.export()
+        self.office.restore()
+        self.advance(5)
+        self.kvs_import(lines)
+        self.chain.heal()
+        self.advance(60)
+        self.assertEqual(self.office.queue("orders").count(b"new"), 1)
+        self.assertEqual(self.holds()["send"].repeats, 1)
+
+    def test_nothing_has_changed(self) -> None:
+        """No rule holds, also if an incremental backup is imported by itself."""
+        self.order(*LONG)
+        self.job("a")
+        full = self.export()
+        self.office("RPOP", "orders")
+        since = json.loads(full[-1])["checkpoint"]
+        header = {"type": "checkpoint", "checkpoint": since, "incremental": True}
+        changes = [text(header), *self.export(since=since)]
+        self.load(full)
+        self.load(changes)
+        self.assertEqual((self.holds(), self.paused()), ({}, set()))
+        self.assertEqual(len(self.office.queue("orders")), len(LONG))
+
+    def test_second_run_without_an_id(self) -> None:
+        """Its short list comes before its records, and so before it pauses all."""
+        self.order("a")
+        lines = self.export_as_0_8_0()
+        self.load(lines[:-1])
+        self.load(self.slowly(lines))
+        self.assertEqual((self.holds(), self.paused()), ({}, set()))
+
+    def test_filtered_lines(self) -> None:
+        """The command ends its pause, although its input has no last checkpoint."""
+        self.order("a")
+        lines = [one for one in self.export() if b'"orders"' in one]
+        with self.terminal() as client:
+            backup.load(client, lines, part_of=(job := backup.Import()))
+            self.assertEqual(self.office("EXISTS", PAUSE), 1)
+            job.finish(client)
+        self.assertEqual(self.office("EXISTS", PAUSE), 0)
+
+    def test_first_batch_is_not_confirmed(self) -> None:
+        """The backup's list has the batch, so it must not arrive again."""
+        self.lose_next_confirmation()
+        self.order("new")
+        self.load(self.export("orders"))
+        self.chain.heal()
+        self.advance(60)
+        self.assertEqual(self.office.queue("orders"), [b"new"])
+
+    def test_idle_rules_show_the_pause(self) -> None:
+        """Head office does not wait for the shop to notice it."""
+        self.load([text({"type": "checkpoint", "links": "pause"})])
+        found = self.chain.status(self.office)
+        assert found is not None
+        self.assertEqual({one.state for one in found.rules}, {"behind"})
+        self.assertIn("import at head office", found.rules[0].reason)
+
+    def test_bad_requests(self) -> None:
+        """An error names the wrong field or header."""
+        lines = [text({"type": "checkpoint", "links": "stop"})]
+        self.assertIn("links", str(self.assertRaises(BadRequest, self.load, lines)))
+        (job := backup.Import()).id = "a:b"
+        error = self.assertRaises(BadRequest, self.load, [], part_of=job)
+        self.assertIn("KVS-Import", str(error))
+
+    def test_prices_pause_nothing(self) -> None:
+        """Nor do they ask for a check, whether they come from a backup or not."""
+        self.office("SET", "price:tea", 3)
+        for lines in self.export("price:")[:-1], [text(put("price:tea", 4))]:
+            self.load(lines)
+            self.assertEqual(self.office("EXISTS", PAUSE, CHECK), 0)
+
+    def test_jobs_from_no_backup(self) -> None:
+        """A program may fill a list with a bulk load, and the queue goes on."""
+        self.job("a")
+        self.load([text({"key": "shop7:jobs", "kind": "list", "value": ["b"]})])
+        self.advance(2)
+        self.assertEqual(self.shop.queue("jobs"), [b"a", b"b"])
+
+    def test_only_the_rules_that_it_writes(self) -> None:
+        """An operator ends the pause, and a check follows."""
+        self.shop("SET", "sale:1", 1)
+        self.advance(1)
+        self.load(self.export("shop7:")[:-1])
+        self.assertEqual(self.paused(), {"push"})
+        self.assertEqual(self.office("EXISTS", "shop7:sale:probe", CHECK), 0)
+        self.terminal().run_command(unpause)
+        self.assertEqual(self.paused(), set())
+        self.assertEqual(self.office("EXISTS", "shop7:sale:probe", CHECK), 2)
+
+    def test_open_feed_shows_no_half_restored_prices(self) -> None:
+        """The shop keeps its price while the import is unfinished."""
+        self.office("SET", "price:tea", 3)
+        lines = self.export()
+        self.office("SET", "price:tea", 4)
+        self.advance(1)
+        self.load(lines[:-1])
+        self.assertEqual(self.paused(), {"pull", "push", "send", "receive"})
+        self.assertEqual(self.shop("GET", "price:tea"), b"4")
+
+    def test_call_in_flight(self) -> None:
+        """A call that has found no pause cannot write once there is one."""
+        store, rule = LinkStore(self.office.nodes()[0]), Rule("send", "orders")
+        wait = self.chain.machines.wait
+        fenced = wait(ensureDeferred(unpaused(store, RULES.name, rule)), limit_s=5)
+        self.load([text({"type": "checkpoint", "links": "pause"})])
+        call = Accept(rule, Batch("first", 1, 1), [b"late"])
+        late = ensureDeferred(QueueEnd(fenced, RULES.name, rule).accept(call))
+        self.advance(1)
+        self.assertEqual(self.office.queue("orders"), [])
+        self.failureResultOf(late, ConditionFailed)
+
+    def test_endless_pipe(self) -> None:
+        """The pause for a backup at its start ends when that backup does."""
+        self.order("a")
+        client = RawClient.of(self.office.http_port(self.office.nodes()[0]))
+        client.send(b"POST", PATH, content_type=TYPE, content_length="1000000")
+        client.go_on(b"".join(self.export()))
+        for n in range(10):
+            self.advance(0.2)
+            client.go_on(text({"etag": "e", **put("price:tea", n)}, LIVE))
+        self.assertEqual(self.office("EXISTS", PAUSE), 0)
+        client.go_on(b"".join(self.export()[1:]))
+        self.advance(3)
+        self.assertEqual((client.received(), self.office("EXISTS", PAUSE)), (None, 0))
+
+    def test_old_choices_and_rules_stay_away(self) -> None:
+        """A load writes no passing state of links, and no rules of a known shop."""
+        rules = self.office("GET", "~link:shop:shop7")
+        keys = (
+            "resume:shop7",
+            "part:shop7:x",
+            "pause",
+            "shop:shop7",
+            "cluster:",
+            "upload:shop7:x",
+        )
+        self.load([text(*(put(f"~link:{key}", {"*": "x"}) for key in keys))])
+        self.assertEqual(self.office("GET", "~link:shop:shop7"), rules)
+        self.assertEqual(self.office("EXISTS", *(f"~link:{key}" for key in keys)), 1)
+
+    def test_commands_for_redis_lack_the_links(self) -> None:
+        """``--format resp`` has only keys that a linked node accepts."""
+        self.order("a")
+        commands = b"".join(as_commands([b"".join(self.export())]))
+        self.assertIn(b"orders", commands)
+        self.assertNotIn(b"~link:", commands)
+
+
+@slow
+class FullBatchTests(ImportCase):
+    """The pause adds a condition to each write of a link."""
+
+    def test_through_a_proxy(self) -> None:
+        """A batch of the most keys still reaches the primary."""
+        self.start(office_nodes=2, k=1)
+        self.chain.cut_line()
+        self.chain.dials = 1
+        self.shop("MSET", *(word for n in range(499) for word in (f"sale:{n}", n)))
+        self.chain.heal()
+        self.advance(20)
+        self.assertEqual(len(self.office("KEYS", "shop7:sale:*")), 499)
+
+
+@slow
+class KeepTests(ImportCase):
+    """``--keep`` brings back what an operator has deleted, not what a link has."""
+
+    def test_at_a_proxy(self) -> None:
+        """A proxy knows the rules, too; the client names what is left out."""
+        self.start(office_nodes=2, k=1)
+        self.office("SET", "price:tea", 3)
+        self.shop("MSET", "sale:1", 1, "sale:2", 2, "sale:3", 3)
+        self.advance(1)
+        self.chain.cut_line()
+        self.job(*LONG)
+        lines = self.export()
+        self.chain.heal()
+        self.shop("DEL", "sale:1", "sale:2")
+        self.office("DEL", "price:tea")
+        self.advance(20)
+        client = RawClient.of(self.office.http_port(self.office.nodes()[1]))
+        body = b"".join(lines)
+        client.send(b"POST", PATH, body, content_type=TYPE, if_none_match="*")
+        self.advance(5)
+        self.assertEqual(self.shop("GET", "price:tea"), b"3")
+        self.assertEqual(len(self.shop.queue("jobs")), len(LONG))
+        self.assert_mirrored()
+        self.load(lines, only_new=True)
+        self.assertEqual(
+            sorted(one.partition(": ")[0] for one in self.said),
+            ["left out 'shop7:jobs'", "left out 2 keys, such as 'shop7:sale:1'"],
+        )
+        self.assertEqual(self.office("EXISTS", PAUSE, CHECK), 0)
+
+
+@slow
+class ShopTests(ImportCase):
+    """The backup of a shop has an order that was sent afterwards."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.start()
+        self.office("SET", "price:tea", 3)
+        self.advance(1)
+        self.chain.cut_line()
+        self.shop("SET", "session", 1)
+        self.order("new")
+        self.lines = self.export(end=self.shop)
+        self.chain.heal()
+        self.chain.reach("live")
+        self.shop("DEL", "session")
+
+    def restart(self, link: LinkRules | None) -> None:
+        self.shop.kill()
+        for name in self.shop.names:
+            settings = self.chain.machines.own_settings
+            settings[name] = replace(settings[name], link=link)
+        self.shop.start()
+        self.advance(2)
+
+    def test_with_its_link(self) -> None:
+        """A restore is refused before its first write, and ``--keep`` works."""
+        error = self.assertRaises(OwnedByLink, self.load, self.lines, self.shop)
+        self.assertIn("without KVS_LINK", str(error))
+        self.assertEqual(self.shop("EXISTS", "session", "orders", PAUSE), 0)
+        self.load(self.lines, self.shop, only_new=True)
+        self.advance(5)
+        self.assertEqual(
+            (self.shop("GET", "session"), self.new_orders()), (b"1", [b"new"])
+        )
+
+    def test_without_its_link(self) -> None:
+        """Only its records tell the node that the list belongs to a queue."""
+        self.chain.cut_line()
+        self.restart(None)
+        self.load([one for one in self.lines if b"~link:" not in one], self.shop)
+        self.restart(RULES)
+        self.chain.heal()
+        self.assertEqual(self.holds()["send"].repeats, 1)
+        self.assertEqual(self.office.queue("orders"), [b"new"])
