@@ -12,9 +12,9 @@ from twisted_kvs.core.settings import Settings
 from twisted_kvs.links import mirrors
 from twisted_kvs.links.calls.checks import CompareRanges, ListDigests, ListRanges
 from twisted_kvs.links.calls.mirrors import ReadKeys, ReadPart
-from twisted_kvs.links.checks import Check
 from twisted_kvs.links.ends import digests
 from twisted_kvs.links.ends.store import LinkStore
+from twisted_kvs.links.wanted_keys import WantedKeys
 
 
 class CheckTests(CheckCase):
@@ -158,15 +158,16 @@ class CheckTests(CheckCase):
         self.start(LinkRules("shop7", pull=("price:",)))
         write_many(self.office, "price:", 20)
         self.advance(1)
-        step, paused = Check.step, list[Deferred[None]]()
+        self.tamper(self.shop, "SET", "price:00001", "wrong")
+        unblock, paused = WantedKeys.unblock, list[Deferred[None]]()
 
-        async def pause_once(check: Check) -> None:
-            if not paused:
+        async def pause_before_the_repair(wanted: WantedKeys) -> None:
+            await unblock(wanted)
+            if wanted.due and not paused:
                 paused.append(Deferred())
                 await paused[0]
-            await step(check)
 
-        self.patch(Check, "step", pause_once)
+        self.patch(WantedKeys, "unblock", pause_before_the_repair)
         self.chain.stop_link(self.shop.nodes()[0])
         self.assertTrue(self.advance(10, until=lambda: bool(paused)))
         self.office.restore()

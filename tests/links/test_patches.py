@@ -99,7 +99,7 @@ class PatchTests(LineCase):
         self.assert_mirrored()
 
     def test_a_hash_replaced_by_a_similar_one(self) -> None:
-        """The fields that the new hash lacks go, although no page reports them."""
+        """It is compared and patched, although all its pages are new."""
         self.office("COPY", "price:all", "next")
         self.office("HDEL", "next", "f1", "f2")
         self.office("RENAME", "next", "price:all")

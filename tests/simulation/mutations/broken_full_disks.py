@@ -60,8 +60,8 @@ MUTATIONS = (
     Mutation(
         "R6",
         "a rewrite that cannot fit is committed",
-        "if size > SMALL_BYTES:",
-        "if False:",
+        "if size > SMALL_BYTES:\n            waiting",
+        "if False:\n            waiting",
         "tests.protocol.test_full_disks.ShortTests.test_a_rewrite_that_does_not_fit",
     ),
     Mutation(

@@ -45,7 +45,7 @@ MUTATIONS = (
         "a patch is written although the collection was replaced",
         "is_patch = bool(change.shape) and self._shapes.get(name) == change.shape",
         "is_patch = bool(change.shape) and name in self._shapes",
-        f"{_PATCHES}.test_a_hash_replaced_by_a_similar_one",
+        f"{_PATCHES}.test_a_replaced_hash_appears_at_once",
     ),
     Mutation(
         "links",
