@@ -146,9 +146,15 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument(
         "--parts",
         nargs="+",
-        choices=list(costs.PARTS),
+        choices=[*costs.PARTS, *links.PARTS],
         metavar="NAME",
-        help="only these parts of 'costs': %(choices)s",
+        help="only these parts of 'costs' or 'links': %(choices)s",
+    )
+    parser.add_argument(
+        "--shops",
+        type=int,
+        metavar="COUNT",
+        help="how many shops 'links' emulates; their rows are then not judged [1000]",
     )
     parser.add_argument("--json", type=Path, metavar="FILE", help="all samples, too")
     parser.add_argument(
@@ -189,8 +195,14 @@ def _chosen(options: argparse.Namespace) -> Iterator[tuple[str, ModuleType, obje
                 plan = getattr(module, "PUBLISHED", plan)
             if module is queues and options.backlog:
                 plan = replace(plan, backlog=options.backlog)
-            if module is costs and options.parts:
-                plan = replace(plan, parts=tuple(options.parts))
+            if module is links and options.shops:
+                fleet = replace(plan.fleet, shops=options.shops, judged=False)
+                plan = replace(plan, fleet=fleet)
+            if module in (costs, links) and options.parts:
+                parts = tuple([one for one in options.parts if one in module.PARTS])
+                if not parts:
+                    continue
+                plan = replace(plan, parts=parts)
             yield (
                 name,
                 module,

@@ -1,9 +1,13 @@
 """
-Many shops in one process: ``python -m bench.shops HOST:PORT COUNT``.
+Many shops in one process: ``python -m bench.shops HOST:PORT COUNT [alike]``.
 
 Each runs the real ``Link``, so head office gets the requests of a real shop, with its
 backoff and pacing.  Only the two ends are cheap: the shop stores nothing but records,
 and asyncio dials head office, with connections kept as in ``links/dialling.py``.
+
+With ``alike``, only the first shop copies the prices, and the others begin with its
+record.  They also share head office's answers to their first check.  Else the start
+with a large hash would take minutes.
 
 Each line of the input is a command, and is answered with a line of JSON:
 
@@ -11,14 +15,17 @@ Each line of the input is a command, and is answered with a line of JSON:
   seconds since the end of a cut, and how many shops are live.
 - ``cut``, ``cut-and-forget``: cut all lines for ``CUT_S``, and wait likewise.  Shops
   that forget their prices need a full copy.
-- ``lags``: return the ages of the prices that have arrived since the last command.
+- ``counts``: return the ages of the prices that have arrived since the last command,
+  and how many requests have failed meanwhile.
 """
 
 from __future__ import annotations
 
 import asyncio
 import gc
+import hashlib
 import json
+import re
 import resource
 import ssl
 import sys
@@ -26,22 +33,29 @@ import time
 from asyncio import sslproto
 from collections.abc import Callable
 from random import Random
+from secrets import token_hex
 from typing import Any
+
+import msgspec
 
 from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.errors import KVSError, PeerUnreachable, error_of
-from twisted_kvs.core.keys.link_rules import LinkRules
 from twisted_kvs.links import gzip_messages
-from twisted_kvs.links.calls.base import Call
+from twisted_kvs.links.calls.base import LINK_PROTOCOL, Call
+from twisted_kvs.links.calls.checks import CompareRanges, ListRanges, Range, Ranges
 from twisted_kvs.links.calls.ends import ANSWERS, Closed
 from twisted_kvs.links.calls.mirrors import (
     Apply,
+    FindMissing,
     Follow,
     ListNames,
     Load,
     Names,
     Page,
+    Publish,
     Stored,
+    Update,
+    Updated,
 )
 from twisted_kvs.links.calls.queues import Batch, LastReceived, Offer, Offered
 from twisted_kvs.links.calls.reports import Report, Reported
@@ -51,6 +65,7 @@ from twisted_kvs.links.transfer import World
 from twisted_kvs.peers.sockets.tls import PATIENT
 from twisted_kvs.web.link_api import GZIP, PATH
 
+from .offices import token_of
 from .tokens import SECRET
 from .wire import http_request, with_header
 
@@ -59,14 +74,11 @@ CUT_S = 2.0
 CATCH_UP_S = 60.0
 NEW_MAX = 100
 """So many shops connect for the first time at once."""
+_TIME = re.compile(rb"[0-9]+\.[0-9]{6}")
+"""The value of a changed price: the time of its write."""
+_NO_KEYS = Ranges([Range("", hashlib.blake2b(digest_size=8).digest())])
 _FAILURES = OSError, EOFError
 _Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
-
-
-def token_of(name: str, pull: str = "price:") -> LinkToken:
-    """Return the token of a shop with one rule of each kind."""
-    rules = LinkRules(name, (pull,), ("sale:",), ("orders",), ("jobs",))
-    return LinkToken.issue(rules, days=90, now=time.time())
 
 
 class _Feed(asyncio.Queue[Page | KVSError]):
@@ -94,24 +106,42 @@ class _Shop:
 
     def __init__(self) -> None:
         self.stored, self.lags = Stored([], ""), list[float]()
+        self.has_large_value = False
+        self._cluster = token_hex(8)
+
+    @property
+    def is_copying(self) -> bool:
+        return any(one.large or one.sweep is not None for one in self.stored.records)
 
     async def ask(self, call: Call[Any]) -> Any:
         match call:
-            case Apply():
-                # The value of a price is the time of its write.
-                if call.record.sweep is None:
-                    values = (json.loads(bytes(one.write)) for one in call.changes)
-                    self.lags += [time.monotonic() - float(x["value"]) for x in values]
+            case Apply() | Update():
+                for change in call.changes:
+                    # A patch also has the other fields of its page.
+                    if times := _TIME.findall(msgspec.json.encode(change)):
+                        self.lags.append(time.monotonic() - max(map(float, times)))
                 self.stored = Stored([call.record], call.record.id)
+                return Updated(self.stored) if isinstance(call, Update) else self.stored
+            case Load():
+                return self.stored
+            case FindMissing():
+                return Names([] if self.has_large_value else call.names)
+            case Publish():
+                self.has_large_value = True
+                return None
             case Report():
-                return Reported()
+                return Reported(protocol=LINK_PROTOCOL, cluster=self._cluster)
+            case ListRanges():
+                return _NO_KEYS
+            case CompareRanges():
+                return []
             case ListNames():
                 return Names([])
             case LastReceived():
                 return [Batch()]
             case Offer():
                 return Offered(0)
-        return self.stored
+        raise AssertionError(f"an emulated shop cannot answer {type(call).__name__}")
 
     async def follow(self, call: Follow) -> _Feed:
         feed = _Feed()
@@ -128,12 +158,15 @@ class _Office:
         self._open: set[asyncio.StreamWriter] = set()
         self._idle: _Connection | None = None
         self._readers: set[asyncio.Task[None]] = set()
+        self.failures = 0
+        self.shared: dict[bytes, Any] | None = None
+        """Answers to checks that all shops share while they start ``alike``."""
         self.cut(0)
 
     def cut(self, seconds: float) -> None:
         """Close all connections, and refuse new ones for a time."""
         self._cut_until, self._idle = time.monotonic() + seconds, None
-        self.awaited: set[object] = {Page, Load, Offer, LastReceived}
+        self.awaited: set[object] = {Page, Report}
         """What is missing until each rule has caught up, and has reported that."""
         for writer in [*self._open]:
             self._close(writer)
@@ -170,19 +203,29 @@ class _Office:
                     return (reader, writer), b""
                 body = await reader.readexactly(int(length.split()[0]))
         except _FAILURES:
+            self.failures += 1
             self.cut(self._cut_until - time.monotonic())
             raise PeerUnreachable("no answer") from None
         self._keep((reader, writer))
         if head[9:12] != b"200":
+            self.failures += 1
             raise error_of(json.loads(body)["code"])(json.loads(body)["msg"])
         return (reader, writer), body
 
     async def ask(self, call: Call[Any]) -> Any:
+        if self.shared is None or not isinstance(call, ListRanges):
+            return await self._ask(call)
+        if (key := msgspec.json.encode([call.after, call.value])) not in self.shared:
+            self.shared[key] = await self._ask(call)
+        return self.shared[key]
+
+    async def _ask(self, call: Call[Any]) -> Any:
         [text] = gzip_messages.Splitter().feed((await self._send(call))[1])
-        self.awaited.discard(type(call))
-        if isinstance(call, Report) and {x.state for x in call.rules} != {"live"}:
-            self.awaited.add(Report)
-        return gzip_messages.decode(text, ANSWERS[type(call)])
+        if isinstance(call, Report):
+            self.awaited.discard(Report)
+            if {one.state for one in call.rules} != {"live"}:
+                self.awaited.add(Report)
+        return _decode(text, ANSWERS[type(call)])
 
     async def follow(self, call: Follow) -> _Feed:
         (reader, writer), _ = await self._send(call)
@@ -197,45 +240,68 @@ class _Office:
         try:
             while size := int(await body.readuntil(b"\r\n"), 16):
                 for text in splitter.feed((await body.readexactly(size + 2))[:-2]):
-                    to.put_nowait(page := gzip_messages.decode(text, Page))
+                    to.put_nowait(page := _decode(text, Page))
                     if page.live and call.rule.is_mirror:
                         self.awaited.discard(Page)
-        except (*_FAILURES, KVSError):
+        except KVSError as refusal:
+            to.put_nowait(refusal)
+        except _FAILURES:
             pass
         to.put_nowait(PeerUnreachable("the stream has ended"))
 
 
-async def _run(address: str, count: int) -> None:
+def _decode(text: bytes, kind: object) -> Any:
+    if text.startswith(b'{"code":'):
+        refusal = gzip_messages.decode(text, gzip_messages.Refusal)
+        raise error_of(refusal.code)(refusal.msg)
+    return gzip_messages.decode(text, kind)
+
+
+def _count_behind(
+    ends: list[tuple[_Shop, _Office]], tasks: list[asyncio.Task[None]]
+) -> int:
+    for task in filter(asyncio.Task.done, tasks):
+        task.result()  # Only an error ends a link.
+    return sum(bool(office.awaited) or shop.is_copying for shop, office in ends)
+
+
+async def _run(address: str, count: int, *, are_alike: bool) -> None:
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
     tls.set_alpn_protocols(["http/1.1", PATIENT.decode()])
     world = World(time.monotonic, time.time, asyncio.sleep, Random(0))
     ends, tasks = list[tuple[_Shop, _Office]](), list[asyncio.Task[None]]()
+    shared: dict[bytes, Any] | None = {} if are_alike else None
     for number in range(count):
         token = token_of(f"shop{number}")
         ends.append((shop := _Shop(), office := _Office(address, token, tls)))
+        if are_alike:
+            first, office.shared = ends[0][0], shared
+            shop.stored, shop.has_large_value = first.stored, first.has_large_value
         link = Link(token.rules, shop, office, world, office.use_token, id)
         tasks += map(asyncio.create_task, link.loops())
-        while sum(bool(office.awaited) for _, office in ends) >= NEW_MAX:
+        new_max = 1 if are_alike and number < 2 else NEW_MAX
+        while len(ends) >= new_max and _count_behind(ends, tasks) >= new_max:
             await asyncio.sleep(0.1)
     while command := (await asyncio.to_thread(input)).strip():
         began = time.monotonic()
         lags = [lag for shop, _ in ends for lag in shop.lags]
+        counts = lags, sum(office.failures for _, office in ends)
         for shop, office in ends:
-            shop.lags.clear()
+            shop.lags, office.failures = [], 0
             if command.startswith("cut"):
                 office.cut(began + CUT_S - time.monotonic())
             if command.endswith("forget"):
                 shop.stored = Stored([], "")
         while True:
-            live = sum(not office.awaited for _, office in ends)
+            live = count - _count_behind(ends, tasks)
             took_s = time.monotonic() - began - CUT_S
-            if command == "lags" or live == count or took_s >= CATCH_UP_S:
+            if command == "counts" or live == count or took_s >= CATCH_UP_S:
                 break
             await asyncio.sleep(0.1)
-        for task in filter(asyncio.Task.done, tasks):
-            task.result()  # Only an error ends a link.
-        print(json.dumps(lags if command == "lags" else [took_s, live]), flush=True)
+        for _, office in ends:
+            office.shared = None
+        print(json.dumps(counts if command == "counts" else [took_s, live]), flush=True)
 
 
 if __name__ == "__main__":
@@ -244,4 +310,4 @@ if __name__ == "__main__":
     # Else each connection takes 256 KiB, and collections stop all shops at once.
     sslproto.SSLProtocol.max_size = 16 * 1024
     gc.set_threshold(100_000)
-    asyncio.run(_run(sys.argv[1], int(sys.argv[2])))
+    asyncio.run(_run(sys.argv[1], int(sys.argv[2]), are_alike="alike" in sys.argv))

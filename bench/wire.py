@@ -213,11 +213,19 @@ def pipeline(commands: Iterable[str]) -> bytes:
 class RedisLine:
     """A blocking connection to a Redis port, which reads replies as lines."""
 
-    def __init__(self, address: Address | None, reply_s: float = REPLY_S) -> None:
-        """Connect; a reply may take ``reply_s``."""
+    def __init__(
+        self,
+        address: Address | None,
+        reply_s: float = REPLY_S,
+        *,
+        secured: bool = False,
+    ) -> None:
+        """Connect, with TLS if ``secured``; a reply may take ``reply_s``."""
         assert address is not None, "the server has a Redis port"
         self._socket = socket.create_connection(address, reply_s)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if secured:
+            self._socket = secure(self._socket)
         self._replies = self._socket.makefile("rb")
 
     def close(self) -> None:

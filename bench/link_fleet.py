@@ -1,0 +1,326 @@
+"""
+What many shops cost one node at head office, with TLS and tokens.
+
+The shops are those of ``shops.py``.  Each fleet has the machine for itself: a busy
+machine changes how many prices travel together, and so the CPU time.
+"""
+
+from __future__ import annotations
+
+import json
+import select
+import time
+from collections.abc import Callable, Collection, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from itertools import count
+from threading import Event
+from typing import Any, NamedTuple
+
+from twisted_kvs.core.formats.protocol import LAST_RELEASE
+from twisted_kvs.links.link import LINK_POLL_S, REPORT_S
+
+from .alternatives import unpack_release
+from .observing import median, percentile
+from .offices import CHECK_REPORT_S, linked_shop, redis_of, signed, start_office, store
+from .processes import READY_S, Node, RunFailed, Sandbox
+from .report import Row, row
+from .wire import BrokenAnswer, Client, get_request, key_path, pipeline, put_request
+
+PARTS = "shops", "shops-hash", "returns"
+PRICES, PRICES_PER_S = 1000, 10
+TELL_S, DAY_S = 300.0, 86_400
+RETURNS = {"cut": "after a short cut", "cut-and-forget": "for a full copy each"}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Plan:
+    """How much to measure."""
+
+    shops: int = 1000
+    fields: int = 30_000
+    """Of the hash that has the prices in ``shops-hash``."""
+    seconds: float = REPORT_S + LINK_POLL_S
+    """Of each load: shops report and get checkpoints in waves of this period."""
+    judged: bool = True
+
+
+QUICK = Plan(shops=20, fields=3000, seconds=0.5, judged=False)
+
+
+class _Prices(NamedTuple):
+    """How head office stores its prices."""
+
+    command: str
+    """Sets some prices, if their names and values follow."""
+    prefix: str
+    number: int
+
+
+_KEYS = _Prices("MSET", "price:", PRICES)
+
+
+class _Load(NamedTuple):
+    """What changing prices cost head office."""
+
+    percent: float
+    """Of a core."""
+    memory_mib: float
+    lags_s: list[float]
+    refused: int
+    """How many requests of shops head office has refused or not answered."""
+
+    def __str__(self) -> str:
+        lag_s = median(self.lags_s)
+        return f"{self.percent:.1f} %, {self.memory_mib:.0f} MiB, lag {lag_s:.2f} s"
+
+
+class _Costs(NamedTuple):
+    """What is compared with the last release."""
+
+    load: _Load
+    check_s: float
+    """The CPU time of one check, which each shop makes once a day."""
+    released: _Load
+
+
+class _Fleet:
+    """A head office, and the process with its shops."""
+
+    def __init__(self, office: Node, plan: Plan, *words: str) -> None:
+        self.office = office
+        arguments = ["-m", "bench.shops", office.address.name, str(plan.shops), *words]
+        self._shops = office.sandbox.spawn(arguments, piped=True)
+        if self.tell("live")[1] < plan.shops:
+            raise RunFailed("not all shops have got their first copy")
+
+    def tell(self, command: str) -> Any:
+        """Return the answer of the shops to a command."""
+        shops = self._shops
+        assert shops.stdin and shops.stdout
+        shops.stdin.write(f"{command}\n".encode())
+        shops.stdin.flush()
+        is_ready = select.select([shops.stdout], [], [], TELL_S)[0]
+        if not (is_ready and (line := shops.stdout.readline())):
+            raise RunFailed(f"the shops have not answered '{command}'")
+        return json.loads(line)
+
+
+@contextmanager
+def _office(
+    parent: Sandbox, prices: _Prices, settings: Mapping[str, str] | None = None
+) -> Iterator[Node]:
+    """Start a head office with prices; all processes of its sandbox end with it."""
+    with Sandbox(parent=parent.directory) as sandbox:
+        office = start_office(sandbox, settings)
+        names = (f"{prices.prefix}{number}" for number in range(prices.number))
+        store(office, prices.command, ((name, "19.99") for name in names))
+        yield office
+
+
+def measure(sandbox: Sandbox, plan: Plan, parts: Collection[str]) -> Iterator[Row]:
+    """Measure those of ``PARTS`` that are among ``parts``."""
+    if "shops" in parts or "shops-hash" in parts:
+        release = {"PYTHONPATH": str(unpack_release(sandbox))}
+        with _office(sandbox, _KEYS, release) as office:
+            released = _change_prices(_Fleet(office, plan), _KEYS, plan)
+    if "shops" in parts or "returns" in parts:
+        with _office(sandbox, _KEYS) as office:
+            fleet = _Fleet(office, plan)
+            if "shops" in parts:
+                yield from _steady(fleet, released, plan)
+            for command in RETURNS if "returns" in parts else ():
+                yield _return(fleet, command, plan)
+    if "shops-hash" in parts:
+        prices = _Prices("HSET price:all", "item", plan.fields)
+        with _office(sandbox, prices) as office:
+            check_s = _check_s(office)
+            load = _change_prices(_Fleet(office, plan, "alike"), prices, plan)
+        what = f"{_about(plan)}, in one hash of {plan.fields:,} fields: CPU"
+        yield _cpu_row("hash-cpu", what, _Costs(load, check_s, released), 2, plan)
+
+
+def _about(plan: Plan) -> str:
+    return f"{plan.shops} shops and {PRICES_PER_S} prices/s"
+
+
+def _steady(fleet: _Fleet, released: _Load, plan: Plan) -> Iterator[Row]:
+    office = fleet.office
+    load = _change_prices(fleet, _KEYS, plan)
+    with _office(office.sandbox, _KEYS) as alone:
+        with linked_shop(office, pull="constant:") as idle:
+            before, began = idle.line.bytes, time.monotonic()
+            other_writes = _other_writes(office, alone, plan)
+            idle_per_s = (idle.line.bytes - before) / (time.monotonic() - began)
+        check_s = _check_s(alone)
+    costs = _Costs(load, check_s, released)
+    yield _cpu_row("cpu", f"{_about(plan)}: CPU", costs, 1, plan)
+    lag = f"median lag (p99 {percentile(load.lags_s, 99):.2f})"
+    for name, what, value, unit, limit in (
+        ("memory", "memory", load.memory_mib, " MiB", 250),
+        ("lag", lag, median(load.lags_s), " s", 1),
+        ("refused", "refused requests of shops", load.refused, "", 0),
+    ):
+        yield row(
+            f"links.{name}",
+            f"{_about(plan)}: {what}",
+            value,
+            unit=unit,
+            at_most=limit,
+            judged=plan.judged,
+        )
+    yield other_writes
+    yield row(
+        "links.idle",
+        "an idle link, both directions, with TLS and without TCP and IP",
+        idle_per_s,
+        unit=" bytes/s",
+        at_most=200,
+        judged=plan.judged,
+    )
+
+
+def _cpu_row(name: str, what: str, costs: _Costs, at_most: int, plan: Plan) -> Row:
+    load, check_s, released = costs
+    checks = 100 * plan.shops * check_s / DAY_S
+    return row(
+        f"links.{name}",
+        what,
+        (load.percent + checks) / released.percent,
+        unit=f" x {LAST_RELEASE}",
+        at_most=at_most,
+        judged=plan.judged,
+        besides=f"{load}, and {checks:.2f} % for checks of {check_s:.2f} s; "
+        f"{LAST_RELEASE} with keys: {released}",
+        samples={
+            "percent": load.percent + checks,
+            "released_percent": released.percent,
+            "check_s": check_s,
+            "memory_mib": load.memory_mib,
+            "lag_s": median(load.lags_s),
+        },
+    )
+
+
+def _check_s(office: Node) -> float:
+    """Return the CPU time that a head office without other shops takes for a check."""
+    with linked_shop(office, report_s=CHECK_REPORT_S) as link:
+        link.check()  # Else the end of the first copy might count, too.
+        before = office.cpu_s()
+        link.check()
+        return office.cpu_s() - before
+
+
+def _change_prices(fleet: _Fleet, prices: _Prices, plan: Plan) -> _Load:
+    """The value of a price is the time of its write, from which a shop gets its lag."""
+    fleet.tell("counts")
+    with redis_of(fleet.office) as line:
+        began = time.monotonic()
+
+        def write(number: int) -> None:
+            name = f"{prices.prefix}{number % prices.number}"
+            line.succeed(pipeline([f"{prices.command} {name} {time.monotonic():f}"]), 1)
+            time.sleep(max(began + (number + 1) / PRICES_PER_S - time.monotonic(), 0))
+
+        [share], _ = _spent([fleet.office], plan.seconds, write)
+    lags_s, refused = fleet.tell("counts")
+    if not lags_s:
+        raise RunFailed("no price has reached a shop")
+    return _Load(100 * share, fleet.office.rss_bytes() / 2**20, sorted(lags_s), refused)
+
+
+def _price(number: int) -> bytes:
+    path = key_path(f"price:{number % PRICES}")
+    return signed(put_request(path, f"{time.monotonic():f}"))
+
+
+def _spent(
+    nodes: list[Node], seconds: float, step: Callable[[int], object]
+) -> tuple[list[float], int]:
+    """Repeat a step; return the share of a core that each node took, and the count."""
+    before, began, steps = [node.cpu_s() for node in nodes], time.monotonic(), 0
+    while (took_s := time.monotonic() - began) < seconds:
+        step(steps)
+        steps += 1
+    shares = [(x.cpu_s() - s) / took_s for x, s in zip(nodes, before, strict=True)]
+    return shares, steps
+
+
+def _other_writes(office: Node, alone: Node, plan: Plan) -> Row:
+    """Write to both nodes in turn, and subtract what each takes without writes."""
+    nodes = [office, alone]
+    idle, _ = _spent(nodes, plan.seconds, lambda _: time.sleep(0.1))
+    with Client(office.address, True) as one, Client(alone.address, True) as other:
+
+        def write(number: int) -> None:
+            request = signed(put_request(key_path(f"other:{number % 500}"), "v" * 100))
+            one.succeed(request)
+            other.succeed(request)
+
+        busy, writes = _spent(nodes, plan.seconds, write)
+    us = [
+        (b - i) * plan.seconds / writes * 1e6 for b, i in zip(busy, idle, strict=True)
+    ]
+    return row(
+        "links.other",
+        f"CPU of a PUT of another key with {plan.shops} shops, one connection",
+        us[0] / us[1],
+        unit=" x without",
+        at_most=1.1,
+        judged=plan.judged,
+        besides=f"{us[0]:.0f} us against {us[1]:.0f} us, {writes} writes; "
+        f"idle {idle[0]:.1%} of a core against {idle[1]:.1%}",
+        samples={"us": us, "idle_percent": idle[0] * 100},
+    )
+
+
+def _return(fleet: _Fleet, command: str, plan: Plan) -> Row:
+    """Meanwhile one client changes prices, and one connects anew for each read."""
+    office = fleet.office
+    ended, waits, refused = Event(), list[float](), list[float]()
+
+    def ask(*, writes: bool) -> None:
+        with Client(office.address, secured=True) as client:
+            for number in count():
+                read = signed(get_request(key_path("price:0")))
+                request, began = _price(number) if writes else read, time.monotonic()
+                try:
+                    is_served = client.ask(request, within_s=READY_S).status < 300
+                except (OSError, BrokenAnswer):
+                    is_served = False
+                waits.append(took_s := time.monotonic() - began)
+                refused.extend([] if is_served else [took_s])
+                if not writes:
+                    client.close()
+                if ended.wait(1 / PRICES_PER_S - took_s):
+                    return
+
+    before = office.cpu_s()
+    with ThreadPoolExecutor() as threads:
+        clients = [threads.submit(ask, writes=writes) for writes in (True, False)]
+        try:
+            took_s, live = fleet.tell(command)
+        finally:
+            ended.set()
+    for client in clients:
+        client.result()
+    found = row(
+        f"links.{command}",
+        f"longest wait of other clients while all shops return {RETURNS[command]}",
+        max(waits),
+        unit=" s",
+        at_most=1,
+        judged=plan.judged,
+        besides=f"{len(refused)} of {len(waits)} refused; {live} are live after "
+        f"{took_s:.1f} s, for {office.cpu_s() - before:.1f} s of CPU; "
+        f"{office.rss_bytes() / 2**20:.0f} MiB",
+        samples={
+            "waits_s": waits,
+            "refused": len(refused),
+            "took_s": took_s,
+            "live": live,
+        },
+    )
+    has_failed = found.met and (refused or live < plan.shops)
+    return replace(found, met=False) if has_failed else found
