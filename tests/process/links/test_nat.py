@@ -14,6 +14,7 @@ from tests.hosts.host_case import missing
 from tests.hosts.namespaces import Namespace
 from tests.hosts.network import DIES_WITH_US, NETWORK, Host, Network
 from tests.process.harness import Place, wait_until
+from tests.process.released import unpack_commit
 
 from .clusters import Cluster, ShopsCase, change_file, until
 
@@ -60,6 +61,12 @@ class Router:
         commands = [f"add rule ip router faults {rule}" for rule in rules]
         feed = "\n".join(["flush chain ip router faults", *commands])
         self._namespace.run("nft", "-f", "-", feed=feed)
+
+    def slow_down(self, kbit_per_s: int) -> None:
+        """Limit both directions; a queue holds 30 kB, as in a modem."""
+        limit = f"root tbf rate {kbit_per_s}kbit burst 1600 limit 30000"
+        for device in "eth0", "lan":
+            self._namespace.run(*f"tc qdisc add dev {device} {limit}".split())
 
     def change_address(self) -> None:
         """Take a new public address; the kernel forgets all connections."""
@@ -157,6 +164,43 @@ class NatTests(ShopsCase):
             self.assertEqual(shop.queue("orders"), [order])
             return orders[sent:]
         raise FailTest("no order has arrived")
+
+    def test_16_kbit(self) -> None:
+        """Values that fill the line for a minute each way arrive without a cut."""
+        office, shop = self.start_chain(offices=1, shops=1)
+        self.router.slow_down(16)
+        value, before = token_hex(80_000), len(shop.asked.log_text)
+        office.ask("SET", "price:photo", value)
+        shop.ask("SET", "sale:photo", value)
+        for end, key in (shop, "price:photo"), (office, "shop37:sale:photo"):
+            wait_until(f"{key} arrives", partial(end.ask, "EXISTS", key), 300)
+            self.assertTrue(end.ask("GET", key) == value)
+        self.assert_works(shop)
+        self.assertNotIn("is cut", shop.asked.log_text[before:])
+
+    def test_a_slow_shop_of_0_8(self) -> None:
+        """It sends a value in one request, for which head office waits a minute."""
+        office, shop = self.start_chain(offices=1, shops=1)
+        shop.kill()
+        shop = self.prepare_shop(
+            self.add_link("old"), ["192.168.1.11:8090"], shop.asked.place
+        )
+        shop.asked.settings["PYTHONPATH"] = str(
+            unpack_commit("59ea6cc5", self.directory)
+        )
+        shop.start()
+        office.wait_for("live", name="old")
+        self.router.slow_down(64)
+        shop.ask("SET", "sale:photo", token_hex(400_000))
+        arrived = partial(office.ask, "EXISTS", "old:sale:photo")
+        wait_until("the sale arrives", arrived, 300)
+
+    def test_large_packets_are_dropped(self) -> None:
+        """The reason names the MTU."""
+        _, shop = self.start_chain(offices=1, shops=1)
+        self.router.filter("meta length > 600 drop")
+        shop.restart()
+        shop.wait_for_reason("connected, but no answer in time.*MTU")
 
     def test_cuts_and_kills(self) -> None:
         """Mirrors end equal, and 2,000 jobs arrive once and in order, each way."""
