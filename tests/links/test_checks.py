@@ -6,10 +6,12 @@ from twisted.internet.defer import Deferred, ensureDeferred
 
 from tests.links.mirror_cases import CheckCase, fill_hash, write_each_type, write_many
 from tests.selection import slow
+from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.core.keys.link_rules import LinkRules
 from twisted_kvs.core.messages.requests import Write
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.links import mirrors
+from twisted_kvs.links import mirrors, wanted_keys
+from twisted_kvs.links.calls.base import LINK_PROTOCOL
 from twisted_kvs.links.calls.checks import CompareRanges, ListDigests, ListRanges
 from twisted_kvs.links.calls.mirrors import ReadKeys, ReadPart
 from twisted_kvs.links.ends import digests
@@ -153,6 +155,26 @@ class CheckTests(CheckCase):
         self.assertNotEqual(self.calls_of(ReadKeys), [])
         self.assertEqual([r.repaired for r in self.chain.reach("live").rules], [0] * 4)
 
+    def test_a_value_that_waits_for_its_copy_is_no_repair(self) -> None:
+        """A link that restarts meanwhile neither counts it, nor copies it twice."""
+        self.start()
+        self.chain.delay_s = 0.2
+        for n in range(5):
+            self.office("RPUSH", f"price:{n}", *range(500))
+        self.advance(0.5)
+        self.assertEqual(self.restart_link(), 0)
+        self.assert_mirrored()
+
+    @slow
+    def test_a_missing_large_value_is_a_repair(self) -> None:
+        """The operator learns of it, as of any other key."""
+        self.start()
+        fill_hash(self.office, "price:hash")
+        self.advance(3)
+        self.tamper(self.shop, "DEL", "price:hash")
+        self.assertEqual(self.restart_link(), 1)
+        self.assert_mirrored()
+
     def test_a_source_replaced_during_a_check(self) -> None:
         """The shop deletes no key because an empty head office lacks it."""
         self.start(LinkRules("shop7", pull=("price:",)))
@@ -257,3 +279,30 @@ class RefusalTests(CheckCase):
         self.assertIn("sale:xxx", self.chain.reach("behind").rules[1].reason)
         self.shop("DEL", long)
         self.chain.reach("live")
+
+    def test_more_refused_keys_than_the_link_remembers(self) -> None:
+        """They arrive when there is room, although one key never will."""
+        self.patch(wanted_keys, "BLOCKED_MAX", 4)
+        self.start(office=Settings(data_bytes_max=100_000))
+        self.office("SET", "own", "x" * 95_000)
+        self.shop("SET", "sale:" + "x" * 4090, 1)
+        self.advance(1)
+        write_many(self.shop, "sale:", 10)
+        self.chain.reach("behind")
+        self.office("DEL", "own")
+        self.advance(30)
+        self.assertEqual(len(self.office("KEYS", "shop7:sale:*")), 10)
+
+    def test_head_office_goes_back_to_an_older_release(self) -> None:
+        """The refused key arrives, although the link can no longer ask for room."""
+        self.start(office=Settings(data_bytes_max=100_000))
+        self.office("SET", "own", "x" * 95_000)
+        self.shop("SET", "sale:1", "x" * 10_000)
+        self.chain.reach("behind")
+        self.chain.cut_line()
+        self.advance(35)
+        self.patch(CommonProtocol, "version", LINK_PROTOCOL - 1)
+        self.office("DEL", "own")
+        self.chain.heal()
+        self.advance(30)
+        self.assert_mirrored()

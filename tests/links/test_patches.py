@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+from msgspec import Raw
+from twisted.internet.defer import ensureDeferred
+
 from tests.links.mirror_cases import COUNT, LineCase, fill_hash
 from tests.selection import slow
 from twisted_kvs.commands import patches
+from twisted_kvs.core.errors import BadRequest
+from twisted_kvs.core.keys.link_rules import Rule
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.links.calls.mirrors import ReadItems, ReadPart
+from twisted_kvs.links.calls.mirrors import Change, ReadItems, ReadPart
+from twisted_kvs.links.ends import repairs
 
 PAGE_BYTES = 4000
 """More than one changed page takes on the line, and a tenth of a whole collection."""
@@ -132,6 +138,37 @@ class PatchTests(LineCase):
         self.advance(1)
         self.assert_mirrored()
 
+    def test_a_hash_that_changes_faster_than_spans_are_fetched(self) -> None:
+        """It catches up after a long write, since the stream has the later pages."""
+        self.patch(repairs, "CHUNKS_MAX", 1)
+        self.chain.delay_s = 0.5
+        self.office("HSET", "price:all", *[w for n in range(COUNT) for w in (n, n)])
+        for n in range(200):
+            self.office("HSET", "price:all", f"f{n}", "new")
+            self.advance(0.1)
+        status = self.chain.status()
+        self.assertEqual(status and status.state, "live")
+        self.advance(2)
+        self.assert_mirrored()
+
+    def test_a_span_without_positions(self) -> None:
+        """Head office refuses it, and does not search for its end."""
+        [line], rule = self.chain.lines.values(), Rule("pull", "price:")
+        change = Change("all", Raw(b'{"kind":"hash"}'), True, "shape", [(5, 5)])
+        asking = ensureDeferred(line.ask(ReadItems(rule, "", change, 1000)))
+        self.assertRaises(BadRequest, self.chain.machines.wait, asking)
+
+    def test_a_ttl_that_is_removed_during_the_copy(self) -> None:
+        """The hash arrives, although the parts of its first copy have expired."""
+        self.chain.delay_s = 0.5
+        fill_hash(self.office, "next")
+        self.office("EXPIRE", "next", 3)
+        self.office("RENAME", "next", "price:next")
+        self.advance(2)
+        self.office("PERSIST", "price:next")
+        self.advance(30)
+        self.assert_mirrored()
+
 
 @slow
 class FullTargetTests(LineCase):
@@ -150,4 +187,32 @@ class FullTargetTests(LineCase):
         self.shop.start()
         self.advance(10)
         self.assertEqual(self.shop("HLEN", "price:all"), 1200)
+        self.assert_mirrored()
+
+    def test_a_refused_field_is_deleted(self) -> None:
+        """The mirror becomes live again, although the shop has no more room."""
+        self.start(shop=Settings(data_bytes_max=400_000))
+        fill_hash(self.office, "price:all")
+        self.advance(3)
+        self.shop("SET", "own", "x" * 300_000)
+        self.office("HSET", "price:all", "junk", "x" * 1000)
+        self.chain.reach("behind")
+        self.office("HDEL", "price:all", "junk")
+        self.assertEqual(self.chain.reach("live", limit_s=90).rules[0].repaired, 0)
+        self.assert_mirrored()
+
+    def test_refused_fields_wait_for_enough_room(self) -> None:
+        """A little more room does not make the shop upload all of them again."""
+        self.start(office=Settings(data_bytes_max=1_000_000))
+        fill_hash(self.shop, "sale:all", 1000)
+        self.advance(3)
+        self.office("SET", "own", "x" * 850_000)
+        fill_hash(self.shop, "sale:all", 8000)
+        self.advance(10)
+        before = self.carried()
+        self.office("SET", "own", "x" * 800_000)
+        self.advance(35)
+        self.assertLess(self.carried() - before, PAGE_BYTES)
+        self.office("DEL", "own")
+        self.chain.reach("live", limit_s=60)
         self.assert_mirrored()

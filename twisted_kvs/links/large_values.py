@@ -18,6 +18,7 @@ are only in memory.  Without them, the next change begins with a comparison.
 from __future__ import annotations
 
 import math
+from collections import Counter
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -52,6 +53,8 @@ SHAPES_MAX, DIRTY_MAX = 10_000, 20_000
 """How many shapes a mirror remembers, and how many dirty spans of one collection."""
 PATCH_SPANS_MAX = 200
 """How many spans one call asks for.  A comparison pauses while more are dirty."""
+_RANGE_BYTES = 20
+"""About what the comparison of one range costs on the line."""
 _NO_ROOM = CapReached, StorageFull
 _REFUSALS = BadRequest, TooLarge, *_NO_ROOM
 
@@ -127,10 +130,14 @@ class LargeValues:
         """Whether the feed has reported the value since its copy began."""
         self._retry_at: dict[str, float] = {}
         self._discarded_names: set[str] = set()
-        """The values that were replaced during their last copy.  The next copy is
-        published in any case, or a busy value would never arrive."""
+        """The values whose last copy was given up, since they were replaced or their
+        parts were lost.  The next copy is published in any case, or a busy value would
+        never arrive."""
         self._refused_copies: dict[str, tuple[Want, str]] = {}
         """The collections that are patched, because there was no room for a copy."""
+        self._retry_bytes = Counter[str]()
+        """For each waiting collection: the bytes of its compared ranges and refused
+        patches, which another try would send again."""
 
     def resume(self, found: Found) -> None:
         """Go on after an error with what is still true."""
@@ -146,6 +153,7 @@ class LargeValues:
         self._shapes.pop(name, None)
         self._dirty.pop(name, None)
         self._refused_copies.pop(name, None)
+        self._retry_bytes.pop(name, None)
         self.suspects.discard(name)
         if self._comparison and self._comparison.change.name == name:
             self._comparison = None
@@ -161,7 +169,13 @@ class LargeValues:
         """
         name = change.name
         is_patch = bool(change.shape) and self._shapes.get(name) == change.shape
-        if is_patch and change.items and name not in waiting:
+        header = replace(change, spans=[], items=NO_JSON)
+        self._wanted.note_change(name)
+        # Also while other spans wait: a busy collection may change faster than its
+        # spans can be fetched.
+        if is_patch and change.items and name not in self._refused_copies:
+            if name in waiting:
+                waiting[name] = header
             return True
         self.suspects.discard(name)
         dirty = merged_spans([*self._dirty.get(name, ()), *change.spans])
@@ -169,22 +183,28 @@ class LargeValues:
             self._dirty[name] = dirty
         else:
             self.forget(name)
-        if name in self._wanted.blocked and not (is_patch or name in waiting):
-            self._wanted.note_change(name)
-        else:
-            waiting[name] = replace(change, spans=[], items=NO_JSON)
+        if is_patch or name in waiting or name not in self._wanted.blocked:
+            waiting[name] = header
         return False
 
     def note_refusals(self, updated: Updated) -> None:
         """Want the keys that an update has left out."""
         for name, need in updated.refused.items():
-            self._wanted.refuse(name, Want(need, need), updated.reason)
+            want = Want(need, need)
+            if name in self._shapes:  # Another try compares and patches all of it.
+                need = max(need, self._retry_bytes[name])
+                want = Want(need, not_before=self._retry_time(need))
+            self._wanted.refuse(name, want, updated.reason)
         for name in updated.unpatched:
             if refusal := self._refused_copies.get(name):
                 self._wanted.refuse(name, *refusal)
             else:
                 self._wanted.add(name, Want())
             self.forget(name)
+
+    def _retry_time(self, size: int) -> float:
+        """Return when so many refused bytes may be sent again without more room."""
+        return self._transfer.world.now() + max(REFUSED_RETRY_S, retry_after_s(size))
 
     @property
     def next_at(self) -> float:
@@ -238,6 +258,8 @@ class LargeValues:
             if not (await transfer.target.ask(call)).names:
                 self._begin_comparison(change, may_copy=True)
                 return
+        if name in self.suspects:
+            await self._count_repair(name)
         self._begin_copy(change)
 
     # Comparisons and patches.
@@ -261,6 +283,7 @@ class LargeValues:
             return
         call = CompareRanges(transfer.rule, after, found.ranges, change)
         differing = await transfer.target.ask(call)
+        self._retry_bytes[change.name] += _RANGE_BYTES * len(found.ranges)
         if differing and change.name in self.suspects:
             await self._count_repair(change.name)
         is_replaced = not after and 2 * len(differing) > len(found.ranges)
@@ -280,6 +303,7 @@ class LargeValues:
             return
         self._comparison = None
         if not change.shape:
+            self.forget(change.name)
             waiting = self._waiting_after(change.name, has_arrived=True)
             await self._record.apply([], replace(self._record.progress, large=waiting))
 
@@ -308,9 +332,11 @@ class LargeValues:
         waiting = self._waiting_after(name, has_arrived=has_arrived)
         updated = await self._record.update([patch], replace(progress, large=waiting))
         self._dirty[name] = dirty
+        self._retry_bytes[name] += len(patch.items) * (name in updated.refused)
         self.note_refusals(updated)
         if has_arrived:
             self._dirty.pop(name, None)
+            self._retry_bytes.pop(name, None)
             self._refused_copies.pop(name, None)
         elif name in updated.unpatched:
             waiting = self._waiting_after(name, has_arrived=True)
@@ -336,6 +362,8 @@ class LargeValues:
         if (part := await transfer.source.ask(call)) is None:
             await self._end_copy(copy._replace(shapes=frozenset()), [])  # It is gone.
             return
+        if not record.has_new_calls:  # No patches will follow a mixed copy.
+            part = replace(part, shape="")
         is_whole = not copy.offset and part.cursor == "0" and len(part.changes) == 1
         copy = copy.after(part)
         try:
@@ -369,7 +397,7 @@ class LargeValues:
         await record.apply(whole, replace(record.progress, large=waiting))
         self._discarded_names.discard(name)
         self.stuck_reason = ""
-        if not (copy.shape and record.has_new_calls):
+        if not copy.shape:
             self._pause_after(copy)
             return
         self._copy = None
@@ -389,14 +417,19 @@ class LargeValues:
         self._copy = self._unconfirmed_copy = None
         # Delete the parts, so that they do not keep the target at its cap.
         await record.apply([Change(name)], record.progress, is_part=True)
+        if isinstance(error, BadRequest) and name not in self._discarded_names:
+            # The parts may be gone: they expire with the TTL that the value had first.
+            self._discarded_names.add(name)
+            self._pause_after(copy)
+            return
         change, need = record.progress.large[name], NEVER
         if isinstance(error, _NO_ROOM) and record.has_new_calls:
             # The size of the value is unknown.  Demand a quarter more room than there
             # is, so that all tries together cost only a few times as much as the last.
             room = await transfer.target.ask(AskRoom(transfer.rule))
             need = min(room + room // 4 + 1, NEVER - 1)
-        retry_at = transfer.world.now() + max(REFUSED_RETRY_S, retry_after_s(copy.size))
-        want = Want(need, not_before=retry_at)
+        retry_at = self._retry_time(copy.size)
+        want = Want(need, not_before=retry_at, has_changed=self._is_copy_outdated)
         reason = f"{transfer.rule.name}{name:.200}: {error}"
         if not record.has_new_calls:
             self._retry_at[name], self.stuck_reason = retry_at, reason

@@ -90,6 +90,9 @@ class Mirror(Transfer):
         """Like ``checks_asked``: at the last begin of a check or full copy, and at the
         last doubt about the target.  The daily check is no such doubt."""
         self._daily_check_at = math.inf
+        self._had_new_calls = False
+        self._must_copy_all = False
+        """Whether wanted keys were forgotten, and no full copy has begun since."""
         self._doubt_target()
 
     def ask_for_check(self) -> None:
@@ -102,20 +105,26 @@ class Mirror(Transfer):
 
     async def run(self, choices: Mapping[str, Choice]) -> None:
         record, has_new_calls = self._record, self._record.has_new_calls
+        if has_new_calls != self._had_new_calls:
+            self._had_new_calls = has_new_calls
+            self._start_over()
+            self._doubt_target()
         await self._resume(choices)
         since = self.checkpoint = record.progress.since
         try:
             with closing(await self._follow(since, with_patches=has_new_calls)) as feed:
                 while not (self.fills and self.busy_since is None):
                     if record.has_new_calls != has_new_calls:
-                        self._large.clear()
-                        self._wanted.clear()
-                        self._doubt_target()
                         raise Closed("an end has got another protocol version")
                     await self._step(feed)
                     self._update_status()
         finally:
             self._note_hold_id()
+
+    def _start_over(self) -> None:
+        self._must_copy_all |= bool(self._wanted.lacking)
+        self._large.clear()
+        self._wanted.clear()
 
     async def _resume(self, choices: Mapping[str, Choice]) -> None:
         record = self._record
@@ -138,11 +147,11 @@ class Mirror(Transfer):
         if choice := choices.get(self.hold_id):
             if choice == "fill" and self.rule.starts_at_shop:
                 await self._fill_source()
-        elif len(records) == 1:
+        elif len(records) == 1 and not self._must_copy_all:
             return records[0]
         elif records:
-            # Copy all keys again: both sides of a partition have written them, and
-            # CRDTs have added up.
+            # Copy all keys again: some are missing, or both sides of a partition have
+            # written them, and CRDTs have added up.
             for record in records:
                 await self.source.ask(FindMissing(self.rule, record.since, []))
         else:
@@ -270,14 +279,14 @@ class Mirror(Transfer):
         self.checkpoint = batch.progress.since
         if batch.has_reset:  # The full copy makes the ends equal, as a check would.
             self._check, self._checks_begun = None, self.checks_asked
+            self._must_copy_all = False
 
     def _add_page(self, batch: _Batch, page: Page) -> None:
         if page.reset:
             batch.progress = Progress(sweep=None if self.fills else "")
             batch.changes, batch.large, batch.has_reset = {}, {}, True
             self._seen_at_source = set()
-            self._large.clear()
-            self._wanted.clear()
+            self._start_over()
         for change in page.changes:
             self._add_change(batch, change)
             is_sweeping = batch.progress.sweep is not None
@@ -323,7 +332,7 @@ class Mirror(Transfer):
         wanted, now = self._wanted, self.world.now()
         if now >= self._daily_check_at:
             self._daily_check_at, self.checks_asked = math.inf, self.checks_asked + 1
-        if wanted.forgotten and not (wanted.blocked or wanted.due or self._check):
+        if wanted.needs_check and not self._check:
             self._doubt_target()
         if not self._may_check or wanted.due or self._large.suspects:
             return
@@ -351,14 +360,15 @@ class Mirror(Transfer):
         for change in states.changes:
             if wants[change.name].is_suspect and change.name not in large:
                 suspects.add(change.name)
-            elif wants[change.name].is_suspect and change.is_large and not change.shape:
+            elif change.name in large and change.is_large and not change.shape:
                 continue  # It waits for a copy anyway.
             self._large.forget(change.name)
             large.pop(change.name, None)
             large |= {change.name: change} if change.is_large else {}
         changes = [change for change in states.changes if not change.is_large]
+        on_their_way = {*states.changing, *record.progress.large}
         await self._update(changes, replace(record.progress, large=large))
         self._large.suspects |= suspects & large.keys()
         for name, want in wants.items():
-            if wanted.due.pop(name, None) and name not in states.changing:
+            if wanted.due.pop(name, None) and name not in on_their_way:
                 self.repaired += want.is_repair

@@ -78,6 +78,12 @@ class WantedKeys:
         )
 
     @property
+    def needs_check(self) -> bool:
+        """Whether to search for the forgotten keys, since many would fit in now."""
+        has_space = len(self.blocked) <= BLOCKED_MAX // 2
+        return bool(self.forgotten) and has_space and not self.due
+
+    @property
     def next_at(self) -> float:
         """When there is something to do."""
         return -math.inf if self.due else self._ask_at if self.blocked else math.inf
@@ -97,6 +103,11 @@ class WantedKeys:
             # The room was only an estimate, so demand more of it next time.
             need = min(max(want.need, 2 * earlier.need), NEVER)
             want = want._replace(need=need, is_repair=earlier.is_repair)
+        elif earlier := self.blocked.get(name):  # Another patch of the same value.
+            want = want._replace(
+                need=max(want.need, earlier.need),
+                not_before=max(want.not_before, earlier.not_before),
+            )
         if not self.blocked:
             self._pause_s = ROOM_FIRST_S
             self._ask_at = self._transfer.world.now() + ROOM_FIRST_S
@@ -115,8 +126,9 @@ class WantedKeys:
         self.blocked.pop(name, None)
 
     def note_change(self, name: str) -> None:
-        """Note that a blocked large value has changed, so that it may fit now."""
-        self.blocked[name] = self.blocked[name]._replace(has_changed=True)
+        """Note that a large value has changed; if it is blocked, it may fit now."""
+        if want := self.blocked.get(name):
+            self.blocked[name] = want._replace(has_changed=True)
 
     async def unblock(self) -> None:
         """Ask the target for its room if it is time, and let the keys go that fit."""

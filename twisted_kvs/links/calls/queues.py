@@ -80,6 +80,8 @@ class WouldAccept(RuleCall[None], frozen=True):
     """Fail if the target would refuse an element of this size; 0.8.0 lacks the call."""
 
     size: Count
+    needs_room: bool = False
+    """Whether to fail also if the element would take the data above the cap."""
     allowed = ("send",)
 
 

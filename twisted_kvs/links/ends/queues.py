@@ -154,7 +154,7 @@ class QueueEnd:
         await self.store.run(self._on_list(b"LLEN"))  # Fails for another type.
         if call.size > (limit := self.store.node.settings.value_bytes_max):
             raise TooLarge(f"it has {call.size} bytes; KVS_VALUE_BYTES_MAX is {limit}")
-        if not await self.store.room(for_mirror=False):
+        if await self.store.room(for_mirror=False) <= call.size * call.needs_room:
             raise CapReached("the data has reached 'maxmemory', or the disk is full")
 
     async def accept(self, call: Accept) -> list[Batch]:

@@ -12,11 +12,11 @@ from twisted_kvs.commands.collection_chunks import (
     CollectionChunk,
 )
 from twisted_kvs.core.errors import BadRequest
-from twisted_kvs.core.pages.paths import POSITIONS, Span, merged_spans, spans_from
+from twisted_kvs.core.pages.paths import POSITIONS, Span, spans_from
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.links.calls.mirrors import Change, ReadItems, ReadKeys, States
 
-from .mirrors import MirrorEnd, items_field, kind_of_large
+from .mirrors import MirrorEnd, items_field, kind_of_large, spans_of
 from .walks import Item, read_items_from
 
 FEED_PAGES_MAX, CHUNKS_MAX = 8, 16
@@ -54,7 +54,7 @@ async def read_items(end: MirrorEnd, call: ReadItems) -> Change | None:
     change, past = call.change, await end.payload(call.since)
     if not (kind := kind_of_large(change)).is_collection:
         raise BadRequest("only a hash, set or zset has spans")
-    spans, bytes_max = merged_spans(change.spans), min(call.bytes_max, CHUNK_BYTES)
+    spans, bytes_max = spans_of(change), min(call.bytes_max, CHUNK_BYTES)
     items, reached = await _items_in(end, change, spans, bytes_max, past)
     if await end.shape(change.name, past) != change.shape:
         return None

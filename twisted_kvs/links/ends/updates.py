@@ -19,7 +19,7 @@ from twisted_kvs.core.crdt.draft import BYTES_MAX
 from twisted_kvs.core.errors import BadRequest, CapReached, StorageFull, TooLarge
 from twisted_kvs.core.gc.usage import value_bytes
 from twisted_kvs.core.messages.requests import Write
-from twisted_kvs.core.pages.paths import merged_spans, spans_from
+from twisted_kvs.core.pages.paths import spans_from
 from twisted_kvs.links.calls.mirrors import (
     NEVER,
     Change,
@@ -34,7 +34,7 @@ from twisted_kvs.web.messages.kinds import (
     parse_time,
 )
 
-from .mirrors import MirrorEnd, batches, decode_value, kind_of_large, write_of
+from .mirrors import MirrorEnd, batches, decode_value, kind_of_large, spans_of, write_of
 from .store import Record
 
 _NO_ROOM, _INVALID = (CapReached, StorageFull), (BadRequest, TooLarge)
@@ -156,7 +156,7 @@ def _parse_patch(change: Change) -> Patch:
     items = parse_collection_chunk(fields.kind, text, BYTES_MAX, offset=0).items
     return Patch(
         kind,
-        merged_spans(change.spans),
+        spans_of(change),
         items,
         {}
         if times is msgspec.UNSET
