@@ -156,6 +156,18 @@ class TruthTests(LineCase):
         self.chain.reach("live", limit_s=60)
         self.assert_mirrored()
 
+    def test_a_long_page_on_a_line_that_was_fast(self) -> None:
+        """The rule is behind while that page travels, although it fits the window."""
+        self.start(wire=(wire := Wire(buffer_bytes=2**22)))
+        self.office("SET", "price:1", noise(500_000))
+        self.advance(5)
+        wire.set_speed(16)
+        self.office("SET", "price:1", noise(100_000))
+        self.advance(8)
+        self.assertEqual(self.state_of("pull"), "behind")
+        self.chain.reach("live", limit_s=90)
+        self.assert_mirrored()
+
     def test_a_line_that_becomes_slow(self) -> None:
         """A price changes faster than the line carries it, and stays seconds old."""
         self.start(wire=(wire := Wire(buffer_bytes=2**22)))

@@ -16,6 +16,8 @@ import msgspec
 from twisted_kvs.core.errors import BadRequest, TooLarge
 from twisted_kvs.core.keys.link_rules import MESSAGE_BYTES_MAX
 
+from .calls.pieces import Piece, PutPiece
+
 _GZIP_WBITS = 31
 _SLICE_BYTES = 4096
 """zlib copies the input that follows a member.  It gets the input in slices, or the
@@ -32,6 +34,10 @@ class Refusal(msgspec.Struct, frozen=True):
 def encode(message: object) -> bytes:
     """Return a message as one gzip member."""
     text = msgspec.json.encode(message) + b"\n"
+    if isinstance(message, Piece | PutPiece):
+        # Compressed bytes in base64 have no repeats; do not search for any.
+        deflater = zlib.compressobj(1, wbits=_GZIP_WBITS, strategy=zlib.Z_HUFFMAN_ONLY)
+        return deflater.compress(text) + deflater.flush()
     # The fastest level compresses five times as fast, but its output is a third larger.
     return zlib.compress(text, 6 if len(text) < 2**20 else 1, _GZIP_WBITS)
 

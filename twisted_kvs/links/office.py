@@ -62,6 +62,10 @@ one shop per ``RECONNECT_INTERVAL_S``.  If all started at once, their calls woul
 out, and they would dial again and again."""
 UPLOAD_BYTES_MAX = 2 * MESSAGE_BYTES_MAX
 """Limit for the uploads that this node joins in its memory at once."""
+UNANNOUNCED_BYTES_MAX = 8 * 1024
+"""The slowest line carries such a page before its rule would count as behind."""
+_NOTICE = gzip_messages.encode(Page([], "", live=False))
+"""A page without a checkpoint tells the shop that a long page follows."""
 _CALLS = reduce(or_, ANSWERS)
 _NOT_UPLOADED = Follow, BeginUpload, PutPiece, RunUpload
 _RATIO_MAX = 64
@@ -263,10 +267,14 @@ class _FeedBody:
     _call: Follow
     _burst_at: float = -math.inf
     _burst_bytes: int = 0
+    _announced: bytes | None = None
 
     async def next(self) -> bytes | None:
         if self not in self._shop_streams:
             return None
+        if announced := self._announced:
+            self._announced = None
+            return announced
         try:
             page = await self._pages.read()
         except KVSError as error:
@@ -282,9 +290,16 @@ class _FeedBody:
             self._encoded[page] = encoded
             self._burst_bytes += len(encoded)
             if not bytes_max or self._burst_bytes <= bytes_max:
-                return encoded
+                return self._announce(encoded)
         self.close()
         return _TOO_LONG
+
+    def _announce(self, encoded: bytes) -> bytes:
+        """Return an encoded page, or the notice that must precede a long one."""
+        if not self._call.answer_bytes_max or len(encoded) <= UNANNOUNCED_BYTES_MAX:
+            return encoded
+        self._announced = encoded
+        return _NOTICE
 
     def close(self) -> None:
         self._pages.close()

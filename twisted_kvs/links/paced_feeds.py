@@ -10,6 +10,10 @@ exceed it.  The shop then fetches the next page in pieces, and opens a new strea
 pages fit again.  It also opens a new stream if a page arrives late, and such a page is
 not live.  A new stream begins at the last checkpoint, and so sends a key that has
 changed many times only once.
+
+A line may become slow at any time, and one page within the old window then takes
+minutes.  So head office announces a long page, and the shop fetches it in pieces if it
+does not arrive in time.
 """
 
 from __future__ import annotations
@@ -34,6 +38,8 @@ from .transfer import Terms, World
 
 LATE_S = 2 * WINDOW_S
 """A page is late if it is older than this: it may wait behind one other window."""
+OVERDUE_WINDOWS = 3
+"""An announced page is overdue after the time for so many windows."""
 STREAMED_PAGES_MIN = 4
 """A feed that is catching up opens a stream if so many pages fit into the window.  For
 fewer, the new connection costs more than the requests that it saves."""
@@ -75,6 +81,8 @@ class _Stream:
     clock_offset_s: float | None = None
     """The shop's clock minus that of head office, plus the least delay of a page."""
     was_live: bool = False
+    due_at: float = math.inf
+    """When a page that head office has announced is overdue."""
 
     def sent_at(self, page: Page, now: float) -> float:
         """Return when head office has sent a page that has just arrived."""
@@ -151,15 +159,37 @@ class PacedFeed:
         await self.open()
         return Page([Change("")], "", live=True)
 
-    async def _read(self, stream: _Stream, wait_s: float | None) -> Page | None:
+    async def _receive(self, stream: _Stream, wait_s: float | None) -> Page | None:
+        """Return a stream's next page; raise ``AnswerTooLong`` if it is overdue."""
         down, began = self._line.down, self._now()
-        try:
-            page = await stream.feed.next(wait_s)
-        except PeerError:
-            if not stream.was_live and self._now() - began > down.window_s:
-                down.failed(down.window_bytes)
-                self._line.publish()
-            raise
+        until = math.inf if wait_s is None else began + wait_s
+        while True:
+            left_s = max(min(until, stream.due_at) - self._now(), 0)
+            try:
+                page = await stream.feed.next(left_s if left_s < math.inf else None)
+            except PeerError:
+                is_slow = not stream.was_live and self._now() - began > down.window_s
+                if is_slow or stream.due_at < math.inf:
+                    self._note_failure()
+                raise
+            if page is None and stream.due_at <= until:
+                self._note_failure()
+                raise AnswerTooLong
+            if page is None:
+                return None
+            if page.checkpoint:
+                stream.due_at = math.inf
+                return page
+            stream.due_at = self._now() + OVERDUE_WINDOWS * down.window_s
+            if self._call.rule.is_mirror:
+                self._fall_behind(self._now())
+
+    def _note_failure(self) -> None:
+        self._line.down.failed(self._line.down.window_bytes)
+        self._line.publish()
+
+    async def _read(self, stream: _Stream, wait_s: float | None) -> Page | None:
+        page = await self._receive(stream, wait_s)
         if page is None or not self._call.rule.is_mirror:
             stream.was_live |= page is not None
             return page

@@ -58,7 +58,8 @@ class Throughput:
     def failed(self, size: int) -> None:
         """Note that a message of up to ``size`` bytes has not arrived."""
         if size > WINDOW_BYTES_MIN:
-            self._shrink(min(size, self.window_bytes) / 2)
+            # The line may have become much slower; if not, the window soon regrows.
+            self._shrink(min(size / 2, self.window_bytes / 2, FIRST_BYTES))
 
     def _shrink(self, size: float) -> None:
         self.window_bytes = max(int(min(size, self.window_bytes)), WINDOW_BYTES_MIN)

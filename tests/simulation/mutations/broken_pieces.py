@@ -73,6 +73,13 @@ MUTATIONS = (
     ),
     Mutation(
         "links",
+        "a long page travels unannounced",
+        "return self._announce(encoded)",
+        "return encoded",
+        f"{_LINES}.TruthTests.test_a_long_page_on_a_line_that_was_fast",
+    ),
+    Mutation(
+        "links",
         "a proxy's limit is forgotten at once",
         "self._refused_until = self.world.now() + REFUSAL_S",
         "pass",
