@@ -48,7 +48,7 @@ class Offer(RuleCall[Offered], frozen=True):
     received: Annotated[list[Batch], Meta(max_length=RECEIVED_MAX)]
     """The target's last batch; a partition may leave several."""
     id: Text
-    """The id to use if the source begins a new batch."""
+    """Names this call; the id of a new batch begins with it."""
     count_max: Annotated[int, Meta(ge=1, le=ELEMENTS_MAX)] = ELEMENTS_MAX
     overrides: Text | None = None
     """The id of a ``conflict`` that an operator has chosen to go on from."""

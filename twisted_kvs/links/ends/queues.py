@@ -101,14 +101,14 @@ class QueueEnd:
             if batch.parent == last.id and batch.digests == digests[:count]:
                 break
         else:
-            count = len(digests)
-            batch = Batch(
-                call.id, last.number + 1, last.total + count, last.id, digests
-            )
+            count, name = len(digests), _new_id(call, last, digests)
+            batch = Batch(name, last.number + 1, last.total + count, last.id, digests)
             await self._save(record, [last, *unconfirmed[1 - UNCONFIRMED_MAX :], batch])
         batch = replace(batch, digests=[])
         elements = [] if batch.id == call.refused else elements[:count]
-        return Offered(waiting, batch, elements, is_repeat=bool(unconfirmed))
+        # An earlier run of this very call has given its batch to no target.
+        is_repeat = any(not one.id.startswith(_stem(call)) for one in unconfirmed)
+        return Offered(waiting, batch, elements, is_repeat=is_repeat)
 
     async def _peek(
         self, record: Record[Batch], skip: int, count: int
@@ -175,6 +175,19 @@ def _latest(batches: list[Batch]) -> list[Batch]:
     """Return the batches with the highest number; an empty batch if there is none."""
     number = max((batch.number for batch in batches), default=0)
     return [batch for batch in batches if batch.number == number] or [Batch()]
+
+
+def _new_id(call: Offer, parent: Batch, digests: list[bytes]) -> str:
+    """
+    Return the id of a new batch.  An offer runs again for the pieces of its answer, and
+    may then find other elements; those must not be confirmed by the same id.
+    """
+    return _stem(call) + _digest(b"".join([parent.id.encode(), *digests])).hex()[:12]
+
+
+def _stem(call: Offer) -> str:
+    """Return how the ids of the batches begin that a call has made."""
+    return f"{call.id:.32}-"
 
 
 def _digest(element: bytes) -> bytes:

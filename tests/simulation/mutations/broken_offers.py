@@ -1,0 +1,24 @@
+"""Ways to break how the source of a queue names and counts its batches."""
+
+from __future__ import annotations
+
+from tests.simulation.mutations.mutation import Mutation
+
+_OFFERS = "tests.links.test_long_elements.RepeatedOfferTests"
+
+MUTATIONS = (
+    Mutation(
+        "links",
+        "an offer that runs again gives other elements the same id",
+        "_new_id(call, last, digests)",
+        "_stem(call)",
+        f"{_OFFERS}.test_the_list_changes_between_the_offers",
+    ),
+    Mutation(
+        "links",
+        "an offer that runs again for its pieces counts as a repeat",
+        "any(not one.id.startswith(_stem(call)) for one in unconfirmed)",
+        "bool(unconfirmed)",
+        f"{_OFFERS}.test_a_member_of_the_shop_is_away",
+    ),
+)
