@@ -203,6 +203,19 @@ class RunningOfficeTests(ImportCase):
         self.assertEqual(self.office.queue("orders"), [b"a"])
         self.assertEqual({k: v.lost for k, v in self.holds().items()}, {"send": 2})
 
+    def test_imports_after_a_choice(self) -> None:
+        """Each hold counts the orders that this import has replaced, and no others."""
+        self.order("a")
+        older = self.export()
+        self.order("b", "c")
+        newer = self.export()
+        for lines, lost in (older, 2), (older, 1), (newer, 1):
+            self.kvs_import(lines)
+            self.assertEqual(self.holds()["send"].lost, lost)
+            self.chain.resume("continue")
+            self.chain.reach("live")
+            self.order("next")
+
     def test_shop_without_a_record_in_the_backup(self) -> None:
         """The hold counts the orders that the backup's list has replaced."""
         self.office("LPUSH", "orders", "of another shop")

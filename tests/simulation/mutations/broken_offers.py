@@ -5,6 +5,7 @@ from __future__ import annotations
 from tests.simulation.mutations.mutation import Mutation
 
 _OFFERS = "tests.links.test_long_elements.RepeatedOfferTests"
+_IMPORTS = "tests.links.test_imports.RunningOfficeTests.test_imports_after_a_choice"
 
 MUTATIONS = (
     Mutation(
@@ -20,5 +21,19 @@ MUTATIONS = (
         "any(not one.id.startswith(_stem(call)) for one in unconfirmed)",
         "bool(unconfirmed)",
         f"{_OFFERS}.test_a_member_of_the_shop_is_away",
+    ),
+    Mutation(
+        "links",
+        "a choice sets the total of a queue back",
+        "if sent.total <= received.total:",
+        "if True:",
+        _IMPORTS,
+    ),
+    Mutation(
+        "links",
+        "a hold counts the elements again that an operator has given up",
+        "start, end = self.given_up",
+        "start, end = 0, 0",
+        _IMPORTS,
     ),
 )

@@ -27,6 +27,13 @@ class Batch(Message, frozen=True):
     """The id of the batch before."""
     digests: Annotated[list[bytes], Meta(max_length=ELEMENTS_MAX)] = []
     """At the source, until the elements are removed: a hash of each element."""
+    given_up: tuple[Count, Count] = (0, 0)
+    """An operator has last gone on without the elements between these two totals."""
+
+    def lost_after(self, total: int) -> int:
+        """Return how many elements a target at ``total`` lacks, if not given up."""
+        start, end = self.given_up
+        return max(self.total - total - max(end - max(start, total), 0), 0)
 
 
 class Offered(Message, frozen=True):

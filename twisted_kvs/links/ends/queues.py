@@ -81,7 +81,7 @@ class QueueEnd:
             elif last := next((one for one in sent if one.id in ids), None):
                 return await self._offer_oldest(record, last, unconfirmed, call)
             elif call.overrides == sent[0].id:
-                await self._save(record, [replace(received[0], digests=[])])
+                await self._save(record, [_resumed(sent[0], received[0])])
             else:
                 waiting, _ = await self._peek(record, 0, 1)
                 return Offered(waiting, conflict=sent[0])
@@ -102,7 +102,8 @@ class QueueEnd:
                 break
         else:
             count, name = len(digests), _new_id(call, last, digests)
-            batch = Batch(name, last.number + 1, last.total + count, last.id, digests)
+            number, total = last.number + 1, last.total + count
+            batch = Batch(name, number, total, last.id, digests, last.given_up)
             await self._save(record, [last, *unconfirmed[1 - UNCONFIRMED_MAX :], batch])
         batch = replace(batch, digests=[])
         elements = [] if batch.id == call.refused else elements[:count]
@@ -175,6 +176,17 @@ def _latest(batches: list[Batch]) -> list[Batch]:
     """Return the batches with the highest number; an empty batch if there is none."""
     number = max((batch.number for batch in batches), default=0)
     return [batch for batch in batches if batch.number == number] or [Batch()]
+
+
+def _resumed(sent: Batch, received: Batch) -> Batch:
+    """
+    Return the source's last batch when it goes on from the target's.  Its total never
+    falls: a newer backup may be imported next, and would hide the loss of new elements.
+    """
+    if sent.total <= received.total:
+        return replace(received, digests=[])
+    given_up = received.total, sent.total
+    return replace(received, digests=[], total=sent.total, given_up=given_up)
 
 
 def _new_id(call: Offer, parent: Batch, digests: list[bytes]) -> str:
