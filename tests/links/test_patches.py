@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
-from msgspec import Raw
+from msgspec import Raw, json
 from twisted.internet.defer import ensureDeferred
 
 from tests.links.mirror_cases import COUNT, LineCase, fill_hash
 from tests.selection import slow
 from twisted_kvs.commands import patches
-from twisted_kvs.core.errors import BadRequest
-from twisted_kvs.core.keys.link_rules import Rule
+from twisted_kvs.commands.keyspace.keyspace import Keyspace
+from twisted_kvs.core.errors import BadRequest, TooLarge
+from twisted_kvs.core.keys.link_rules import LinkRules, Rule
+from twisted_kvs.core.pages.paths import POSITIONS
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.links.calls.mirrors import Change, ReadItems, ReadPart
+from twisted_kvs.links import large_values
+from twisted_kvs.links.calls.mirrors import Change, Load, ReadItems, ReadPart, Update
 from twisted_kvs.links.ends import repairs
 
+HASH = Raw(b'{"kind":"hash"}')
 PAGE_BYTES = 4000
 """More than one changed page takes on the line, and a tenth of a whole collection."""
 
@@ -154,7 +158,7 @@ class PatchTests(LineCase):
     def test_a_span_without_positions(self) -> None:
         """Head office refuses it, and does not search for its end."""
         [line], rule = self.chain.lines.values(), Rule("pull", "price:")
-        change = Change("all", Raw(b'{"kind":"hash"}'), True, "shape", [(5, 5)])
+        change = Change("all", HASH, True, "shape", [(5, 5)])
         asking = ensureDeferred(line.ask(ReadItems(rule, "", change, 1000)))
         self.assertRaises(BadRequest, self.chain.machines.wait, asking)
 
@@ -168,6 +172,51 @@ class PatchTests(LineCase):
         self.office("PERSIST", "price:next")
         self.advance(30)
         self.assert_mirrored()
+
+    def test_a_patch_of_many_pages_takes_many_steps(self) -> None:
+        """Head office writes few pages at once, and refuses a patch of many items."""
+        self.patch(patches, "EXAMINED_MAX", 200)
+        [line], rule = self.chain.lines.values(), Rule("push", "sale:")
+        counts, put = list[int](), patches._put_changed
+
+        def count_and_put(keyspace: Keyspace, key: str, new: patches.Patch) -> int:
+            counts.append(len(new.items))
+            return put(keyspace, key, new)
+
+        async def send(count: int) -> None:
+            fields = {f"f{n}": "new" for n in range(count)}
+            items = Raw(json.encode({"kind": "hash", "value": fields}))
+            change = Change("all", HASH, True, "shape", [(0, POSITIONS)], items)
+            stored = await line.ask(Load(rule))
+            await line.ask(Update(rule, stored, stored.records[0], [change]))
+
+        self.patch(patches, "_put_changed", count_and_put)
+        wait = self.chain.machines.wait
+        wait(ensureDeferred(send(900)))
+        self.assertEqual(self.office("HVALS", "shop7:sale:all"), [b"new"] * 900)
+        self.assertLess(max(counts), 200)
+        self.assertRaises(TooLarge, wait, ensureDeferred(send(COUNT)))
+
+
+@slow
+class LaggingSourceTests(LineCase):
+    """The stream comes from one member of head office, and calls go to another."""
+
+    def test_a_comparison_waits_for_the_reported_change(self) -> None:
+        """The member that lacks the change does not make the hashes seem equal."""
+        self.patch(large_values, "SHAPES_MAX", 1)
+        self.start(LinkRules("shop7", pull=("price:",)), office_nodes=2)
+        for key in "price:unknown", "price:known":
+            fill_hash(self.office, key, 1200)
+            self.advance(3)
+        self.chain.machines.network.cut(*self.office.names)
+        self.chain.dials = 1
+        self.office("HSET", "price:unknown", "f1", "new")
+        self.advance(2)
+        self.chain.machines.network.heal()
+        self.advance(10)
+        self.chain.reach("live")
+        self.assertEqual(self.shop("HGET", "price:unknown", "f1"), b"new")
 
 
 @slow

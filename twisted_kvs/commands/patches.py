@@ -48,6 +48,8 @@ from .replies import Reply
 EXAMINED_MAX, _LEAF_ITEMS = 2000, 8
 """One step examines about this many items, which takes some milliseconds.  A page
 counts as ``_LEAF_ITEMS`` items, even if it is empty."""
+ITEMS_MAX = EXAMINED_MAX
+"""The limit for the items of one patch; a source never sends more."""
 NO_COLLECTION = -1
 """The reply of ``KVS.PATCH`` if the key has no collection of the patch's kind."""
 
@@ -148,8 +150,8 @@ def patch(keyspace: Keyspace, args: Args) -> Reply:
     """
     KVS.PATCH: make some spans of a collection equal to a ``Patch``.
 
-    The reply is ``NO_COLLECTION``, or the position up to which the obsolete items are
-    removed.  If that is below ``POSITIONS``, run the command again for the rest.
+    The reply is ``NO_COLLECTION``, or the position up to which the spans are equal.  If
+    that is below ``POSITIONS``, run the command again for the rest.
     """
     key, new = args.key(), Patch.of(args.take())
     if keyspace.kind(key) is not new.kind:
@@ -164,12 +166,26 @@ def patch(keyspace: Keyspace, args: Args) -> Reply:
     if keyspace.expiry(key) != new.expires:
         keyspace.renew(key, new.expires)
     # Add before removing: a collection without items would lose its TTL.
-    growth = _put_changed(keyspace, key, new)
+    growth = _put_changed(keyspace, key, new._replace(items=_items_upto(new, reached)))
     if gone := [name for name in obsolete if name in keyspace.items(key, new.kind)]:
         keyspace.remove(key, new.kind, gone)
     if growth > sum(len(name) + len(content) for name, content in obsolete.items()):
         keyspace.access.note_growth()
     return reached
+
+
+def _items_upto(new: Patch, end: int) -> Items:
+    """
+    Return the items of a patch below a position, since each of the others may need a
+    page of its own.  Return at least one item, which keeps the collection alive.
+    """
+    inside = {
+        name: position
+        for name in new.items
+        if _is_inside(position := position_of(name), new.spans)
+    }
+    names = [name for name, position in inside.items() if position < end]
+    return {name: new.items[name] for name in names or [*inside][:1]}
 
 
 def _put_changed(keyspace: Keyspace, key: str, new: Patch) -> int:

@@ -277,7 +277,8 @@ class LargeValues:
 
     async def _compare(self, comparison: _Comparison) -> None:
         transfer, change, after = self._transfer, comparison.change, comparison.after
-        found = await transfer.source.ask(ListRanges(transfer.rule, after, change))
+        listing = ListRanges(transfer.rule, after, change, self._record.progress.since)
+        found = await transfer.source.ask(listing)
         if found.shape != change.shape:
             self._wait_for_feed(change.name)
             return

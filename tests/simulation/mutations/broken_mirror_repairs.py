@@ -6,6 +6,7 @@ from tests.simulation.mutations.mutation import Mutation
 
 _PATCHES = "tests.links.test_patches.PatchTests"
 _FULL = "tests.links.test_patches.FullTargetTests"
+_LAGGING = "tests.links.test_patches.LaggingSourceTests"
 _CHECKS = "tests.links.test_checks.CheckTests"
 _REFUSALS = "tests.links.test_checks.RefusalTests"
 _MIRRORS = "tests.links.test_mirrors.MirrorTests"
@@ -235,5 +236,19 @@ MUTATIONS = (
         "<= call.size * call.needs_room:",
         "<= 0:",
         f"{_QUEUES}.test_a_target_that_gets_room_for_a_long_element",
+    ),
+    Mutation(
+        "links",
+        "a comparison reads a member that lags",
+        "past = await end.payload(call.since)\n    walk,",
+        "past = EMPTY_PAYLOAD\n    walk,",
+        f"{_LAGGING}.test_a_comparison_waits_for_the_reported_change",
+    ),
+    Mutation(
+        "links",
+        "one step writes all items of a patch",
+        "_items_upto(new, reached)",
+        "new.items",
+        f"{_PATCHES}.test_a_patch_of_many_pages_takes_many_steps",
     ),
 )

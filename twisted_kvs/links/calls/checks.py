@@ -60,6 +60,9 @@ class ListRanges(RuleCall[Ranges], frozen=True):
     after: Cursor
     value: Change | None = None
     """The large value to walk; None for the keys."""
+    since: Cursor = ""
+    """The checkpoint whose writes the walk of a value must see.  A member that lags
+    would hide a difference that the feed has reported already."""
     allowed = "pull", "push"
     is_repeatable = True
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 from contextlib import aclosing
 
+from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.links.calls.checks import (
     RANGES_MAX,
     CompareRanges,
@@ -45,8 +46,10 @@ class _Budget:
         return self._count <= 0 or self._size <= 0
 
 
-def _walk(end: MirrorEnd, value: Change | None) -> KeyWalk | ItemWalk:
-    return KeyWalk(end) if value is None else ItemWalk(end, value)
+def _walk(
+    end: MirrorEnd, value: Change | None, past: Payload = EMPTY_PAYLOAD
+) -> KeyWalk | ItemWalk:
+    return KeyWalk(end) if value is None else ItemWalk(end, value, past)
 
 
 def _joined(digests: list[bytes]) -> bytes:
@@ -55,7 +58,8 @@ def _joined(digests: list[bytes]) -> bytes:
 
 async def list_ranges(end: MirrorEnd, call: ListRanges) -> Ranges:
     """Answer ``ListRanges``."""
-    walk, budget = _walk(end, call.value), _Budget(WALK_COUNT, WALK_BYTES)
+    past = await end.payload(call.since)
+    walk, budget = _walk(end, call.value, past), _Budget(WALK_COUNT, WALK_BYTES)
     ranges, large, digests = list[Range](), list[str](), list[bytes]()
     order, size = "", 0
     async with aclosing(walk.after(call.after)) as visits:
@@ -76,7 +80,8 @@ async def list_ranges(end: MirrorEnd, call: ListRanges) -> Ranges:
             budget.spend(visit)
         else:
             ranges.append(Range("", _joined(digests)))
-    return Ranges(ranges, large, await end.shape(call.value.name) if call.value else "")
+    shape = await end.shape(call.value.name, past) if call.value else ""
+    return Ranges(ranges, large, shape)
 
 
 async def compare_ranges(end: MirrorEnd, call: CompareRanges) -> list[int]:

@@ -14,7 +14,7 @@ from contextlib import suppress
 import msgspec
 from msgspec.structs import replace
 
-from twisted_kvs.commands.patches import NO_COLLECTION, Patch
+from twisted_kvs.commands.patches import ITEMS_MAX, NO_COLLECTION, Patch
 from twisted_kvs.core.crdt.draft import BYTES_MAX
 from twisted_kvs.core.errors import BadRequest, CapReached, StorageFull, TooLarge
 from twisted_kvs.core.gc.usage import value_bytes
@@ -154,6 +154,8 @@ def _parse_patch(change: Change) -> Patch:
         raise BadRequest("the items of a patch have another kind than its value")
     text, times = bytes(fields.value), fields.field_expires
     items = parse_collection_chunk(fields.kind, text, BYTES_MAX, offset=0).items
+    if len(items) > ITEMS_MAX:
+        raise TooLarge(f"a patch has {len(items)} items; the limit is {ITEMS_MAX}")
     return Patch(
         kind,
         spans_of(change),

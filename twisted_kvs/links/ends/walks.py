@@ -29,7 +29,7 @@ from twisted_kvs.core.keys.databases import (
 )
 from twisted_kvs.core.messages.results import Entry
 from twisted_kvs.core.pages.paths import POSITIONS, position_of
-from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
+from twisted_kvs.core.payload import Payload
 from twisted_kvs.links.calls.mirrors import Change
 from twisted_kvs.web.messages.kinds import show
 
@@ -188,8 +188,10 @@ class ItemWalk:
     its index, as a number.
     """
 
-    def __init__(self, end: MirrorEnd, value: Change) -> None:
+    def __init__(self, end: MirrorEnd, value: Change, past: Payload) -> None:
+        """:param past: the causal payload whose writes the walk must see."""
         self._end, self._value, self._kind = end, value, kind_of_large(value)
+        self._past = past
 
     def place(self, order: str) -> str:
         return str(int(order))
@@ -203,7 +205,9 @@ class ItemWalk:
         first = int(self.order(place)) + 1 if place else 0
         if self._kind.is_collection:
             while first < POSITIONS:
-                items, first = await read_items_from(self._end, self._value, first)
+                items, first = await read_items_from(
+                    self._end, self._value, first, self._past
+                )
                 for item in items:
                     size = len(item.name) + len(item.content)
                     yield Visit(f"{item.position:016}", _digest(*item), size)
@@ -213,14 +217,14 @@ class ItemWalk:
             await end.store.node.runtime.turn.wait_for_time()
             words = self._kind.type.encode(), cursor
             command = end.on_key(b"KVS.ELEMENTS", self._value.name, *words)
-            [(cursor, elements)] = await end.store.run(command)
+            [(cursor, elements)] = await end.store.run(command, past=self._past)
             for element in map(encode, elements):
                 yield Visit(f"{first:016}", _digest(first, element), len(element))
                 first += 1
 
 
 async def read_items_from(
-    end: MirrorEnd, value: Change, first: int, past: Payload = EMPTY_PAYLOAD
+    end: MirrorEnd, value: Change, first: int, past: Payload
 ) -> tuple[list[Item], int]:
     """Return some items of a collection from a position on, and where they end."""
     kind, cursor = kind_of_large(value).type.encode(), first - first % _ALIGNMENT
