@@ -55,11 +55,14 @@ class _Scan:
     count: int = 0
     caught_up_at: float = -math.inf
     has_stopped: bool = False
+    lacks_deletes: bool = False
+    """Whether the source has forgotten deletes before this scan has read them."""
 
     def add(self, page: Watched, names_max: int) -> bool:
         """Count the keys of a page; return whether the scan can go on."""
         if not page.lacks_writes:
             # After a reset the feed lists all keys; the mirror will send them all.
+            self.lacks_deletes |= page.reset and bool(self.since)
             self.names.update(hash(one.key) for one in page.entries)
             self.since, self.count = page.checkpoint, min(len(self.names), COUNT_MAX)
         if page.lacks_writes or self.count >= names_max:
@@ -134,14 +137,14 @@ class Backlogs:
         for mirror in mirrors:
             users.setdefault(mirror.scan, []).append(mirror)
         held = sum(len(one.names) for one in {m.scan for m in self._mirrors.values()})
-        caught_up: dict[tuple[Rule, frozenset[int]], _Scan] = {}
+        caught_up: dict[tuple[Rule, bool, frozenset[int]], _Scan] = {}
         try:
             for scan in sorted(users, key=lambda one: one.tried_at):
                 if now() >= (until := began + self._credit_s):
                     break
                 held -= len(scan.names)
                 if await self._advance(scan, until, min(COUNT_MAX, NAMES_MAX - held)):
-                    key = scan.rule, frozenset(scan.names)
+                    key = scan.rule, scan.lacks_deletes, frozenset(scan.names)
                     if (first := caught_up.setdefault(key, scan)) is not scan:
                         for mirror in users[scan]:
                             mirror.scan = first
@@ -177,4 +180,5 @@ class Backlogs:
 
 def _backlog(position: Position, scan: _Scan, now: float) -> Backlog:
     waiting = min(scan.count + position.postponed, 2**53 - 1)
-    return Backlog(position.rule, waiting, now - scan.caught_up_at > FRESH_S)
+    is_partial = scan.lacks_deletes or now - scan.caught_up_at > FRESH_S
+    return Backlog(position.rule, waiting, is_partial)
