@@ -269,6 +269,7 @@ def histories(session: nox.Session) -> None:
     names = (
         "tests.simulation.test_convergence",
         "tests.links.test_histories",
+        "tests.links.test_harsh_histories.DrawnTests",
         "tests.simulation.workloads.test_redis_races.HealthyTests"
         ".test_all_histories_are_linearizable",
         "tests.requests.routing.test_policy.RaceTests.test_one_of_several_wins",

@@ -137,6 +137,19 @@ class StatusTests(HarshCase):
         """The shop says that they wait."""
         self.play("cut_line; flood end=shop keys=30 kb=0.1; wait seconds=30")
 
+    def test_a_forgotten_delete_during_a_cut(self) -> None:
+        """Head office does not claim that nothing waits."""
+        self.play(
+            """
+            write end=office key=a kind=text;
+            wait seconds=10;
+            cut_line;
+            delete end=office key=a;
+            forget_deletes end=office;
+            wait seconds=30
+            """
+        )
+
     def test_a_run_without_the_link(self) -> None:
         """The link is live again only when it has undone the shop's own price."""
         self.play("unlinked key=b how=set")
@@ -147,8 +160,8 @@ class StatusTests(HarshCase):
 
 
 NODES, SEEDS = st.sampled_from([1, 1, 2]), st.integers(0, 99)
-few = settings(max_examples=max(settings().max_examples // 25, 2))
-"""A history may last many simulated minutes, and takes about a second."""
+few = settings(max_examples=max(settings().max_examples // 30, 2))
+"""A history may last many simulated minutes, and takes a few seconds."""
 
 
 @slow
@@ -172,6 +185,12 @@ class DrawnTests(HarshCase):
     def test_pages(self, history: str, shops: int, offices: int, seed: int) -> None:
         """Large collections change item by item, or are replaced."""
         self.play(history, shops, offices, seed)
+
+    @few
+    @given(drawn.REPLICAS, SEEDS)
+    def test_replicas(self, history: str, seed: int) -> None:
+        """Large collections change during failovers, partitions and restores."""
+        self.play(history, 2, 2, seed)
 
     @few
     @given(drawn.IMPORTS, NODES, NODES, SEEDS)

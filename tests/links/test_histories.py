@@ -10,10 +10,10 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
 from twisted_kvs.commands import list_chunks
-from twisted_kvs.links import mirrors, queues
+from twisted_kvs.links import large_values, mirrors, queues
+from twisted_kvs.links.ends import digests, store, walks
 from twisted_kvs.links.ends import mirrors as mirror_end
 from twisted_kvs.links.ends import queues as queue_end
-from twisted_kvs.links.ends import store
 from twisted_kvs.requests.feed import watching
 
 from .histories.play import Play
@@ -22,12 +22,16 @@ from .histories.strategies import (
     FAULTS,
     RESTORE_SCENARIOS,
     RESTORES,
+    UPDATES,
     histories,
 )
 
 LIMITS: dict[Any, dict[str, int]] = {
     mirrors: {"KEYS_MAX": 4, "PAGES_MAX": 3, "LARGE_MAX": 1, "SEEN_MAX": 2},
     mirror_end: {"LARGE_BYTES": 20, "ELEMENTS_MAX": 2, "WRITES_MAX": 3},
+    large_values: {"SHAPES_MAX": 2, "DIRTY_MAX": 6, "PATCH_SPANS_MAX": 2},
+    digests: {"RANGE_COUNT": 2, "WALK_COUNT": 4, "LARGE_MAX": 1},
+    walks: {"LARGE_ITEMS": 10},
     list_chunks: {"ELEMENTS_MAX": 3},
     queues: {"ELEMENTS_MAX": 3},
     queue_end: {"ELEMENTS_MAX": 3},
@@ -118,11 +122,11 @@ class DrawnTests(HistoryCase):
 
     @few
     @given(
-        histories(FAULTS, FAULT_SCENARIOS, RESTORES, RESTORE_SCENARIOS),
+        histories(FAULTS, FAULT_SCENARIOS, RESTORES, RESTORE_SCENARIOS, UPDATES),
         NODES,
         SEEDS,
         st.sampled_from(["shop", "office"]),
     )
     def test_an_older_end(self, history: str, nodes: int, seed: int, end: str) -> None:
-        """The calls of 0.8.0 keep these promises, too."""
+        """The calls of 0.8.0 keep these promises, also during an update."""
         self.play(history, nodes, nodes, seed, older=end)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from typing import Any
 
 from tests.links.chain import Cluster
 from twisted_kvs.commands.list_chunks import SequenceChunk, chunk_of
@@ -64,6 +65,9 @@ class Flow:
     expiring: set[bytes] = field(default_factory=set)
     """The keys that have got a TTL, or one for a field."""
     has_wrong_clock: bool = False
+    is_source_restored: bool = False
+    _seen: list[tuple[float, dict[bytes, Any]]] = field(default_factory=list)
+    """What the source has had at the last calls of ``overdue_keys``, and when."""
 
     def counted(self, what: str) -> int:
         return sum(getattr(one, what) for one in self.chosen.values())
@@ -90,22 +94,27 @@ class Flow:
             return f"{self.lists[0]} has {_short(waiting)}"
         return "".join(
             f"{self.prefixes[1]}{name!r} is {found!r:.200}, not {wanted!r:.200}; "
-            for name, (wanted, found) in [*self._differences().items()][:3]
+            for name, (wanted, found) in [*_differences(*self._both()).items()][:3]
         )
 
-    def _differences(self) -> dict[bytes, tuple[object, object]]:
-        """Return the value at the source and the target of each key that differs."""
-        wanted, found = map(_contents, (self.source, self.target), self.prefixes)
-        pairs = {n: (wanted.get(n), found.get(n)) for n in sorted({*wanted, *found})}
-        return {name: pair for name, pair in pairs.items() if pair[0] != pair[1]}
+    def _both(self) -> list[dict[bytes, Any]]:
+        return [*map(_contents, (self.source, self.target), self.prefixes)]
 
-    def overdue_keys(self, before: float) -> list[bytes]:
-        """Return the keys that differ, although their last change is so old."""
+    def overdue_keys(self, now: float, before: float) -> list[bytes]:
+        """Return the keys whose target lacks a change that was made ``before``."""
         excused = self.expiring if self.has_wrong_clock else set()
+        self._seen = [one for one in self._seen if one[0] > self.upset_at][-8:]
+        old = next((keys for at, keys in self._seen[::-1] if at < before), {})
 
         def find() -> set[bytes]:
-            names = self._differences().keys() - excused
-            return {n for n in names if self.changed_at.get(n, 0) < before}
+            wanted, found = self._both()
+            self._seen.append((now, wanted))
+            return {
+                name
+                for name, (new, shown) in _differences(wanted, found).items()
+                if self.changed_at.get(name, 0) < before
+                or _items(old.get(name)) & _items(new) - _items(shown)
+            } - excused
 
         if self.upset_at >= before or not (names := find()):
             return []
@@ -146,7 +155,7 @@ class Flow:
             checked = firsts if self.may_repeat or self.counted("repeats") else order
             assert all(one in remaining for one in checked), f"out of order: {details}"
         self.has_diverged, self.losable = False, None
-        self.tampered.clear()
+        self.tampered, self.is_source_restored = set(), False
         self.pushed, self.may_be_lost, self.gone, self.chosen = found, [], set(), {}
 
 
@@ -154,7 +163,7 @@ def _short(elements: Iterable[bytes]) -> list[bytes]:
     return [element[:12] for element in elements]
 
 
-def _contents(end: Cluster, prefix: str) -> dict[bytes, object]:
+def _contents(end: Cluster, prefix: str) -> dict[bytes, Any]:
     """Return the keys with a prefix, with the TTLs of the edited fields."""
     found = end.contents(prefix, skipped=BULK)
     for name, value in found.items():
@@ -165,3 +174,21 @@ def _contents(end: Cluster, prefix: str) -> dict[bytes, object]:
         names = (key[len(prefix) :] for key in keys)
         found.update(zip(names, end("MGET", *keys), strict=True))
     return found
+
+
+def _differences(
+    wanted: dict[bytes, Any], found: dict[bytes, Any]
+) -> dict[bytes, tuple[Any, Any]]:
+    """Return the value at the source and at the target of each key that differs."""
+    pairs = {n: (wanted.get(n), found.get(n)) for n in sorted({*wanted, *found})}
+    return {name: pair for name, pair in pairs.items() if pair[0] != pair[1]}
+
+
+def _items(value: Any) -> set[bytes]:
+    """Return the items of a collection that, once removed, never come back."""
+    match value:
+        case ("hash" | "set", items, *_):
+            return set(items) - {name.encode() for name in EDITED}
+        case ("zset", words, _):
+            return set(words[::2]) - {name.encode() for name in EDITED}
+    return set()

@@ -20,11 +20,10 @@ from pathlib import Path
 from random import Random
 from typing import Any, NamedTuple
 
-from tests.links.chain import Cluster
 from tests.links.wire import Wire
 from twisted_kvs.cli.commands.backup import export, import_
 from twisted_kvs.cli.commands.link_unpause import unpause
-from twisted_kvs.core.settings import PageSize
+from twisted_kvs.simulation.world.redis_client import RefusedCommand
 
 from .backups import Killed, Terminal
 from .flows import BULK, EDITED, Flow
@@ -53,6 +52,8 @@ PROXIES: dict[str, dict[str, Any]] = {
     },
     "strict": {"request_bytes_max": 300_000, "buffers_requests": True},
 }
+_REMOVE = {"hash": "HDEL", "set": "SREM", "zset": "ZREM"}
+_DRAW = {"hash": "HRANDFIELD", "set": "SRANDMEMBER", "zset": "ZRANDMEMBER"}
 _TWO_SHOPS = re.compile(r"(another|other|second|two|several) (shop|cluster)|same file")
 
 
@@ -66,11 +67,9 @@ class _Backup(NamedTuple):
 class HarshPlay(Play):
     """Runs a history on a line with a speed, and checks the status meanwhile."""
 
-    def __init__(
-        self, shops: int, offices: int, seed: int, directory: Path, older: str = ""
-    ) -> None:
+    def __init__(self, shops: int, offices: int, seed: int, directory: Path) -> None:
         """:param directory: for backups."""
-        super().__init__(shops, offices, seed, wire=Wire(), older=older)
+        super().__init__(shops, offices, seed, wire=Wire())
         self._directory, self._rng = directory, Random(seed)
         self._statuses = StatusCheck(self.chain, self._flows.values())
         self._looked_at = 0.0
@@ -146,17 +145,6 @@ class HarshPlay(Play):
         self._flapping = {"up_s": up_s, "down_s": 1}
         self.heal_line()
 
-    def _restart(self, end: str, **settings: Any) -> None:
-        cluster = self._flows[end].source
-        cluster.kill()
-        cluster.configure(**settings)
-        cluster.start()
-        self._await(cluster)
-
-    def _await(self, cluster: Cluster) -> None:
-        cluster.start()
-        assert self.chain.advance(30, until=cluster.is_calm), "an end does not start"
-
     def cap(self, end: str, kb: int) -> None:
         """Give an end a cap, before it has data; 0 removes the cap."""
         self._caps[end] = kb * 1000 or math.inf
@@ -166,9 +154,6 @@ class HarshPlay(Play):
         """Give an end a limit for a value; 0 restores the default."""
         self._value_limits[end] = kb * 1000 or math.inf
         self._restart(end, value_bytes_max=kb * 1000 or 2**24)
-
-    def pages(self, end: str, items: int) -> None:
-        self._restart(end, page_size=PageSize(items, 64 * items))
 
     def clock(self, end: str, ahead_s: int) -> None:
         """Set an end's wall clock; keys with a TTL may differ until ``settle``."""
@@ -218,17 +203,35 @@ class HarshPlay(Play):
     def edit(self, end: str, key: str, how: str, item: int = 0) -> None:
         """``set``, ``remove`` or ``expire`` one item of a large collection."""
         flow, name = self._flows[end], EDITED[item]
-        self._await(flow.source)
-        kind = flow.source("TYPE", whole := flow.prefixes[0] + key)
+        kind = self._read(end, "TYPE", whole := flow.prefixes[0] + key)
         if how == "expire" and kind == "hash":
             after_ms = (2000, 900_000)[item % 2]
             self._run(end, ("HPEXPIRE", whole, after_ms, "FIELDS", 1, name))
             flow.expiring.add(key.encode())
-        elif kind != "none" and how == "set":
+        elif kind in _REMOVE and how == "set":
             self._run(end, _adding(kind, whole, [name], next(self._numbers)))
-        elif kind != "none":
-            remove = {"hash": "HDEL", "set": "SREM", "zset": "ZREM"}[kind]
-            self._run(end, (remove, whole, name))
+        elif kind in _REMOVE:
+            self._run(end, (_REMOVE[kind], whole, name))
+
+    def churn(self, end: str, key: str, items: int, times: int = 1) -> None:
+        """Add so many items, or remove them if negative: pages split or empty."""
+        whole = self._flows[end].prefixes[0] + key
+        for _ in range(times):
+            if (kind := self._read(end, "TYPE", whole)) not in _REMOVE:
+                return
+            if items > 0:
+                names = [self._rng.randbytes(10).hex() for _ in range(items)]
+                self._write(end, 60 * items, _adding(kind, whole, names, 1))
+            elif names := self._read(end, _DRAW[kind], whole, -items):
+                self._write(end, -60 * items, (_REMOVE[kind], whole, *names))
+            self.wait(0.1)
+
+    def _read(self, end: str, *words: str | int) -> Any:
+        """Return the reply to a command; None if the end does not serve it now."""
+        cluster = self._flows[end].source
+        with contextlib.suppress(RefusedCommand, IndexError):
+            return cluster(*words, at=cluster.primaries()[0])
+        return None
 
     # Backups, and other writes behind the link's back.
 
@@ -257,6 +260,7 @@ class HarshPlay(Play):
 
     def restore(self, end: str, what: str, choice: Any) -> None:
         super().restore(end, what, choice)
+        self._flows[end].is_source_restored = True
         self._upset()
 
     def load(self, end: str, how: str, line_s: float = 0, lines: int = 0) -> None:

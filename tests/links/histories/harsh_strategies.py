@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from .strategies import END, KEY, NODE, WRITES, operation
 
-LARGE_KEY, PAGED = "g h", "hash hash set zset"
+LARGE_KEY, PAGED = "g g g h", "hash hash set zset"
 
 
 def _joined(*parts: st.SearchStrategy[str] | str) -> st.SearchStrategy[str]:
@@ -42,8 +42,14 @@ FAULTS = st.one_of(
 FILLS = operation(
     "fill", end="HERE", key=LARGE_KEY, kind=PAGED, items="200 1500", by="DEL RENAME"
 )
-EDITS = operation(
-    "edit", end="HERE", key=LARGE_KEY, how="set remove expire", item="0 1 2 3"
+EDITS = st.one_of(
+    operation(
+        "edit", end="HERE", key=LARGE_KEY, how="set remove expire", item="0 1 2 3"
+    ),
+    operation(
+        "churn", end="HERE", key=LARGE_KEY, items="1 40 -1 -40 -190", times="1 8"
+    ),
+    operation("churn", end="HERE", key=LARGE_KEY, items="1 -1", times="300"),
 )
 BULKS = st.one_of(
     operation("flood", end="HERE", keys="30 100", kb="0.1 3 5"),
@@ -123,6 +129,27 @@ COLLECTIONS = _at_an_end(
             max_size=8,
         ).map("; ".join),
         _maybe(operation("cheap_edit", end="HERE", key=LARGE_KEY, how="set remove")),
+    )
+)
+_SPLITS = st.one_of(
+    operation("partition_shop heal_shop second_link"),
+    operation("kill", end=END, which="primary other"),
+    operation("start", end=END),
+    operation("forget", end=END, key=KEY),
+    operation("snapshot", end=END),
+    operation("restore", end=END, what="snapshot", choice="continue fill"),
+)
+REPLICAS = _at_an_end(
+    _joined(
+        operation("line", kbit=f"128 {FAST}", proxy=PROXY),
+        operation("pages", end=END, items="8 64"),
+        operation("fill", end="HERE", key="g", kind=PAGED, items="600"),
+        WAITS,
+        st.lists(
+            _joined(EDITS, _SPLITS | FAULTS, EDITS | FILLS | WRITES, WAITS),
+            min_size=2,
+            max_size=6,
+        ).map("; ".join),
     )
 )
 _LOAD = operation("load", end="HERE", how="plain keep", line_s="0 0.5 5")

@@ -10,9 +10,9 @@ from typing import Any
 from twisted.internet.defer import ensureDeferred
 from twisted.trial.unittest import FailTest
 
-from tests.links.chain import Chain
+from tests.links.chain import Chain, Cluster
 from twisted_kvs.core.errors import ConditionFailed
-from twisted_kvs.core.settings import Settings
+from twisted_kvs.core.settings import PageSize, Settings
 from twisted_kvs.links import queues
 from twisted_kvs.links.calls.base import Call
 from twisted_kvs.links.calls.reports import Choice, Report
@@ -188,6 +188,30 @@ class Play:
         self.kill(end, which)
         self._flows[end].source.start()
 
+    def update(self, end: str, which: str) -> None:
+        """Restart the ``first``, the ``last`` or ``all`` nodes with this release."""
+        cluster = self._flows[end].source
+        names = {"first": cluster.names[:1], "last": cluster.names[-1:]}
+        for name in names.get(which, cluster.names):
+            self.chain.machines.speaks.pop(name, None)
+            if node := self.chain.machines.nodes.get(name):
+                cluster.kill(node)
+                cluster.start(name)
+
+    def pages(self, end: str, items: int) -> None:
+        """Restart an end with pages of so many items."""
+        self._restart(end, page_size=PageSize(items, 64 * items))
+
+    def _restart(self, end: str, **settings: Any) -> None:
+        cluster = self._flows[end].source
+        cluster.kill()
+        cluster.configure(**settings)
+        self._await(cluster)
+
+    def _await(self, cluster: Cluster) -> None:
+        cluster.start()
+        assert self.chain.advance(30, until=cluster.is_calm), "an end does not start"
+
     def partition_shop(self) -> None:
         """Partition the shop's nodes, and wait until both are primaries."""
         if len((shop := self.chain.shop).names) > 1:
@@ -209,10 +233,13 @@ class Play:
         """Delete a key in an outage, and so many more that the source forgets it."""
         self.cut_line()
         self.delete(end, key)
+        self.forget_deletes(end)
+        self.heal_line()
+
+    def forget_deletes(self, end: str) -> None:
         self._run(end, *[("SET", f"other:{n}", 1) for n in range(9)])
         self._run(end, *[("DEL", f"other:{n}") for n in range(9)])
         self.wait(5)
-        self.heal_line()
 
     def snapshot(self, end: str) -> None:
         flow = self._flows[end]

@@ -41,7 +41,7 @@ class StatusCheck:
         statuses = {end: chain.status(end) for end in (chain.shop, chain.office)}
         for flow in self.flows:
             before = now - LAST_SECONDS
-            overdue = flow.overdue_keys(before), flow.overdue_elements(before)
+            overdue = flow.overdue_keys(now, before), flow.overdue_elements(before)
             missing = dict(zip(flow.kinds, overdue, strict=True))
             for end, status in statuses.items():
                 for rule in status.rules if status else ():
@@ -58,8 +58,11 @@ class StatusCheck:
         assert not (missing and rule.state == "live"), f"live, but unequal: {details}"
         # Only a source knows of changes that have not left it.
         has_waited = end is flow.source and any(map(flow.is_from_client, missing))
-        # A restored source cannot count from a checkpoint that it does not know.
-        is_unknown = rule.state == "held" and rule.more_may_wait
+        # A source cannot count from an unknown checkpoint, or forgotten deletes.
+        may_be_gone = {name.encode() for name in flow.deleted}
+        is_unknown = rule.more_may_wait and (
+            flow.is_source_restored or may_be_gone.issuperset(missing)
+        )
         assert rule.waiting or is_unknown or not has_waited, f"nothing waits: {details}"
         if rule.state == "live" or rule.reason:
             self._explained_at[key] = now

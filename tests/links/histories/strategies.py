@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from operator import add
+
 from hypothesis import strategies as st
 
 
@@ -41,6 +43,7 @@ RESTORES = st.one_of(
     operation("restore", end=END, what="snapshot empty", choice="continue fill"),
     operation("resume"),
 )
+UPDATES = operation("update", end=END, which="first last all")
 WAITS = operation("wait", seconds="0 0.005 0.01 0.02 0.04 0.1 0.6 2")
 BLANKS = {
     "end": END,
@@ -96,4 +99,6 @@ def histories(*kinds: st.SearchStrategy[str]) -> st.SearchStrategy[str]:
     """Draw rounds of writes with a fault, which often meets them under way."""
     faults = st.sampled_from(kinds).flatmap(lambda kind: kind)
     rounds = st.tuples(WRITES, WAITS, WRITES, WAITS, faults, WAITS).map("; ".join)
-    return st.lists(rounds, min_size=5, max_size=8).map("; ".join)
+    pages = st.lists(operation("pages", end=END, items="2 4"), max_size=2)
+    parts = st.builds(add, pages, st.lists(rounds, min_size=5, max_size=8))
+    return parts.map("; ".join)

@@ -25,6 +25,14 @@ MUTATIONS = (
     ),
     Mutation(
         "links",
+        "a count that lacks forgotten deletes is shown as exact",
+        "page.reset and bool(self.since)",
+        "False",
+        "tests.links.test_harsh_histories.StatusTests"
+        ".test_a_forgotten_delete_during_a_cut",
+    ),
+    Mutation(
+        "links",
         "head office reads each change once for each cut shop",
         "mirror.scan = first",
         "pass",
