@@ -237,6 +237,18 @@ class RefusalTests(CheckCase):
         self.advance(1)
         self.assertEqual(self.shop("GET", "price:junk:0"), b"x" * 9000)
 
+    def test_an_overwrite_needs_room_only_for_its_growth(self) -> None:
+        """It arrives when the target has less room than the whole value takes."""
+        self.start(shop=Settings(data_bytes_max=200_000))
+        self.office("SET", "price:long", "x" * 150_000)
+        self.advance(1)
+        self.shop("SET", "own", "x" * 40_000)
+        self.office("SET", "price:long", "y" * 155_000)
+        self.chain.reach("behind")
+        self.shop("DEL", "own")
+        self.chain.reach("live")
+        self.assert_mirrored()
+
     def test_refused_keys_wait_for_room(self) -> None:
         """They are not sent again to find out."""
         self.flood()

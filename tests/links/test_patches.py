@@ -243,12 +243,24 @@ class FullTargetTests(LineCase):
         self.start(shop=Settings(data_bytes_max=400_000))
         fill_hash(self.office, "price:all")
         self.advance(3)
-        self.shop("SET", "own", "x" * 300_000)
-        self.office("HSET", "price:all", "junk", "x" * 1000)
+        self.office("HSET", "price:all", "junk", "x" * 500_000)
         self.chain.reach("behind")
         self.office("HDEL", "price:all", "junk")
         self.assertEqual(self.chain.reach("live", limit_s=90).rules[0].repaired, 0)
         self.assert_mirrored()
+
+    def test_a_busy_hash_with_a_refused_field(self) -> None:
+        """Its changes arrive, and the long field is sent again only once."""
+        self.start(office=Settings(data_bytes_max=400_000))
+        fill_hash(self.shop, "sale:all")
+        self.advance(3)
+        self.shop("HSET", "sale:all", "junk", "x" * 500_000)
+        for n in range(8):
+            self.shop("HSET", "sale:all", "f7", n)
+            self.advance(45)
+        self.assertEqual(self.office("HGET", "shop7:sale:all", "f7"), b"7")
+        sizes = [len(c.items) for call in self.calls_of(Update) for c in call.changes]
+        self.assertEqual(sum(size > 500_000 for size in sizes), 2)
 
     def test_refused_fields_wait_for_enough_room(self) -> None:
         """A little more room does not make the shop upload all of them again."""

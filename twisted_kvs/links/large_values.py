@@ -193,7 +193,7 @@ class LargeValues:
             want = Want(need, need)
             if name in self._shapes:  # Another try compares and patches all of it.
                 need = max(need, self._retry_bytes[name])
-                want = Want(need, not_before=self._retry_time(need))
+                want = self._want(need, need)
             self._wanted.refuse(name, want, updated.reason)
         for name in updated.unpatched:
             if refusal := self._refused_copies.get(name):
@@ -202,9 +202,9 @@ class LargeValues:
                 self._wanted.add(name, Want())
             self.forget(name)
 
-    def _retry_time(self, size: int) -> float:
-        """Return when so many refused bytes may be sent again without more room."""
-        return self._transfer.world.now() + max(REFUSED_RETRY_S, retry_after_s(size))
+    def _want(self, need: int, size: int) -> Want:
+        """:param size: how many bytes of the refused value were sent in vain."""
+        return Want(need, size, not_before=self._transfer.world.now() + REFUSED_RETRY_S)
 
     @property
     def next_at(self) -> float:
@@ -429,11 +429,12 @@ class LargeValues:
             # is, so that all tries together cost only a few times as much as the last.
             room = await transfer.target.ask(AskRoom(transfer.rule))
             need = min(room + room // 4 + 1, NEVER - 1)
-        retry_at = self._retry_time(copy.size)
-        want = Want(need, not_before=retry_at, has_changed=self._is_copy_outdated)
+        want = self._want(need, copy.size)._replace(has_changed=self._is_copy_outdated)
         reason = f"{transfer.rule.name}{name:.200}: {error}"
         if not record.has_new_calls:
-            self._retry_at[name], self.stuck_reason = retry_at, reason
+            resend_at = transfer.world.now() + retry_after_s(copy.size)
+            self._retry_at[name] = max(want.not_before, resend_at)
+            self.stuck_reason = reason
         elif need < NEVER and change.shape:
             # Patches need no second copy, and those that remove items need no room.
             self._begin_comparison(change, may_copy=False)

@@ -18,7 +18,7 @@ from typing import NamedTuple
 from twisted_kvs.core.messages.requests import KEYS_MAX
 
 from .calls.mirrors import NEVER, AskRoom
-from .transfer import Transfer
+from .transfer import Transfer, retry_after_s
 
 BLOCKED_MAX = 100_000
 """How many names wait for room.  Of further keys only the number is kept."""
@@ -48,6 +48,9 @@ class WantedKeys:
 
     def __init__(self, transfer: Transfer) -> None:
         self._transfer = transfer
+        self._may_try_at = -math.inf
+        """When the next changed value may be tried without room.  Each such try delays
+        the next by its size."""
         self.clear()
 
     def clear(self) -> None:
@@ -104,10 +107,8 @@ class WantedKeys:
             need = min(max(want.need, 2 * earlier.need), NEVER)
             want = want._replace(need=need, is_repair=earlier.is_repair)
         elif earlier := self.blocked.get(name):  # Another patch of the same value.
-            want = want._replace(
-                need=max(want.need, earlier.need),
-                not_before=max(want.not_before, earlier.not_before),
-            )
+            need, size = max(want.need, earlier.need), max(want.size, earlier.size)
+            want = want._replace(need=need, size=size)
         if not self.blocked:
             self._pause_s = ROOM_FIRST_S
             self._ask_at = self._transfer.world.now() + ROOM_FIRST_S
@@ -139,7 +140,9 @@ class WantedKeys:
         for name, want in [*self.blocked.items()]:
             if want.need < self._room:
                 self._room -= want.need
-            elif not (want.has_changed and want.not_before <= now):
+            elif want.has_changed and max(want.not_before, self._may_try_at) <= now:
+                self._may_try_at = now + retry_after_s(want.size)
+            else:
                 continue
             self.due[name] = self.blocked.pop(name)
         limit_s = ROOM_MAX_S[transfer.rule.kind]

@@ -251,4 +251,18 @@ MUTATIONS = (
         "new.items",
         f"{_PATCHES}.test_a_patch_of_many_pages_takes_many_steps",
     ),
+    Mutation(
+        "links",
+        "a busy value with a refused field is sent again every minute",
+        "self._may_try_at = now + retry_after_s(want.size)",
+        "pass",
+        f"{_FULL}.test_a_busy_hash_with_a_refused_field",
+    ),
+    Mutation(
+        "links",
+        "a refused overwrite waits for room for its whole value",
+        "old_bytes = value_bytes(key, len(old_value)) if old_value else 0",
+        "old_bytes = 0",
+        f"{_REFUSALS}.test_an_overwrite_needs_room_only_for_its_growth",
+    ),
 )

@@ -14,6 +14,7 @@ from contextlib import suppress
 import msgspec
 from msgspec.structs import replace
 
+from twisted_kvs.commands.list_chunks import chunk_of
 from twisted_kvs.commands.patches import ITEMS_MAX, NO_COLLECTION, Patch
 from twisted_kvs.core.crdt.draft import BYTES_MAX
 from twisted_kvs.core.errors import BadRequest, CapReached, StorageFull, TooLarge
@@ -103,9 +104,17 @@ class _Updating:
                 await self._write_what_fits(writes[len(writes) // 2 :])
             elif writes and (value := writes[0].value):
                 key = writes[0].key
-                self._refuse(self._names[key], error, value_bytes(key, len(value)))
+                self._refuse(self._names[key], error, await self._growth(key, value))
             else:
                 raise
+
+    async def _growth(self, key: str, value: bytes) -> int:
+        """Return by about how many bytes a value would grow the data; at least 1."""
+        old = (await self._end.store.read(key)).version
+        # A stored collection or list is longer than its items, so it says too little.
+        old_value = old.value if old and chunk_of(old.value) is None else None
+        old_bytes = value_bytes(key, len(old_value)) if old_value else 0
+        return max(value_bytes(key, len(value)) - old_bytes, 1)
 
     async def _patch(self, change: Change) -> None:
         if not self._end.name_fits(change.name):
