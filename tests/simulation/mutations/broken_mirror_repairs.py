@@ -7,6 +7,7 @@ from tests.simulation.mutations.mutation import Mutation
 _PATCHES = "tests.links.test_patches.PatchTests"
 _FULL = "tests.links.test_patches.FullTargetTests"
 _LAGGING = "tests.links.test_patches.LaggingSourceTests"
+_EARLIER = "tests.links.test_patches.EarlierReleaseTests"
 _CHECKS = "tests.links.test_checks.CheckTests"
 _REFUSALS = "tests.links.test_checks.RefusalTests"
 _MIRRORS = "tests.links.test_mirrors.MirrorTests"
@@ -264,5 +265,12 @@ MUTATIONS = (
         "old_bytes = value_bytes(key, len(old_value)) if old_value else 0",
         "old_bytes = 0",
         f"{_REFUSALS}.test_an_overwrite_needs_room_only_for_its_growth",
+    ),
+    Mutation(
+        "links",
+        "a mixed copy is published although no patches follow",
+        "if not record.has_new_calls:  # No patches",
+        "if False:  # No patches",
+        f"{_EARLIER}.test_a_write_during_the_copy_appears_at_once",
     ),
 )
