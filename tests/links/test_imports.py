@@ -168,6 +168,29 @@ class EmptyOfficeTests(ImportCase):
         self.advance(60)
         self.assertEqual(self.office.queue("orders"), [b"old", b"new0"])
 
+    def test_pause_lasts_from_file_to_file(self) -> None:
+        """No order arrives between two backups, in a list that the second replaces."""
+        self.start()
+        self.office("SET", "apples", 1)
+        full = self.export()
+        self.office("LPUSH", "orders", "old")
+        since = json.loads(full[-1])["checkpoint"]
+        changes = [files.increment_header(since), *self.export(since=since)]
+        self.chain.cut_line()
+        self.office.restore()
+        self.order("new0")
+        self.patch(resumed_loads, "LOAD_BYTES", 1)
+        self.patch(files, "PIECE_BYTES", 1)
+        terminal = self.terminal()
+        terminal.before_line = self.dial_after_the_first_write
+        with TemporaryDirectory() as directory:
+            paths = [Path(directory, name) for name in ("full", "changes")]
+            for path, lines in zip(paths, (full, changes), strict=True):
+                path.write_bytes(b"".join(lines))
+            terminal.run_command(import_, *map(str, paths))
+        self.advance(60)
+        self.assertEqual(self.office.queue("orders"), [b"old", b"new0"])
+
     def test_broken_off(self) -> None:
         """The pause outlasts a restart at each node, and a second run ends it."""
         lines = self.lose_office(office_nodes=3, k=2)

@@ -78,4 +78,11 @@ MUTATIONS = (
         "if False:",
         f"{_RUNNING}.test_replaced_orders_are_counted",
     ),
+    Mutation(
+        "links",
+        "the pause ends between two files of one import",
+        "map(_not_live, lines) if is_continued else lines",
+        "lines",
+        "tests.links.test_imports.EmptyOfficeTests.test_pause_lasts_from_file_to_file",
+    ),
 )

@@ -34,6 +34,7 @@ _KEY_LINES = b'{"type":"key"', b'{"type": "key"'
 _FEED_LINE = re.compile(rb'\s*\{.*?"type"\s*:\s*"(reset|key|checkpoint)"')
 _BULK_LINE = re.compile(rb'\s*\{.*?"key(_base64)?"\s*:')
 _LOOKS_LIVE = re.compile(rb'"live"\s*:\s*true[^{]*\}')
+_LIVE_CHECKPOINT = re.compile(rb'\A(\{"type": ?"checkpoint",.*"live": ?)true')
 _LINK_STATE = re.compile(
     rb'^\{"type": ?("key", ?"key": ?"~link:(queue:|mirror:|shop:|version")'
     rb'|"checkpoint", ?"links")',
@@ -332,8 +333,16 @@ def pieces_of(backups: Sequence[Backup]) -> Iterator[bytes]:
     """
     Yield the lines to restore in chunks: what follows each backup's last reset.
     """
+    with_links = any(one.has_links for one in backups)
     for backup in backups:
-        yield from in_pieces(islice(_lines(backup.path), backup.lines_before, None))
+        lines = islice(_lines(backup.path), backup.lines_before, None)
+        is_continued = with_links and backup is not backups[-1]
+        yield from in_pieces(map(_not_live, lines) if is_continued else lines)
+
+
+def _not_live(line: bytes) -> bytes:
+    """Change a live checkpoint, at which a node would end the pause of links."""
+    return _LIVE_CHECKPOINT.sub(rb"\1false", line)
 
 
 def in_pieces(parts: Iterable[bytes]) -> Iterator[bytes]:
