@@ -17,6 +17,7 @@ from twisted_kvs.links.ends import backlogs
 from twisted_kvs.links.ends.backlogs import Backlogs
 from twisted_kvs.links.ends.mirrors import MirrorEnd
 from twisted_kvs.links.ends.store import LinkStore
+from twisted_kvs.links.line import REFUSAL_S
 from twisted_kvs.web.link_api import Check
 
 PULL, PUSH, SEND, RECEIVE = RULES.rules()
@@ -289,3 +290,27 @@ class SizeTests(StatusCase):
         self.shop("LPUSH", "orders", 1)
         self.advance(30)
         self.assertIn("no room", self.rules(self.office)["send"].reason)
+
+    def waiting_after_a_refusal(self, after_s: float) -> tuple[int, bool]:
+        """Let a proxy refuse all reports for a while; later, one price waits."""
+        self.start()
+        self.chain.wire.request_bytes_max = 10
+        self.advance(60)
+        self.chain.wire.request_bytes_max = 10**6
+        self.office("MSET", "price:1", 1, "price:2", 1)
+        self.chain.reach("live")
+        self.advance(after_s)
+        self.chain.cut_line()
+        self.office("SET", "price:3", 1)
+        self.advance(30)
+        status = self.rules(self.office)["pull"]
+        return status.waiting, status.more_may_wait
+
+    def test_no_count_from_an_old_position(self) -> None:
+        """Short reports have no position, so head office does not know what waits."""
+        self.assertEqual(self.waiting_after_a_refusal(10), (0, True))
+
+    @slow
+    def test_reports_become_whole_again(self) -> None:
+        """The operator may have raised the proxy's limit."""
+        self.assertEqual(self.waiting_after_a_refusal(REFUSAL_S + 10), (1, False))

@@ -162,7 +162,10 @@ def joined(
 def _positions(old: Report, new: Report) -> list[Position]:
     """Keep the last positions: after a start, a mirror has none until it has run."""
     is_replaced = old.cluster and new.cluster and old.cluster != new.cluster
-    positions = {} if is_replaced else {one.rule: one for one in old.positions}
+    # A live mirror has moved on, also if its report was too short to say where to.
+    live = {one.rule for one in new.rules if one.state == "live"}
+    kept = [] if is_replaced else [one for one in old.positions if one.rule not in live]
+    positions = {one.rule: one for one in kept}
     for one in new.positions:
         if one.checkpoint or one.rule not in positions:
             positions[one.rule] = one

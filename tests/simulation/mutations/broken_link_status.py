@@ -12,9 +12,23 @@ MUTATIONS = (
     Mutation(
         "links",
         "a restart during a cut forgets the checkpoints",
-        "positions = {} if is_replaced else",
-        "positions = {} if True else",
+        "kept = [] if is_replaced else",
+        "kept = [] if True else",
         f"{_STATUS}.WaitingTests.test_a_restart_during_a_cut",
+    ),
+    Mutation(
+        "links",
+        "a report without positions leaves an old one to count from",
+        "for one in old.positions if one.rule not in live]",
+        "for one in old.positions]",
+        f"{_STATUS}.SizeTests.test_no_count_from_an_old_position",
+    ),
+    Mutation(
+        "links",
+        "reports stay short for ever after a proxy has refused one",
+        "if self.world.now() - self._report_refused_at > REFUSAL_S:",
+        "if False:",
+        f"{_STATUS}.SizeTests.test_reports_become_whole_again",
     ),
     Mutation(
         "links",
