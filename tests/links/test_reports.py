@@ -163,8 +163,8 @@ class CheckTests(ReportCase):
         self.assertEqual(len(hear(names[TURNS_MAX + 1 :])), TURNS_MAX)
 
     def test_repairs_are_counted_and_logged(self) -> None:
-        """A repeated report adds nothing, and a restart of the link loses nothing."""
-        for run, repaired in ("a", 3), ("a", 3), ("a", 4), ("b", 0), ("b", 2):
+        """Each repair counts once, although reports repeat and two links run."""
+        for run, repaired in zip("aaabbab", (3, 3, 4, 0, 2, 4, 2), strict=True):
             self.report(replace(new_report(repaired=repaired), run=run))
         self.network.advance(SURVEY_S)
         line = b'kvs_link_repaired_keys_total{end="office",link="shop7"} 6.0'

@@ -42,7 +42,7 @@ from .calls.mirrors import (
     Updated,
 )
 from .mirror_record import Found, MirrorRecord
-from .transfer import Transfer, retry_after_s
+from .transfer import UNASKED_RETRY_MAX_S, Transfer, retry_after_s
 from .wanted_keys import Want, WantedKeys
 
 RECOPY_DELAY_FACTOR, REFUSED_RETRY_S, REPLACED_RETRY_S = 3, 60.0, 1.0
@@ -432,7 +432,8 @@ class LargeValues:
         want = self._want(need, copy.size)._replace(has_changed=self._is_copy_outdated)
         reason = f"{transfer.rule.name}{name:.200}: {error}"
         if not record.has_new_calls:
-            resend_at = transfer.world.now() + retry_after_s(copy.size)
+            wait_s = min(retry_after_s(copy.size), UNASKED_RETRY_MAX_S)
+            resend_at = transfer.world.now() + wait_s
             self._retry_at[name] = max(want.not_before, resend_at)
             self.stuck_reason = reason
         elif need < NEVER and change.shape:

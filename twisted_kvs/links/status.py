@@ -39,6 +39,8 @@ JUMP_S = 60.0
 """A smaller jump of an end's clock looks like a report that was delayed."""
 OTHERS_MAX = 4
 """How many other clusters head office remembers for one name; one is enough to hold."""
+RUNS_MAX = 3
+"""How many runs of a link an end remembers the repairs of."""
 SHARED_FILE = (
     "two shops use the same link file; give one of them a file with another name "
     "(kvs link add)"
@@ -67,8 +69,9 @@ class StoredReport(Struct, frozen=True, omit_defaults=True):
     at: float
     report: Report
     others: list[Other] = []
-    repaired_in_run: list[tuple[Rule, int]] = []
-    """The part of each ``RuleStatus.repaired`` that is from the link's current run."""
+    repaired_by_run: dict[str, list[tuple[Rule, int]]] = {}
+    """What the latest runs of the link have added to each ``RuleStatus.repaired``.  In
+    a partition of the shop, several runs report in turn."""
 
     def is_silent(self, now: float) -> bool:
         # This end's clock may have been set back since the report.
@@ -128,7 +131,7 @@ def joined(
     old = old or StoredReport(now, replace(report, rules=[], last_reason=None))
     old = _after_jump(old, report, now)
     before = {one.rule: one for one in old.report.rules}
-    counted = dict(old.repaired_in_run if old.report.run == report.run else ())
+    counted = dict(old.repaired_by_run.get(report.run, ()))
     others = _others(old, report.cluster, now)
     is_shared = any(one.is_active for one in others)
     was_away = report.is_back or old.is_silent(now)
@@ -156,7 +159,8 @@ def joined(
         last_reason=_last_reason(old, report),
     )
     in_run = [(one.rule, one.repaired) for one in report.rules if one.repaired]
-    return StoredReport(now, merged, others, in_run)
+    by_run = old.repaired_by_run | ({report.run: in_run} if in_run else {})
+    return StoredReport(now, merged, others, dict([*by_run.items()][-RUNS_MAX:]))
 
 
 def _positions(old: Report, new: Report) -> list[Position]:
