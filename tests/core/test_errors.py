@@ -22,6 +22,7 @@ STATUS = {
     errors.MethodNotAllowed: 405,
     errors.RequestTimedOut: 408,
     errors.WritesMissing: 409,
+    errors.Paused: 409,
     errors.Removed: 410,
     errors.TooLarge: 413,
     errors.UnsupportedBody: 415,
