@@ -100,6 +100,12 @@ class Backlog(_AboutRule, frozen=True):
     more_may_wait: bool = False
 
 
+class RulePause(_AboutRule, frozen=True):
+    """A rule that an import has paused; an idle rule makes no call that would fail."""
+
+    reason: Text
+
+
 class Reason(Message, frozen=True):
     """Why a link was not live, and when that was last so."""
 
@@ -132,6 +138,7 @@ class Reported(Message, frozen=True):
     """From the shop: the identity of its cluster."""
     last_reason: Reason | None = None
     """From the shop: the last reason that it has stored."""
+    pauses: Annotated[list[RulePause], Meta(max_length=RULES_MAX)] = []
 
 
 class Report(Call[Reported], frozen=True):

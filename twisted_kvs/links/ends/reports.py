@@ -29,6 +29,7 @@ from twisted_kvs.links.calls.reports import (
     Position,
     Report,
     Reported,
+    RulePause,
     RuleStatus,
 )
 from twisted_kvs.links.check_turns import CheckTurns
@@ -115,6 +116,8 @@ class LinkReports:
         with suppress(KVSError):
             await self.store.write(*writes)
         may_hear = self._turns.may_hear(shop, report, check, node.runtime.now())
+        pause = Pause.decode(await self._bytes(PAUSE))
+        reasons = {one.rule: pause.reason(shop, one.rule) for one in report.rules}
         answer = Reported(
             dict(choices.values()),
             protocol=node.protocol.version,
@@ -122,6 +125,7 @@ class LinkReports:
             backlogs=await self._count(shop, stored),
             check=check if may_hear else "",
             others=others,
+            pauses=[RulePause(rule, why) for rule, why in reasons.items() if why],
         )
         if shop:
             return answer
