@@ -150,6 +150,20 @@ class StatusTests(HarshCase):
             """
         )
 
+    def test_a_killed_import(self) -> None:
+        """An idle rule is not live in the shop while a deleted sale is back."""
+        self.play(
+            """
+            write_all end=shop;
+            wait seconds=5;
+            backup end=office;
+            delete end=shop key=a;
+            wait seconds=20;
+            load end=office how=plain line_s=0.5 lines=-1;
+            wait seconds=40
+            """
+        )
+
     def test_a_run_without_the_link(self) -> None:
         """The link is live again only when it has undone the shop's own price."""
         self.play("unlinked key=b how=set")

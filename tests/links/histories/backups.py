@@ -48,7 +48,7 @@ class _Socket:
     def sendall(self, data: bytes) -> None:
         for line in data.splitlines(keepends=True):
             if line.startswith(b"{") and line.endswith(b"}\n"):
-                self._terminal.before_line()
+                self._terminal.before_line(line)
             if self._terminal.is_killed:
                 raise Killed
             self._wait(lambda: self._transport.producerState == "producing")
@@ -82,7 +82,7 @@ class Terminal(Client):
     def __init__(self, chain: Chain, cluster: Cluster) -> None:
         self.chain, self.cluster = chain, cluster
         self._now = chain.machines.clock.seconds
-        self.before_line: Callable[[], None] = lambda: None
+        self.before_line: Callable[[bytes], None] = lambda line: None
         """Called before each line of a bulk load; it may set ``is_killed``."""
         self.is_killed = False
         super().__init__(cluster.names[0], token="", ca="")

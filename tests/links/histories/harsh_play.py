@@ -70,6 +70,7 @@ class HarshPlay(Play):
     def __init__(self, shops: int, offices: int, seed: int, directory: Path) -> None:
         """:param directory: for backups."""
         super().__init__(shops, offices, seed, wire=Wire())
+        self.chain.reach("live", end=self.chain.office)
         self._directory, self._rng = directory, Random(seed)
         self._statuses = StatusCheck(self.chain, self._flows.values())
         self._looked_at = 0.0
@@ -268,7 +269,8 @@ class HarshPlay(Play):
         Import an end's backup, ``plain`` or with ``keep``; a shop runs unlinked then.
 
         :param line_s: the time for each line.  Meanwhile the other end pushes elements.
-        :param lines: after how many lines the import is killed; 0: never.
+        :param lines: after how many lines the import is killed; 0: never; -1: before
+            the backup's last line.
         """
         if end not in self._backups:
             self.backup(end)
@@ -287,7 +289,10 @@ class HarshPlay(Play):
         self._await(flow.source)
         terminal, numbers = Terminal(self.chain, flow.source), count(1)
 
-        def before_line() -> None:
+        last_line = (self._directory / end).read_bytes().splitlines(keepends=True)[-1]
+
+        def before_line(line: bytes) -> None:
+            terminal.is_killed |= lines == -1 and line == last_line
             terminal.is_killed |= (number := next(numbers)) == lines + 1 > 1
             if line_s and number < 40:
                 self.chain.advance(line_s)
@@ -295,10 +300,12 @@ class HarshPlay(Play):
 
         terminal.before_line = before_line
         words = ["--keep"] * (how == "keep") + [str(self._directory / end)]
-        self._killed_imports[end] = how
+        if self._killed_imports.get(end) != "plain":  # No ``keep`` completes that.
+            self._killed_imports[end] = how
         with contextlib.suppress(Killed):
             terminal.run_command(import_, *words)
-            del self._killed_imports[end]
+            if self._killed_imports[end] == how:
+                del self._killed_imports[end]
             if how == "plain":
                 restored = set(self._backups[end].waiting) - {b"same"}
                 flow.may_be_lost = [e for e in flow.may_be_lost if e not in restored]

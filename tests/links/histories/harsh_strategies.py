@@ -68,17 +68,17 @@ ANY_LINE = operation("line", kbit=f"64 {FAST}", proxy=PROXY)
 
 
 def _rounds(
-    *parts: st.SearchStrategy[str] | str, most: int = 3
+    *parts: st.SearchStrategy[str] | str, least: int = 1, most: int = 3
 ) -> st.SearchStrategy[str]:
     one_round = _at_an_end(_joined(*parts))
-    return st.lists(one_round, min_size=1, max_size=most).map("; ".join)
+    return st.lists(one_round, min_size=least, max_size=most).map("; ".join)
 
 
 _ORDER = _maybe(operation("prompt_order"))
 LINES = st.one_of(
     _joined(
         operation("line", kbit=SLOW, proxy=PROXY),
-        _maybe(operation("flap", up_s="40 90")),
+        _maybe(operation("flap", up_s="15 40 90")),
         _rounds(TROUBLE, BULKS, TRADE, _ORDER, most=2),
     ),
     _joined(
@@ -154,7 +154,7 @@ REPLICAS = _at_an_end(
 )
 _LOAD = operation("load", end="HERE", how="plain keep", line_s="0 0.5 5")
 _BROKEN_LOAD = operation(
-    "load", end="HERE", how="plain keep", line_s="0 0.5", lines="2 5 9 14"
+    "load", end="HERE", how="plain keep", line_s="0 0.5", lines="-1 2 5 9 14 18"
 )
 IMPORTS = _at_an_end(
     _joined(
@@ -195,20 +195,29 @@ MISTAKES = _joined(
     "write_all end=shop; write_all end=office",
     _rounds(TRADE, _MISTAKE, WAITS, TROUBLE, most=2),
 )
+_WORK = st.one_of(BULKS, BULKS, _joined(FILLS, WAITS, EDITS), EDITS, TRADE)
+_LINE_CHANGES = st.one_of(
+    operation("line", kbit=f"32 128 {FAST}", proxy=PROXY),
+    operation("flap", up_s="15 40"),
+)
+_RESTORES = st.one_of(
+    operation("backup", end=END),
+    _joined("wipe end=HERE", WAITS, _LOAD),
+    _LOAD,
+    _joined(_BROKEN_LOAD, _maybe(operation("unpause", end="HERE"))),
+)
 EVERYTHING = _joined(
     operation("line", kbit=f"128 {FAST}", proxy=PROXY),
-    _maybe(operation("cap", end=END, kb="600")),
+    _maybe(operation("cap", end=END, kb="200 600")),
+    _maybe(operation("limit", end=END, kb="100")),
     _rounds(
-        st.one_of(BULKS, FILLS, EDITS, TRADE),
+        _WORK,
         WAITS,
-        st.one_of(
-            FAULTS,
-            _MISTAKE,
-            operation("backup wipe", end="HERE"),
-            _LOAD,
-            operation("forget", end=END, key=KEY),
+        st.sampled_from([FAULTS, _LINE_CHANGES, _MISTAKE, _RESTORES]).flatmap(
+            lambda kind: kind
         ),
         WAITS,
-        most=6,
+        least=2,
+        most=5,
     ),
 )

@@ -47,6 +47,13 @@ MUTATIONS = (
     ),
     Mutation(
         "links",
+        "the shop shows an idle rule as live during an import",
+        "pauses = self._answer_of(self.office).pauses",
+        "pauses = []",
+        "tests.links.test_harsh_histories.StatusTests.test_a_killed_import",
+    ),
+    Mutation(
+        "links",
         "head office reads each change once for each cut shop",
         "mirror.scan = first",
         "pass",
