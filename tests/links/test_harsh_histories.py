@@ -115,6 +115,21 @@ class ImportTests(HarshCase):
             """
         )
 
+    def test_a_backup_before_the_first_job(self) -> None:
+        """A choice that was counted without the backup's jobs does not repeat them."""
+        self.play(
+            """
+            cut_line;
+            push end=office elements=2;
+            backup end=office;
+            heal_line;
+            wait seconds=20;
+            wipe end=office;
+            wait seconds=30;
+            load end=office how=plain
+            """
+        )
+
     def test_keep_with_a_deleted_sale(self) -> None:
         """The sale in the backup does not stay at head office."""
         self.play(

@@ -48,7 +48,8 @@ class _Socket:
     def sendall(self, data: bytes) -> None:
         for line in data.splitlines(keepends=True):
             if line.startswith(b"{") and line.endswith(b"}\n"):
-                self._terminal.before_line(line)
+                self._terminal.next_line = line
+                self._terminal.before_line()
             if self._terminal.is_killed:
                 raise Killed
             self._wait(lambda: self._transport.producerState == "producing")
@@ -82,9 +83,9 @@ class Terminal(Client):
     def __init__(self, chain: Chain, cluster: Cluster) -> None:
         self.chain, self.cluster = chain, cluster
         self._now = chain.machines.clock.seconds
-        self.before_line: Callable[[bytes], None] = lambda line: None
+        self.before_line: Callable[[], None] = lambda: None
         """Called before each line of a bulk load; it may set ``is_killed``."""
-        self.is_killed = False
+        self.next_line, self.is_killed = b"", False
         super().__init__(cluster.names[0], token="", ca="")
 
     def _open(self, node: object, timeout_s: float) -> BlockingConnection:

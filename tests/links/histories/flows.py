@@ -124,7 +124,10 @@ class Flow:
     def overdue_elements(self, before: float) -> list[bytes]:
         """Return the elements that wait, although they were pushed so early."""
         waiting = self.source.queue(self.lists[0]) if self.upset_at < before else []
-        return [one for one in waiting if self.pushed_at[one] < before]
+        old = [one for one in waiting if self.pushed_at[one] < before]
+        # An element leaves its source only after it has arrived.
+        arrived = set(self.target.queue(self.lists[1])) if old else set()
+        return [one for one in old if one not in arrived]
 
     def is_from_client(self, name: bytes) -> bool:
         """Whether an overdue key or element must be due to a client of the source."""

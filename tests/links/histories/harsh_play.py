@@ -23,6 +23,7 @@ from typing import Any, NamedTuple
 from tests.links.wire import Wire
 from twisted_kvs.cli.commands.backup import export, import_
 from twisted_kvs.cli.commands.link_unpause import unpause
+from twisted_kvs.core.errors import CapReached
 from twisted_kvs.simulation.world.redis_client import RefusedCommand
 
 from .backups import Killed, Terminal
@@ -101,13 +102,16 @@ class HarshPlay(Play):
         for flow in self._flows.values():
             flow.upset_at = self._now
 
+    def _may_be_full(self, end: str) -> bool:
+        """Whether clients and queues may have used up the room that mirrors leave."""
+        # That is a tenth of the cap, and half of it is for records and tombstones.
+        return self._own_bytes[end] > self._caps[end] / 20
+
     def _after_run(
         self, end: str, commands: Iterable[tuple[Any, ...]], errors: Iterable[Exception]
     ) -> None:
         super()._after_run(end, commands, errors)
-        # Mirrors leave a tenth of the cap; half of that is for records and tombstones.
-        is_own_fault = self._own_bytes[end] > self._caps[end] / 20
-        for error in () if is_own_fault else errors:
+        for error in () if self._may_be_full(end) else errors:
             assert "OOM" not in str(error), f"a mirror fills an end: {end}: {error}"
 
     def wait(self, seconds: float) -> None:
@@ -291,8 +295,8 @@ class HarshPlay(Play):
 
         last_line = (self._directory / end).read_bytes().splitlines(keepends=True)[-1]
 
-        def before_line(line: bytes) -> None:
-            terminal.is_killed |= lines == -1 and line == last_line
+        def before_line() -> None:
+            terminal.is_killed |= lines == -1 and terminal.next_line == last_line
             terminal.is_killed |= (number := next(numbers)) == lines + 1 > 1
             if line_s and number < 40:
                 self.chain.advance(line_s)
@@ -302,7 +306,7 @@ class HarshPlay(Play):
         words = ["--keep"] * (how == "keep") + [str(self._directory / end)]
         if self._killed_imports.get(end) != "plain":  # No ``keep`` completes that.
             self._killed_imports[end] = how
-        with contextlib.suppress(Killed):
+        with contextlib.suppress(Killed, *[CapReached] * self._may_be_full(end)):
             terminal.run_command(import_, *words)
             if self._killed_imports[end] == how:
                 del self._killed_imports[end]
@@ -361,7 +365,7 @@ class HarshPlay(Play):
         self._end_faults()
         self.push("shop", 1)  # When this one has arrived, the link is back.
         limit_s = max(ORDER_S, self._line_s(ORDER_BYTES))
-        if self._is_blocked("shop") or any(len(one) > 1000 for one in flow.pushed):
+        if self._may_be_full("office") or any(len(one) > 1000 for one in flow.pushed):
             return
         for wait_s in SETTLE_S + limit_s, limit_s:
             until = self._now + wait_s
@@ -369,11 +373,6 @@ class HarshPlay(Play):
                 assert self._now < until, f"an order waits: {waiting[:5]}"
                 self.wait(1)
             self.push("shop", 1)
-
-    def _is_blocked(self, end: str) -> bool:
-        """Whether the target of an end's queue may be full without any mirror."""
-        other = self._other(end)
-        return self._own_bytes[other] > self._caps[other] / 20
 
     def quiet(self) -> None:
         """Demand that the line becomes idle, whatever the ends refuse."""
@@ -424,6 +423,8 @@ class HarshPlay(Play):
     def settle(self) -> None:
         self._end_faults()
         for end, how in [*self._killed_imports.items()]:
+            if self._may_be_full(end):
+                self.cap(end, 0)
             self.load(end, how)
         for end in self._flows:
             self._make_room(end)

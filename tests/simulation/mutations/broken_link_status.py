@@ -54,6 +54,14 @@ MUTATIONS = (
     ),
     Mutation(
         "links",
+        "a choice for an empty list repeats the elements of an import",
+        '["repeats"] * bool(repeats)',
+        "[]",
+        "tests.links.test_harsh_histories.ImportTests"
+        ".test_a_backup_before_the_first_job",
+    ),
+    Mutation(
+        "links",
         "head office reads each change once for each cut shop",
         "mirror.scan = first",
         "pass",
