@@ -46,6 +46,7 @@ from twisted_kvs.links.calls.checks import CompareRanges, ListRanges, Range, Ran
 from twisted_kvs.links.calls.ends import ANSWERS, Closed
 from twisted_kvs.links.calls.mirrors import (
     Apply,
+    Change,
     FindMissing,
     Follow,
     ListNames,
@@ -106,20 +107,23 @@ class _Shop:
 
     def __init__(self) -> None:
         self.stored, self.lags = Stored([], ""), list[float]()
-        self.has_large_value = False
+        self.has_large_value, self._newest = False, 0.0
         self._cluster = token_hex(8)
 
     @property
     def is_copying(self) -> bool:
         return any(one.large or one.sweep is not None for one in self.stored.records)
 
+    def _note_lags(self, changes: list[Change]) -> None:
+        times = [*map(float, _TIME.findall(msgspec.json.encode(changes)))]
+        # A patch also has the fields of its pages that have arrived before.
+        self.lags += [time.monotonic() - one for one in times if one > self._newest]
+        self._newest = max([self._newest, *times])
+
     async def ask(self, call: Call[Any]) -> Any:
         match call:
             case Apply() | Update():
-                for change in call.changes:
-                    # A patch also has the other fields of its page.
-                    if times := _TIME.findall(msgspec.json.encode(change)):
-                        self.lags.append(time.monotonic() - max(map(float, times)))
+                self._note_lags(call.changes)
                 self.stored = Stored([call.record], call.record.id)
                 return Updated(self.stored) if isinstance(call, Update) else self.stored
             case Load():
