@@ -44,8 +44,14 @@ class Pages:
         if (watched := await self._watch.next()) is None:
             raise NotServing("the change feed has ended")
         if (page := self._page_cache.get(watched)) is None:
-            page = self._page_cache[watched] = self._end.page_of(watched)
+            page = self._end.page_of(watched)
+            if await self._admit(page):
+                self._page_cache[watched] = page
         return page
+
+    async def _admit(self, page: Page) -> bool:
+        """Check a new page; return whether other readers get it without a check."""
+        return True
 
 
 @define(eq=False, repr=False, slots=False)

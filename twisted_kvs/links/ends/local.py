@@ -11,6 +11,7 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.turn_budget import TurnBudget
+from twisted_kvs.core.keys.link_pause import PAUSE
 from twisted_kvs.core.messages.results import Watched
 from twisted_kvs.links.calls.base import Answer, Call, RuleCall
 from twisted_kvs.links.calls.mirrors import (
@@ -70,11 +71,16 @@ class LocalEnd:
 class _PausablePages(Pages):
     """A feed that ends before it shows a write of an unfinished restore."""
 
-    async def read(self) -> Page:
-        page, end = await super().read(), self._end
-        if page.changes or page.reset:
-            await unpaused(end.store, end.shop, end.rule)
-        return page
+    async def _admit(self, page: Page) -> bool:
+        # Without any pause, one read serves all the shops that share the page.
+        end = self._end
+        if (
+            not (page.changes or page.reset)
+            or not (await end.store.read(PAUSE)).version
+        ):
+            return True
+        await unpaused(end.store, end.shop, end.rule)
+        return False
 
 
 def _deliver_or_close(pages: Pages | Failure, result: Deferred[Any]) -> None:
