@@ -125,6 +125,16 @@ class CheckTests(CheckCase):
         self.assertLess(self.carried(), 5000)
         self.assertEqual(len(self.calls_of(ListRanges)), 2)
 
+    @slow
+    def test_live_right_after_the_last_large_value(self) -> None:
+        """The check ends without a pause."""
+        self.start()
+        fill_hash(self.shop, "sale:hash")
+        self.advance(3)
+        self.chain.stop_link(self.shop.nodes()[0])
+        self.advance(1)
+        self.chain.reach("live", limit_s=2)
+
     def test_not_live_before_the_check(self) -> None:
         """A new link says "live" only when the ends are equal."""
         self.start()

@@ -218,8 +218,11 @@ class LargeValues:
 
     async def step(self) -> None:
         """Move one part of one large value."""
-        if (change := self._next_value()) is None:
-            return
+        if change := self._next_value():
+            await self._move(change)
+        self.suspects.intersection_update(self._record.progress.large)
+
+    async def _move(self, change: Change) -> None:
         name = change.name
         if not (self._copy or self._comparison or name in self._shapes):
             await self._begin(change)
@@ -234,7 +237,6 @@ class LargeValues:
         waiting, now = self._record.progress.large, self._transfer.world.now()
         self._retry_at = {name: at for name, at in self._retry_at.items() if at > now}
         self._discarded_names.intersection_update(waiting)
-        self.suspects.intersection_update(waiting)
         if not waiting:
             self.stuck_reason = ""
         if self._copy and self._copy.change.name not in waiting:
