@@ -227,10 +227,13 @@ class Mirror(Transfer):
             return -math.inf  # Find out whether the last page is still the latest.
         return min(self._large.next_at, self._wanted.next_at)
 
+    def _count_waiting(self) -> None:
+        lacking = len(self._record.progress.large.keys() - self._large.suspects)
+        self.waiting = lacking + self._wanted.lacking
+
     def _update_status(self) -> None:
         progress, now = self._record.progress, self.world.now()
-        lacking = len(progress.large.keys() - self._large.suspects)
-        self.waiting = lacking + self._wanted.lacking
+        self._count_waiting()
         self.stuck_reason = self._wanted.reason or self._large.stuck_reason
         is_done = self._is_live and not self.waiting and progress.sweep is None
         self._advance(is_done=is_done)
@@ -277,6 +280,7 @@ class Mirror(Transfer):
             changes = [change for some in batch.changes.values() for change in some]
             await self._update(changes, replace(batch.progress, large=batch.large))
         self.checkpoint = batch.progress.since
+        self._count_waiting()  # A part of a large value may take minutes.
         if batch.has_reset:  # The full copy makes the ends equal, as a check would.
             self._check, self._checks_begun = None, self.checks_asked
             self._must_copy_all = False
