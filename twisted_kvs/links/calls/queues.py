@@ -46,7 +46,8 @@ class Offered(Message, frozen=True):
     is_repeat: bool = False
     """Whether the elements were offered before, so that a node may have them."""
     conflict: Batch | None = None
-    """The source's last batch, if it differs from the target's last batch."""
+    """The source's last batch, if it differs from the target's last batch.  Its
+    ``digests`` are that of the list's oldest element; 0.8.0 names none."""
 
 
 class Offer(RuleCall[Offered], frozen=True):

@@ -83,8 +83,9 @@ class QueueEnd:
             elif call.overrides == sent[0].id:
                 await self._save(record, [_resumed(sent[0], received[0])])
             else:
-                waiting, _ = await self._peek(record, 0, 1)
-                return Offered(waiting, conflict=sent[0])
+                waiting, oldest = await self._peek(record, 0, 1)
+                digests = [*map(_digest, oldest)]
+                return Offered(waiting, conflict=replace(sent[0], digests=digests))
 
     async def _offer_oldest(
         self, record: Record[Batch], last: Batch, unconfirmed: list[Batch], call: Offer
