@@ -125,6 +125,7 @@ class ImportTests(HarshCase):
             heal_line;
             wait seconds=20;
             wipe end=office;
+            push end=office elements=1;
             wait seconds=30;
             load end=office how=plain
             """
@@ -176,6 +177,17 @@ class StatusTests(HarshCase):
             wait seconds=20;
             load end=office how=plain line_s=0.5 lines=-1;
             wait seconds=40
+            """
+        )
+
+    def test_a_large_value_under_way(self) -> None:
+        """It counts as waiting while its first part travels."""
+        self.play(
+            """
+            cut_line;
+            line kbit=16;
+            flood end=office keys=1 kb=150;
+            fill end=office key=g kind=hash items=1500
             """
         )
 

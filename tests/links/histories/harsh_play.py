@@ -331,7 +331,7 @@ class HarshPlay(Play):
         flow.deleted.add(key)
         flow.tampered.add(key.encode())
         whole = flow.prefixes[1] + key
-        flow.target(*(("SET", whole, "local") if how == "set" else ("DEL", whole)))
+        self._run("shop", ("SET", whole, "local") if how == "set" else ("DEL", whole))
         self.write("shop", key, "text")
         self._restart("shop", link=self.chain.rules)
         self._upset()

@@ -54,11 +54,18 @@ MUTATIONS = (
     ),
     Mutation(
         "links",
-        "a choice for an empty list repeats the elements of an import",
-        '["repeats"] * bool(repeats)',
+        "a choice for an earlier list repeats the elements of an import",
+        "[one.hex() for one in sent.digests]",
         "[]",
         "tests.links.test_harsh_histories.ImportTests"
         ".test_a_backup_before_the_first_job",
+    ),
+    Mutation(
+        "links",
+        "a large value does not wait while its first part travels",
+        "self._count_waiting()  # A part",
+        "pass  # A part",
+        "tests.links.test_harsh_histories.StatusTests.test_a_large_value_under_way",
     ),
     Mutation(
         "links",
