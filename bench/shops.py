@@ -3,7 +3,7 @@ Many shops in one process: ``python -m bench.shops HOST:PORT COUNT [alike]``.
 
 Each runs the real ``Link``, so head office gets the requests of a real shop, with its
 backoff and pacing.  Only the two ends are cheap: the shop stores nothing but records,
-and asyncio dials head office, with connections kept as in ``links/dialling.py``.
+and asyncio dials head office, with connections kept as in ``links/dialling/``.
 
 With ``alike``, only the first shop copies the prices, and the others begin with its
 record.  They also share head office's answers to their first check.  Else the start
@@ -60,7 +60,7 @@ from twisted_kvs.links.calls.mirrors import (
 )
 from twisted_kvs.links.calls.queues import Batch, LastReceived, Offer, Offered
 from twisted_kvs.links.calls.reports import Report, Reported
-from twisted_kvs.links.dialling import ANSWER_S, CONNECT_S
+from twisted_kvs.links.dialling.remote_office import ANSWER_S, CONNECT_S
 from twisted_kvs.links.link import Link
 from twisted_kvs.links.transfer import World
 from twisted_kvs.peers.sockets.tls import PATIENT

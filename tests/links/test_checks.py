@@ -10,13 +10,14 @@ from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.core.keys.link_rules import LinkRules
 from twisted_kvs.core.messages.requests import Write
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.links import mirrors, wanted_keys
 from twisted_kvs.links.calls.base import LINK_PROTOCOL
 from twisted_kvs.links.calls.checks import CompareRanges, ListDigests, ListRanges
 from twisted_kvs.links.calls.mirrors import ReadKeys, ReadPart
 from twisted_kvs.links.ends import digests
 from twisted_kvs.links.ends.store import LinkStore
-from twisted_kvs.links.wanted_keys import WantedKeys
+from twisted_kvs.links.mirrors import mirror as mirrors
+from twisted_kvs.links.mirrors import wanted_keys
+from twisted_kvs.links.mirrors.wanted_keys import WantedKeys
 
 
 class CheckTests(CheckCase):

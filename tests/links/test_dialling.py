@@ -23,7 +23,7 @@ from twisted_kvs.links import gzip_messages
 from twisted_kvs.links.calls.ends import Closed, RequestTooLarge
 from twisted_kvs.links.calls.mirrors import Follow, Page
 from twisted_kvs.links.calls.queues import Accept, Batch, LastReceived
-from twisted_kvs.links.dialling import RemoteOffice
+from twisted_kvs.links.dialling.remote_office import RemoteOffice
 from twisted_kvs.links.link_file import LinkFile
 from twisted_kvs.peers.sockets.tls import OneProtocol, TlsServer
 from twisted_kvs.service.configuration.link_proxy import parse_link_proxy

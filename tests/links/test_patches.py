@@ -13,9 +13,9 @@ from twisted_kvs.core.errors import BadRequest, TooLarge
 from twisted_kvs.core.keys.link_rules import LinkRules, Rule
 from twisted_kvs.core.pages.paths import POSITIONS
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.links import large_values
 from twisted_kvs.links.calls.mirrors import Change, Load, ReadItems, ReadPart, Update
 from twisted_kvs.links.ends import repairs
+from twisted_kvs.links.mirrors import large_values
 
 HASH = Raw(b'{"kind":"hash"}')
 PAGE_BYTES = 4000

@@ -33,8 +33,8 @@ from twisted_kvs.links.calls.pieces import (
     digest_of,
 )
 from twisted_kvs.links.calls.queues import Accept, Batch, LastReceived, Offer
-from twisted_kvs.links.downloads import Download
 from twisted_kvs.links.ends.pieces import UPLOAD_TTL_S
+from twisted_kvs.links.line.downloads import Download
 
 PULL, PUSH, SEND, RECEIVE = RULES.rules()
 ELEMENT = Random(0).randbytes(10_000)

@@ -1,7 +1,7 @@
 """
 Links: a *shop*, which is a cluster of its own, dials its *head office*.
 
-The shop's primary runs the link.  It mirrors prefixes (``mirrors.py``) and moves lists
+The shop's primary runs the link.  It mirrors prefixes (``mirrors/``) and moves lists
 (``queues.py``) from a source to a target.  Each such prefix or list is a rule of the
 link.  Source and target may each be the shop or head office: each is an ``End`` that
 answers the calls of ``calls/``.

@@ -46,12 +46,12 @@ from .calls.ends import ANSWERS, AnswerTooLong
 from .calls.mirrors import Follow, Page
 from .calls.pieces import WINDOW_S, BeginUpload, FetchPiece, Piece, PutPiece, RunUpload
 from .calls.reports import Report, Reported
-from .downloads import TEXT_BYTES_MAX, LongAnswers
 from .ends.feeds import Pages
 from .ends.local import LocalEnd
 from .ends.pieces import UploadEnd
 from .ends.reports import LinkReports
 from .ends.store import LinkStore, record_key, shielded
+from .line.downloads import TEXT_BYTES_MAX, LongAnswers
 
 CALLS_MAX = 256
 """Limit for the calls of all shops at once, so that other clients keep most of the

@@ -1,5 +1,5 @@
 """
-The calls that carry a long request or answer in pieces; ``line.py`` makes them.
+The calls that carry a long request or answer in pieces; ``Line`` makes them.
 
 An upload is the body of a request that is too long for the line.  A download is a long
 answer to a call with ``is_repeatable``, or a long page of a change feed.

@@ -14,12 +14,11 @@ from typing import Any
 from msgspec.structs import replace
 
 from twisted_kvs.core.errors import CapReached
-
-from .calls.base import RuleCall
-from .calls.ends import End
-from .calls.mirrors import Apply, Change, Update, Updated
-from .calls.pieces import BeginUpload, digest_of
-from .calls.queues import Accept
+from twisted_kvs.links.calls.base import RuleCall
+from twisted_kvs.links.calls.ends import End
+from twisted_kvs.links.calls.mirrors import Apply, Change, Update, Updated
+from twisted_kvs.links.calls.pieces import BeginUpload, digest_of
+from twisted_kvs.links.calls.queues import Accept
 
 LONG_BYTES = 16 * 1024
 """A shorter value is uploaded with its batch, and refused afterwards.  To leave out

@@ -16,9 +16,8 @@ from itertools import islice
 from typing import NamedTuple
 
 from twisted_kvs.core.messages.requests import KEYS_MAX
-
-from .calls.mirrors import NEVER, AskRoom
-from .transfer import Transfer, retry_after_s
+from twisted_kvs.links.calls.mirrors import NEVER, AskRoom
+from twisted_kvs.links.transfer import Transfer, retry_after_s
 
 BLOCKED_MAX = 100_000
 """How many names wait for room.  Of further keys only the number is kept."""

@@ -26,15 +26,15 @@ from msgspec.structs import replace
 
 from twisted_kvs.core.errors import PeerError
 from twisted_kvs.core.keys.link_rules import Rule
+from twisted_kvs.links import gzip_messages
+from twisted_kvs.links.calls.base import RuleCall
+from twisted_kvs.links.calls.ends import AnswerTooLong, Closed, End, Feed
+from twisted_kvs.links.calls.mirrors import Change, Follow, Page
+from twisted_kvs.links.calls.pieces import WINDOW_S
+from twisted_kvs.links.transfer import Terms, World
 
-from . import gzip_messages
-from .calls.base import RuleCall
-from .calls.ends import AnswerTooLong, Closed, End, Feed
-from .calls.mirrors import Change, Follow, Page
-from .calls.pieces import WINDOW_S
 from .downloads import Download
 from .throughput import WINDOW_BYTES_MIN, Throughput
-from .transfer import Terms, World
 
 LATE_S = 2 * WINDOW_S
 """A page is late if it is older than this: it may wait behind one other window."""

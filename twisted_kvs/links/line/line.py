@@ -38,22 +38,28 @@ from twisted_kvs.core.errors import (
     Unauthorized,
 )
 from twisted_kvs.core.keys.link_rules import Rule
-
-from . import gzip_messages
-from .calls.base import Answer, Call, RuleCall
-from .calls.ends import ANSWERS, AnswerTooLong, End, Feed, RequestTooLarge
-from .calls.mirrors import Follow
-from .calls.pieces import (
+from twisted_kvs.links import gzip_messages
+from twisted_kvs.links.calls.base import Answer, Call, RuleCall
+from twisted_kvs.links.calls.ends import (
+    ANSWERS,
+    AnswerTooLong,
+    End,
+    Feed,
+    RequestTooLarge,
+)
+from twisted_kvs.links.calls.mirrors import Follow
+from twisted_kvs.links.calls.pieces import (
     REQUEST_BYTES_MAX,
     BeginUpload,
     Piece,
     PutPiece,
     RunUpload,
 )
+from twisted_kvs.links.transfer import Terms, World
+
 from .downloads import Download
 from .paced_feeds import PacedFeed
 from .throughput import WINDOW_BYTES_MIN, Throughput
-from .transfer import Terms, World
 from .upload_room import beginning_of
 
 BATCH_BYTES_MAX = 2**20

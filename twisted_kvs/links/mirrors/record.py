@@ -6,9 +6,17 @@ from enum import Enum, auto
 
 from msgspec.structs import replace
 
-from .calls.mirrors import Apply, Change, Load, Progress, Stored, Update, Updated
-from .transfer import Transfer
-from .upload_room import update_what_fits
+from twisted_kvs.links.calls.mirrors import (
+    Apply,
+    Change,
+    Load,
+    Progress,
+    Stored,
+    Update,
+    Updated,
+)
+from twisted_kvs.links.line.upload_room import update_what_fits
+from twisted_kvs.links.transfer import Transfer
 
 
 class Found(Enum):

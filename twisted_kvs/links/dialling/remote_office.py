@@ -25,19 +25,20 @@ from twisted_kvs.core.errors import (
     Unauthorized,
     error_of,
 )
+from twisted_kvs.links import gzip_messages
+from twisted_kvs.links.calls.base import Answer, Call
+from twisted_kvs.links.calls.ends import ANSWERS, Closed, RequestTooLarge
+from twisted_kvs.links.calls.mirrors import Follow, Page
+from twisted_kvs.links.ends.feeds import ReadAhead
+from twisted_kvs.links.ends.mirrors import CHECKPOINT_S
+from twisted_kvs.links.link_file import LinkFile
 from twisted_kvs.service.configuration.link_proxy import LinkProxy
 from twisted_kvs.service.configuration.variables import LINK_PROXY
 from twisted_kvs.timer import Timer
 from twisted_kvs.web.messages.bodies import Error
 
-from . import gzip_messages, reasons
-from .calls.base import Answer, Call
-from .calls.ends import ANSWERS, Closed, RequestTooLarge
-from .calls.mirrors import Follow, Page
-from .ends.feeds import ReadAhead
-from .ends.mirrors import CHECKPOINT_S
-from .link_file import LinkFile
-from .office_connection import ANSWER_S, CONNECT_S, Failed, OfficeConnection, Way
+from . import reasons
+from .connection import ANSWER_S, CONNECT_S, Failed, OfficeConnection, Way
 
 __all__ = ["ANSWER_S", "CONNECT_S", "RemoteOffice"]
 

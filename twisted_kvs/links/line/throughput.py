@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from .calls.pieces import WINDOW_S
+from twisted_kvs.links.calls.pieces import WINDOW_S
 
 WINDOW_BYTES_MIN = 2048
 """The slowest line carries this in a second.  Less would be mostly headers."""

@@ -26,14 +26,21 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from twisted_kvs.core.errors import ConditionFailed, WritesMissing
+from twisted_kvs.links.calls.ends import Closed, Feed
+from twisted_kvs.links.calls.mirrors import (
+    Change,
+    FindMissing,
+    ListNames,
+    Page,
+    Progress,
+    ReadKeys,
+)
+from twisted_kvs.links.calls.reports import Choice, Hold
+from twisted_kvs.links.transfer import FRESH_S, Transfer
 
-from .calls.ends import Closed, Feed
-from .calls.mirrors import Change, FindMissing, ListNames, Page, Progress, ReadKeys
-from .calls.reports import Choice, Hold
 from .checks import Check
 from .large_values import LargeValues
-from .mirror_record import Found, MirrorRecord
-from .transfer import FRESH_S, Transfer
+from .record import Found, MirrorRecord
 from .wanted_keys import WantedKeys
 
 KEYS_MAX, BYTES_MAX, PAGES_MAX, GATHER_S = 499, 2**20, 16, 2.0

@@ -18,8 +18,14 @@ from __future__ import annotations
 
 from collections import deque
 
-from .calls.checks import CompareRanges, KeyDigest, ListDigests, ListRanges
-from .transfer import Transfer
+from twisted_kvs.links.calls.checks import (
+    CompareRanges,
+    KeyDigest,
+    ListDigests,
+    ListRanges,
+)
+from twisted_kvs.links.transfer import Transfer
+
 from .wanted_keys import Want, WantedKeys
 
 EXPIRING_S = 60.0

@@ -26,9 +26,8 @@ from msgspec.structs import replace
 
 from twisted_kvs.core.errors import BadRequest, CapReached, StorageFull, TooLarge
 from twisted_kvs.core.pages.paths import POSITIONS, Span, merged_spans, spans_from
-
-from .calls.checks import CompareRanges, ListRanges
-from .calls.mirrors import (
+from twisted_kvs.links.calls.checks import CompareRanges, ListRanges
+from twisted_kvs.links.calls.mirrors import (
     NEVER,
     NO_JSON,
     AskRoom,
@@ -41,8 +40,9 @@ from .calls.mirrors import (
     ReadPart,
     Updated,
 )
-from .mirror_record import Found, MirrorRecord
-from .transfer import UNASKED_RETRY_MAX_S, Transfer, retry_after_s
+from twisted_kvs.links.transfer import UNASKED_RETRY_MAX_S, Transfer, retry_after_s
+
+from .record import Found, MirrorRecord
 from .wanted_keys import Want, WantedKeys
 
 RECOPY_DELAY_FACTOR, REFUSED_RETRY_S, REPLACED_RETRY_S = 3, 60.0, 1.0

@@ -1,0 +1,1 @@
+"""The HTTP client of a shop; begin with ``remote_office.py``."""

@@ -1,0 +1,1 @@
+"""Fits calls, answers and feeds to a slow line, without I/O; begin with ``line.py``."""

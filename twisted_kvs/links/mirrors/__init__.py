@@ -1,0 +1,1 @@
+"""Carries out ``--pull`` and ``--push``, without I/O; begin with ``mirror.py``."""
