@@ -58,10 +58,13 @@ class StatusCheck:
         assert not (missing and rule.state == "live"), f"live, but unequal: {details}"
         # Only a source knows of changes that have not left it.
         has_waited = end is flow.source and any(map(flow.is_from_client, missing))
-        # A source cannot count from an unknown checkpoint, or forgotten deletes.
+        # A source cannot count forgotten deletes, nor from an unknown checkpoint.  A
+        # held target may have lost its checkpoint.
         may_be_gone = {name.encode() for name in flow.deleted}
         is_unknown = rule.more_may_wait and (
-            flow.is_source_restored or may_be_gone.issuperset(missing)
+            flow.is_source_restored
+            or rule.state == "held"
+            or may_be_gone.issuperset(missing)
         )
         assert rule.waiting or is_unknown or not has_waited, f"nothing waits: {details}"
         if rule.state == "live" or rule.reason:
