@@ -69,6 +69,13 @@ MUTATIONS = (
     ),
     Mutation(
         "links",
+        "a page that has waited behind an upload counts as the latest",
+        "self._polled_at + READ_S - now",
+        "0",
+        "tests.links.test_harsh_histories.LineTests.test_sales_on_a_slow_line",
+    ),
+    Mutation(
+        "links",
         "head office reads each change once for each cut shop",
         "mirror.scan = first",
         "pass",

@@ -58,6 +58,9 @@ IDLE_S = {"pull": 5.0, "push": 300.0}
 """An idle mirror checks or writes its record this often, to notice a restore or a merge
 at the target.  A ``--push`` mirror checks seldom, since head office is the target of
 all its shops."""
+READ_S = 0.25
+"""How long the feed may need for its next page.  An old live page is the latest only
+if no other follows within this time."""
 CHECK_EVERY_S = 86400.0
 """A mirror checks itself up to a quarter sooner, so that shops drift apart."""
 EXAMPLES_MAX = 5
@@ -257,6 +260,9 @@ class Mirror(Transfer):
         if page := await feed.next(0):
             self._current_at = self._polled_at
         else:
+            now = self.world.now()
+            if self._is_live and self._current_at < now - FRESH_S:
+                wait_s = max(wait_s, self._polled_at + READ_S - now)
             page = await feed.next(wait_s) if wait_s > 0 else None
             self._current_at = self.world.now()
         self._polled_at = self.world.now()
