@@ -54,7 +54,7 @@ class Assembly(SynchronousTestCase):
         service.stopService()
         self.reactor.pump([0.1] * 50)
         with self.assertRaisesRegex(BadConfiguration, "KVS_REDIS_LISTEN .--redis-l"):
-            self.build(KVS_DATA_DIR="", KVS_REDIS_LISTEN="redis")
+            self.build(KVS_DATA_DIR="", KVS_LISTEN="tcp:8080", KVS_REDIS_LISTEN="redis")
 
     def test_a_taken_port(self) -> None:
         """The error names the setting of the port that cannot be opened."""

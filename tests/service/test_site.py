@@ -50,7 +50,8 @@ class Names(SynchronousTestCase):
 
     def test_groups(self) -> None:
         """The process of each group has the site of its machine."""
-        layouts = lay_out(parsed(KVS_SITE="a", KVS_GROUPS="2"), MemoryReactor())
+        machine = parsed(KVS_SITE="a", KVS_GROUPS="2", KVS_LISTEN="tcp:8080")
+        layouts = lay_out(machine, MemoryReactor())
         self.assertEqual([x.configuration.settings.site for x in layouts], ["a", "a"])
 
 
