@@ -84,7 +84,9 @@ class AddressTests(ShopsCase):
         office.kill()
 
         def has_tried(name: str) -> bool:
-            return f"at https://{name}" in shop.kvs("status")
+            # The last reason may be from before this cut.
+            lines = shop.kvs("status").splitlines()
+            return any(f"at https://{name}" in x for x in lines if "earlier," not in x)
 
         for node in office.nodes * 3:
             until("the shop tries each address", partial(has_tried, node.name))

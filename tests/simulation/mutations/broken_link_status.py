@@ -57,8 +57,7 @@ MUTATIONS = (
         "a choice for an earlier list repeats the elements of an import",
         "[one.hex() for one in sent.digests]",
         "[]",
-        "tests.links.test_harsh_histories.ImportTests"
-        ".test_a_backup_before_the_first_job",
+        "tests.links.test_queues.QueueTests.test_a_choice_for_another_list",
     ),
     Mutation(
         "links",
