@@ -527,7 +527,7 @@ class ShopTests(ImportCase):
         )
 
     def test_without_its_link(self) -> None:
-        """Only its records tell the node that the list belongs to a queue."""
+        """The node knows only from its records that the list belongs to a queue."""
         self.chain.cut_line()
         self.restart(None)
         self.load([one for one in self.lines if b"~link:" not in one], self.shop)

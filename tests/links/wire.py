@@ -158,7 +158,7 @@ class Socket:
     getHost = getPeer
 
     def lose(self, reason: Exception | None = None) -> None:
-        """Tell the protocol that the connection is closed; by default, reset."""
+        """Close the connection for the protocol; by default with a reset."""
         if self.connected:
             self.connected = False
             self.is_cut |= not isinstance(reason, error.ConnectionDone)

@@ -96,7 +96,7 @@ class LinkReports:
         return dict(await self.value(record_key("resume", shop), kind) or ())
 
     async def save(self, shop: str, report: Report) -> Reported:
-        """Store a report, and return what this end has to tell the link."""
+        """Store a report, and return this end's choices, counts and requests."""
         node, key = self.store.node, record_key("report", shop)
         old = await self.value(key, StoredReport)
         requests = {one: await self._bytes(one) for one in _check_keys(shop)}

@@ -248,7 +248,7 @@ class Mirror(Transfer):
         is_done = self._is_live and not self.waiting and progress.sweep is None
         self._advance(is_done=is_done)
         if self._record.has_new_calls and self.checks_done < self._checks_needed:
-            self.busy_since = -math.inf  # Nobody knows since when the ends may differ.
+            self.busy_since = -math.inf  # The ends may have differed for a long time.
         elif is_done and self._current_at < now - FRESH_S:
             self.busy_since = self._current_at
 
