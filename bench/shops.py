@@ -31,7 +31,7 @@ import ssl
 import sys
 import time
 from asyncio import sslproto
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from random import Random
 from secrets import token_hex
 from typing import Any
@@ -40,6 +40,7 @@ import msgspec
 
 from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.errors import KVSError, PeerUnreachable, error_of
+from twisted_kvs.core.keys.link_rules import Rule
 from twisted_kvs.links import gzip_messages
 from twisted_kvs.links.calls.base import LINK_PROTOCOL, Call
 from twisted_kvs.links.calls.checks import CompareRanges, ListRanges, Range, Ranges
@@ -61,6 +62,8 @@ from twisted_kvs.links.calls.mirrors import (
 from twisted_kvs.links.calls.queues import Batch, LastReceived, Offer, Offered
 from twisted_kvs.links.calls.reports import Report, Reported
 from twisted_kvs.links.dialling.remote_office import ANSWER_S, CONNECT_S
+from twisted_kvs.links.fleet.allowance import Allowance
+from twisted_kvs.links.fleet.follower import FixedRoute, Follower, Learned
 from twisted_kvs.links.link import Link
 from twisted_kvs.links.transfer import World
 from twisted_kvs.peers.sockets.tls import PATIENT
@@ -254,6 +257,19 @@ class _Office:
         to.put_nowait(PeerUnreachable("the stream has ended"))
 
 
+class _Memory:
+    """The memory of a shop that never restarts."""
+
+    async def load(self) -> None:
+        return None
+
+    async def save(self, learned: Learned, dropped: list[Rule]) -> None:
+        pass
+
+    async def recorded_rules(self) -> list[Rule]:
+        return []
+
+
 def _decode(text: bytes, kind: object) -> Any:
     if text.startswith(b'{"code":'):
         refusal = gzip_messages.decode(text, gzip_messages.Refusal)
@@ -265,7 +281,8 @@ def _count_behind(
     ends: list[tuple[_Shop, _Office]], tasks: list[asyncio.Task[None]]
 ) -> int:
     for task in filter(asyncio.Task.done, tasks):
-        task.result()  # Only an error ends a link.
+        if not task.cancelled():  # Only an error or a drop ends a rule.
+            task.result()
     return sum(bool(office.awaited) or shop.is_copying for shop, office in ends)
 
 
@@ -276,14 +293,22 @@ async def _run(address: str, count: int, *, are_alike: bool) -> None:
     world = World(time.monotonic, time.time, asyncio.sleep, Random(0))
     ends, tasks = list[tuple[_Shop, _Office]](), list[asyncio.Task[None]]()
     shared: dict[bytes, Any] | None = {} if are_alike else None
+
+    def spawn(loop: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        tasks.append(task := asyncio.create_task(loop))
+        return task
+
     for number in range(count):
         token = token_of(f"shop{number}")
         ends.append((shop := _Shop(), office := _Office(address, token, tls)))
         if are_alike:
             first, office.shared = ends[0][0], shared
             shop.stored, shop.has_large_value = first.stored, first.has_large_value
-        link = Link(token.rules, shop, office, world, office.use_token, id)
-        tasks += map(asyncio.create_task, link.loops())
+        follower = Follower(Allowance(token.rules, ()), _Memory())
+        link = Link(
+            follower, shop, office, FixedRoute(), world, spawn, office.use_token, id
+        )
+        spawn(link.run())
         new_max = 1 if are_alike and number < 2 else NEW_MAX
         while len(ends) >= new_max and _count_behind(ends, tasks) >= new_max:
             await asyncio.sleep(0.1)

@@ -423,6 +423,7 @@ class RunningOfficeTests(ImportCase):
     def test_old_choices_and_rules_stay_away(self) -> None:
         """A load writes no passing state of links, and no rules of a known shop."""
         rules = self.office("GET", "~link:shop:shop7")
+        identity = self.office("GET", "~link:cluster:")
         keys = (
             "resume:shop7",
             "part:shop7:x",
@@ -433,7 +434,8 @@ class RunningOfficeTests(ImportCase):
         )
         self.load([text(*(put(f"~link:{key}", {"*": "x"}) for key in keys))])
         self.assertEqual(self.office("GET", "~link:shop:shop7"), rules)
-        self.assertEqual(self.office("EXISTS", *(f"~link:{key}" for key in keys)), 1)
+        self.assertEqual(self.office("GET", "~link:cluster:"), identity)
+        self.assertEqual(self.office("EXISTS", *(f"~link:{key}" for key in keys)), 2)
 
     def test_commands_for_redis_lack_the_links(self) -> None:
         """``--format resp`` has only keys that a linked node accepts."""

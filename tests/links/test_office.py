@@ -36,6 +36,7 @@ from twisted_kvs.links.calls.mirrors import (
 from twisted_kvs.links.calls.queues import (
     Accept,
     Batch,
+    Confirm,
     LastReceived,
     Offer,
     WouldAccept,
@@ -76,6 +77,7 @@ CALLS: list[tuple[RuleCall[Any], set[Rule]]] = [
     (checks.ListDigests(PUSH, "", ""), {PULL, PUSH}),
     (WouldAccept(PUSH, 1), {SEND}),
     (Offer(PUSH, [], "id"), {RECEIVE}),
+    (Confirm(PUSH, []), {RECEIVE}),
     (LastReceived(PUSH), {SEND}),
     (Accept(PUSH, Batch("id", 1, 1), [b"e"]), {SEND}),
 ]
@@ -142,9 +144,13 @@ class TokenTests(OfficeCase):
         others = [Rule(kind, name) for kind in KINDS for name in ("", "price:a")]
         others += [replace(rule, db=1) for rule in RULES.rules()]
         others += [Rule("receive", "orders"), Rule("push", "price:")]
+        # A shop may settle a queue that it no longer has: see ``test_fleet.py``.
+        settling = (LastReceived, "send"), (Confirm, "receive")
         for call, _ in CALLS:
             for rule in others:
-                self.assertEqual(self.call(replace(call, rule=rule)).status, 403, rule)
+                if (type(call), rule.kind) not in settling or not rule.name:
+                    reply = self.call(replace(call, rule=rule))
+                    self.assertEqual(reply.status, 403, rule)
 
     def test_pushed_keys_have_the_name_of_the_shop(self) -> None:
         """No name in a push leads out of the shop's prefix."""

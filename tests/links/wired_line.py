@@ -39,6 +39,7 @@ class Ends(Protocol):
 
     rules: LinkRules
     token: LinkToken
+    allow: tuple[str, ...] | None
     wire: Wire
     machines: Any
     office: Any
@@ -92,6 +93,7 @@ class WiredLine:
             office=["http://office.test:8080"],
             token=chain.token.encode(b""),
             report_s=REPORT_S,
+            allow=chain.allow,
         )
         as_primary: Any = _AsPrimary(node)
         self.service = LinkService(as_primary, file, lambda: False)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import re
 from typing import Annotated
 
@@ -9,13 +10,15 @@ import msgspec
 from twisted.internet.ssl import Certificate
 
 from twisted_kvs.core.errors import BadConfiguration
-from twisted_kvs.core.keys.link_rules import LinkRules
+from twisted_kvs.core.keys.link_rules import RULES_MAX, LinkRules
 from twisted_kvs.service.configuration.text_files import read_text
 
+from .calls.reports import Route
 from .link import REPORT_S
 
 URL_PATH = r"(/[A-Za-z0-9._~%+@:=-]+)*"
 """The path under which a web server passes requests on to head office."""
+URL_CHARACTERS_MAX = 500
 _URL = rf"^https?://(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+)(:[0-9]{{1,5}})?{URL_PATH}\Z"
 _CERTIFICATE = re.compile(
     "-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL
@@ -36,19 +39,47 @@ class LinkFile(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """The CA certificates to trust for head office; if empty, the system's."""
     report_s: Annotated[float, msgspec.Meta(ge=0.5, le=3600)] = REPORT_S
     """How often the shop reports to head office."""
+    allow: Annotated[tuple[str, ...], msgspec.Meta(max_length=RULES_MAX)] | None = None
+    """The prefixes under which head office may add ``--push`` and ``--send`` rules, as
+    ``PREFIX`` or ``DATABASE/PREFIX``.  None, as in a file of 0.8.0: it may add no rule
+    of any kind."""
+
+    @property
+    def id(self) -> str:
+        """Differs for each ``kvs link add``, and is no secret."""
+        return hashlib.blake2b(self.token.encode(), digest_size=8).hexdigest()
 
     def encode(self) -> str:
-        return msgspec.json.format(msgspec.json.encode(self)).decode()
+        text = msgspec.json.format(msgspec.json.encode(self)).decode()
+        # A mail program or an editor may turn this into an ordinary space.
+        return text.replace("\N{NO-BREAK SPACE}", "\\u00a0")
 
     def certificates(self) -> list[Certificate]:
         """Return the certificates in ``ca``, or raise ``BadConfiguration``."""
-        try:
-            parsed = [*map(Certificate.loadPEM, _CERTIFICATE.findall(self.ca))]
-        except Exception:  # pyOpenSSL and cryptography have errors of their own.
-            parsed = []
-        if self.ca and not parsed:
-            raise BadConfiguration("got a CA without a valid certificate, expected PEM")
-        return parsed
+        return parse_certificates(self.ca)
+
+
+def parse_certificates(ca: str) -> list[Certificate]:
+    """Return the certificates in a text, or raise ``BadConfiguration``."""
+    try:
+        parsed = [*map(Certificate.loadPEM, _CERTIFICATE.findall(ca))]
+    except Exception:  # pyOpenSSL and cryptography have errors of their own.
+        parsed = []
+    if ca and not parsed:
+        raise BadConfiguration("got a CA without a valid certificate, expected PEM")
+    return parsed
+
+
+def check_route(route: Route) -> None:
+    """Raise ``BadConfiguration`` unless a link's file could have this route."""
+    for url in route.office:
+        if len(url) > URL_CHARACTERS_MAX or not re.match(_URL, url):
+            raise BadConfiguration(
+                f"got the address {url!r:.100}, expected one like https://HOST:PORT"
+            )
+    if "PRIVATE KEY" in route.ca:
+        raise BadConfiguration("got a private key, expected only certificates")
+    parse_certificates(route.ca)
 
 
 def parse_link_file(text: str) -> LinkFile:

@@ -2,15 +2,15 @@
 Answers the requests of shops at head office.
 
 Invariant: a shop gets only the calls that a rule (a mirrored prefix or moved list) in
-its access token needs, and each only for the keys of that rule.  It can add to a list
-that it sends to, but never read it.
+its record needs, and each only for the keys of that rule.  It can add to a list that it
+sends to, but never read it.  Of a dropped queue it can only settle the last batch.
 """
 
 from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing, contextmanager
 from functools import reduce
 from operator import or_
@@ -24,16 +24,14 @@ from msgspec.structs import replace
 from twisted_kvs.cluster.turn_budget import TurnBudget
 from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.errors import (
+    BadConfiguration,
     BadRequest,
     Forbidden,
     KVSError,
     Overloaded,
-    Unauthorized,
 )
-from twisted_kvs.core.keys.link_rules import MESSAGE_BYTES_MAX, LinkRules
-from twisted_kvs.core.messages.requests import Write
+from twisted_kvs.core.keys.link_rules import MESSAGE_BYTES_MAX, Rule
 from twisted_kvs.core.messages.results import Watched
-from twisted_kvs.core.queries.linked_keys import SHOPS, SHOPS_VERSION
 from twisted_kvs.limits.admission import BoundedCounter
 from twisted_kvs.service.auth_file import AuthFile
 from twisted_kvs.web.api import Answer, Stream
@@ -45,13 +43,16 @@ from .calls.base import Call, RuleCall
 from .calls.ends import ANSWERS, AnswerTooLong
 from .calls.mirrors import Follow, Page
 from .calls.pieces import WINDOW_S, BeginUpload, FetchPiece, Piece, PutPiece, RunUpload
-from .calls.reports import Report, Reported
+from .calls.queues import Confirm, LastReceived
+from .calls.reports import Report, Reported, RulePause
 from .ends.feeds import Pages
 from .ends.local import LocalEnd
 from .ends.pieces import UploadEnd
 from .ends.reports import LinkReports
-from .ends.store import LinkStore, record_key, shielded
+from .ends.store import LinkStore, shielded
+from .fleet.shops import Shop
 from .line.downloads import TEXT_BYTES_MAX, LongAnswers
+from .registry import Registry
 
 CALLS_MAX = 256
 """Limit for the calls of all shops at once, so that other clients keep most of the
@@ -76,24 +77,19 @@ _TOO_LONG = gzip_messages.encode(
 """Sent with status 200, since it is no failure: the shop fetches the pieces."""
 
 
-class Shop(LinkRules, frozen=True):
-    """The rules of a shop, as head office stores them."""
-
-    issued: float = 0.0
-    """When the shop's access token was issued; an older link file is refused."""
-
-
 class Office:
     """The end of all links that dial this node."""
 
     def __init__(self, store: LinkStore, auth_file: AuthFile | None) -> None:
         self._store, self._auth_file = store, auth_file
-        self.reports = LinkReports(store)
+        self.reports, self.registry = LinkReports(store), Registry(store)
         self._calls = BoundedCounter(CALLS_MAX, "requests of shops at once")
         self._turn = TurnBudget(store.node.runtime.clock)
         """Shops have a budget of their own, so that other clients do not queue behind
         them.  The port refuses the requests that it reads late in a long turn."""
         self._calls_by_shop = Counter[str]()
+        self._rule_counts: dict[str, int] = {}
+        """How many rules each shop had at its last call."""
         self._upload_bytes = BoundedCounter(
             UPLOAD_BYTES_MAX, "bytes of uploads at once"
         )
@@ -101,22 +97,25 @@ class Office:
         self._next_reconnect_at = -math.inf
         self._streams: dict[str, list[_FeedBody]] = {}
         self._pages: WeakKeyDictionary[Watched, Page] = WeakKeyDictionary()
+        self._versions: WeakKeyDictionary[Page, str] = WeakKeyDictionary()
+        """For each page, a ``Registry.version`` that was read after it."""
         self._encoded_pages: WeakKeyDictionary[Page, bytes] = WeakKeyDictionary()
 
     async def answer(
         self, token: LinkToken, text: bytes, body: bytes
     ) -> Answer | Stream:
         """Answer the body of a request; ``text`` is the encoded access token."""
-        with self._counting(token.rules):
+        with self._counting(token):
             await self._turn.wait_for_time()
-            call = _parse(gzip_messages.only_message(body), token.rules)
-            await self._register(token)
+            shop = await self.registry.shop_of(token)
+            self._rule_counts[shop.name] = len(shop.rules())
+            call = _parse(gzip_messages.only_message(body), shop)
             if isinstance(call, Follow):
-                pages = await self._end(token).pages(call)
-                return self._stream(token.rules, call, pages)
+                pages = await self._end(shop).pages(call)
+                return self._stream(token, shop, call, pages)
             if isinstance(call, RunUpload):
-                call = await shielded(self._take_upload(token, call))
-            answer = await self._run(token, call)
+                call = await shielded(self._take_upload(shop, call))
+            answer = await self._run(shop, call)
         if isinstance(answer, Reported) and self._auth_file:
             now = self._store.node.runtime.wall_us() / 1e6
             renewed = self._auth_file.sign_link(token.renewed(now))
@@ -129,10 +128,11 @@ class Office:
         return Answer(200, _encode(answer, bytes_max) or _TOO_LONG, content_type=GZIP)
 
     @contextmanager
-    def _counting(self, link: LinkRules) -> Iterator[None]:
+    def _counting(self, token: LinkToken) -> Iterator[None]:
         """Count a call while it runs; raise ``Overloaded`` if there are too many."""
         # Each rule and the reports make one call at a time, but two links may run.
-        limit, counts = 2 * (len(link.rules()) + 1), self._calls_by_shop
+        link, counts = token.rules, self._calls_by_shop
+        limit = 2 * ((self._rule_counts.get(link.name) or len(link.rules())) + 1)
         if counts[link.name] >= limit:
             raise Overloaded(
                 f"overloaded: the limit of {limit} requests of {link.name} at once is "
@@ -148,47 +148,57 @@ class Office:
             if not counts[link.name]:
                 del counts[link.name]
 
-    def _end(self, token: LinkToken) -> LocalEnd:
-        return LocalEnd(self._store, token.sub, self._pages, self.reports, self._turn)
+    def _end(self, shop: Shop) -> LocalEnd:
+        return LocalEnd(self._store, shop.name, self._pages, self.reports, self._turn)
 
-    async def _run(self, token: LinkToken, call: Call[Any]) -> Any:
+    async def _run(self, shop: Shop, call: Call[Any]) -> Any:
         match call:
+            case Report():
+                return await self._answer_report(shop, call)
             case BeginUpload():
-                uploads = UploadEnd(self._store, token.sub, call.rule)
+                uploads = UploadEnd(self._store, shop.name, call.rule)
                 return await shielded(uploads.begin(call))
             case PutPiece():
-                uploads = UploadEnd(self._store, token.sub, call.rule)
+                uploads = UploadEnd(self._store, shop.name, call.rule)
                 return await shielded(uploads.put(call))
             case FetchPiece():
-                return await self._fetch_piece(token, call)
-        return await self._end(token).ask(call)
+                return await self._fetch_piece(shop, call)
+        return await self._end(shop).ask(call)
 
-    async def _take_upload(self, token: LinkToken, run: RunUpload) -> Call[Any]:
+    async def _answer_report(self, shop: Shop, report: Report) -> Reported:
+        answer = await self._end(shop).ask(report)
+        refusals = {one.rule: shop.refusal(one.rule) for one in report.rules}
+        pauses = {one.rule: one for one in answer.pauses}
+        pauses |= {r: RulePause(r, str(why)) for r, why in refusals.items() if why}
+        setup = await self.registry.setup_for(shop, report)
+        return replace(answer, pauses=[*pauses.values()], setup=setup)
+
+    async def _take_upload(self, shop: Shop, run: RunUpload) -> Call[Any]:
         """Return the call in an upload, checked as if it had come whole."""
-        uploads = UploadEnd(self._store, token.sub, run.rule)
+        uploads = UploadEnd(self._store, shop.name, run.rule)
         body = await uploads.take(run, self._upload_bytes)
-        call = _parse(gzip_messages.only_message(body), token.rules)
+        call = _parse(gzip_messages.only_message(body), shop)
         is_of_rule = isinstance(call, RuleCall) and call.rule == run.rule
         if not is_of_rule or isinstance(call, _NOT_UPLOADED):
             raise BadRequest("an upload must be a call of its rule, with one answer")
         return call
 
-    async def _fetch_piece(self, token: LinkToken, fetch: FetchPiece) -> Piece:
-        call = _parse(bytes(fetch.asked), token.rules)
+    async def _fetch_piece(self, shop: Shop, fetch: FetchPiece) -> Piece:
+        call = _parse(bytes(fetch.asked), shop)
         if not (
             isinstance(call, RuleCall)
             and call.is_repeatable
             and call.rule == fetch.rule
         ):
             raise BadRequest("only a read of the same rule is answered in pieces")
-        if piece := self._long_answers.cached_piece(token.sub, fetch):
+        if piece := self._long_answers.cached_piece(shop.name, fetch):
             return piece
         if isinstance(call, Follow):
-            with closing(await self._end(token).pages(call)) as pages:
+            with closing(await self._end(shop).pages(call)) as pages:
                 answer = await pages.read()
         else:
-            answer = await self._end(token).ask(call)
-        return self._long_answers.piece_of(token.sub, fetch, answer)
+            answer = await self._end(shop).ask(call)
+        return self._long_answers.piece_of(shop.name, fetch, answer)
 
     def _reserve_reconnect(self) -> float:
         """Return how long a shop that reconnects now must wait."""
@@ -199,31 +209,31 @@ class Office:
         )
         return max(self._next_reconnect_at - now, 0.0)
 
-    async def _register(self, token: LinkToken) -> None:
-        """Store the rules of a new shop, which keeps its keys from being evicted."""
-        key = SHOPS + token.sub
-        stored = await self.reports.value(key, Shop)
-        if stored and stored.issued > token.iat:
-            raise Unauthorized(f"a newer file of {token.sub} has replaced this one")
-        if stored is None or stored.issued < token.iat:
-            shop = Shop(**msgspec.structs.asdict(token.rules), issued=token.iat)
-            await self._write_shop(Write(key, msgspec.json.encode(shop)))
+    def _stream(
+        self, token: LinkToken, shop: Shop, call: Follow, pages: Pages
+    ) -> Stream:
+        checked_version = None
 
-    async def forget(self, name: str) -> None:
-        """Remove a shop from the links; its data and its records stay."""
-        await self._write_shop(Write(SHOPS + name), Write(record_key("report", name)))
+        async def read() -> Page:
+            """Return the next page, unless the rule was dropped or paused before it."""
+            nonlocal checked_version
+            page = await pages.read()
+            if (version := self._versions.get(page)) is None:
+                version = self._versions[page] = await self.registry.version()
+            if version != checked_version:
+                if refusal := (await self.registry.shop_of(token)).refusal(call.rule):
+                    raise refusal
+                checked_version = version
+            return page
 
-    async def _write_shop(self, *writes: Write) -> None:
-        await self._store.write(*writes, Write(SHOPS_VERSION, b"0"))
-
-    def _stream(self, link: LinkRules, call: Follow, pages: Pages) -> Stream:
-        streams = self._streams.setdefault(link.name, [])
+        streams = self._streams.setdefault(shop.name, [])
         # Close the oldest streams: they still seem open if the shop's address changed.
-        for old in streams[: -2 * len(link.rules())]:
+        for old in streams[: -2 * len(shop.rules())]:
             old.close()
         now = self._store.node.runtime.now
-        streams.append(_FeedBody(pages, self._encoded_pages, streams, now, call))
-        return Stream(streams[-1], GZIP)
+        body = _FeedBody(read, pages.close, self._encoded_pages, streams, now, call)
+        streams.append(body)
+        return Stream(body, GZIP)
 
 
 def _encode(answer: object, bytes_max: int) -> bytes | None:
@@ -238,18 +248,28 @@ def _encode(answer: object, bytes_max: int) -> bytes | None:
     return encoded if len(encoded) <= bytes_max else None
 
 
-def _parse(text: bytes, link: LinkRules) -> Call[Any]:
-    """Return the call in a JSON text; raise ``Forbidden`` unless the rules allow it."""
+def _parse(text: bytes, shop: Shop) -> Call[Any]:
+    """Return the call in a JSON text; raise unless the shop's record allows it."""
     check_shape(text)
     call: Call[Any] = gzip_messages.decode(text, _CALLS)
     if isinstance(call, Report):
         return call
     assert isinstance(call, RuleCall), call
-    if call.rule not in link.rules():
-        raise Forbidden(f"the token of {link.name} has no rule '{call.rule!s:.200}'")
+    # These touch only a batch in the shop's own record of the rule.
+    settles = isinstance(call, LastReceived | Confirm) and not shop.is_paused
+    if (refusal := shop.refusal(call.rule)) and not (settles and _is_valid(call.rule)):
+        raise refusal
     if call.rule.kind not in call.allowed:
         raise Forbidden(f"the rule '{call.rule}' does not allow this call")
     return call
+
+
+def _is_valid(rule: Rule) -> bool:
+    try:
+        rule.check()
+    except BadConfiguration:
+        return False
+    return True
 
 
 @define(eq=False, repr=False, slots=False)
@@ -260,7 +280,8 @@ class _FeedBody:
     It ends before the pages of ``WINDOW_S`` exceed the call's ``answer_bytes_max``.
     """
 
-    _pages: Pages
+    _read: Callable[[], Awaitable[Page]]
+    _close: Callable[[], None]
     _encoded: WeakKeyDictionary[Page, bytes]
     _shop_streams: list[_FeedBody]
     _now: Callable[[], float]
@@ -276,7 +297,7 @@ class _FeedBody:
             self._announced = None
             return announced
         try:
-            page = await self._pages.read()
+            page = await self._read()
         except KVSError as error:
             self.close()
             return gzip_messages.encode(gzip_messages.Refusal(error.code, str(error)))
@@ -302,6 +323,6 @@ class _FeedBody:
         return _NOTICE
 
     def close(self) -> None:
-        self._pages.close()
+        self._close()
         if self in self._shop_streams:
             self._shop_streams.remove(self)

@@ -32,6 +32,7 @@ from .calls.reports import (
     RuleStatus,
     State,
 )
+from .fleet.shops import Shop, Standing
 
 SILENT_REPORTS = 2.5
 """A link counts as cut off if no report has come for so many of its intervals."""
@@ -117,6 +118,20 @@ class LinkStatus(Struct, frozen=True):
     """Whether two clusters use the link's file."""
     can_check: bool
     """Whether the link has said that both ends have the calls for checks."""
+    setup: Standing | None = None
+    """Whether the shop has the latest rules and addresses; only head office knows."""
+    setup_reason: str = ""
+    """Why the shop does not follow all of its setup."""
+    allow: tuple[str, ...] | None = None
+    """The field ``allow`` of the shop's file."""
+    office: tuple[str, ...] = ()
+    """The addresses that ``kvs link set`` has given the shop."""
+    is_paused: bool = False
+    quota: int | None = None
+    bytes: int | None = None
+    """What the shop keeps at head office; None until that is measured."""
+    warnings: list[str] = []
+    """The rules in force that reach the keys of another shop."""
 
 
 def joined(
@@ -224,23 +239,29 @@ def _last_reason(old: StoredReport, report: Report) -> Reason | None:
 
 
 def shown(
-    link: LinkRules,
-    stored: StoredReport | None,
-    *,
-    at_office: bool,
-    check: str,
-    now: float,
+    link: LinkRules, stored: StoredReport | None, *, check: str, now: float
 ) -> LinkStatus:
-    """Return a link as an end shows it, before the end has counted what waits."""
+    """
+    Return a link as an end shows it, before the end has counted what waits.
+
+    :param link: at head office, the record of the shop.
+    """
+    shop = link if isinstance(link, Shop) else None
+    at_office = shop is not None
     is_silent = not stored or stored.is_silent(now)
     stored = stored or StoredReport(0, Report("", 1, 0, []))
     report, rules = stored.report, []
     is_shared = stored.other_clusters(now) == "active"
     reported = {status.rule: status for status in _with_check(report, check)}
-    for rule in link.rules():
+    standing, why = shop.standing(report) if shop else (None, report.obstacle)
+    # A shop that has not heard of a change yet will drop its other rules then.
+    others = [] if standing == "pending" else reported
+    for rule in dict.fromkeys([*(shop.wanted() if shop else link.rules()), *others]):
         status = reported.get(rule) or RuleStatus(
-            rule, "behind", "the shop does not run it", more_may_wait=True
+            rule, "behind", why or "the shop does not run it yet", more_may_wait=True
         )
+        if shop and (refusal := shop.refusal(rule)):
+            status = replace(status, state="behind", reason=str(refusal), hold=None)
         if is_silent:
             status = replace(status, state="cut", reason=_silence(at_office=at_office))
         elif is_shared:  # Each report is about another shop, so show none of them.
@@ -272,6 +293,12 @@ def shown(
         last_reason=None if is_current else last,
         is_shared=is_shared or (report.is_shared and not is_silent),
         can_check=report.can_check,
+        setup=standing,
+        setup_reason=why,
+        allow=report.allow,
+        office=shop.office if shop else (),
+        is_paused=bool(shop and shop.is_paused),
+        quota=(shop.quota or None) if shop else None,
     )
 
 

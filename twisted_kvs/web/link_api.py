@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Literal, Protocol
+from typing import Literal, Protocol, TypeVar
 
 import msgspec
 from twisted.internet.defer import Deferred, ensureDeferred
 
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.keys.link_rules import MESSAGE_BYTES_MAX
+from twisted_kvs.core.messages.link_changes import ChangedLinks, LinkChange, LinkRemoval
 from twisted_kvs.metrics import Kind, Metric
 
 from .api import Answer, Stream
@@ -21,6 +22,7 @@ from .port.request import HttpRequest, Right
 
 PATH, GZIP = "/v1/link", "application/gzip"
 BODY_BYTES_MAX = MESSAGE_BYTES_MAX
+_T = TypeVar("_T")
 
 
 class Resume(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -52,6 +54,12 @@ class LinksApi(Protocol):
 
     async def check(self, asked: Check) -> None:
         """Store an operator's request for a check, which the shops then fetch."""
+
+    async def change(self, asked: LinkChange) -> ChangedLinks:
+        """Store new setups, which the shops then fetch."""
+
+    async def remove(self, asked: LinkRemoval) -> ChangedLinks:
+        """Remove shops, and delete some of their keys if that is asked for."""
 
     def metrics(self) -> Iterator[Metric]:
         """Yield the metrics of the links, as they were some seconds ago."""
@@ -97,14 +105,8 @@ class LinkApi:
     def resume_links(self, request: HttpRequest) -> Deferred[Answer]:
         """Let held links go on."""
         parse_query(request.query)
-        if request.token is not None:
-            # Require the right to write all keys: the resumed link may delete keys.
-            request.token.check_right(Right.WRITE)
-            request.token.check_key("")
-        try:
-            body = msgspec.json.decode(request.body, type=Resume)
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise BadRequest(f"expected JSON with holds and choice: {error}") from None
+        _check_rights(request, Right.WRITE)  # The resumed link may delete keys.
+        body = _body(request, Resume, "holds and choice")
         pending = ensureDeferred(self._links().resume(body))
         return pending.addCallback(lambda _: Answer(200, to_json(Success())))
 
@@ -113,9 +115,42 @@ class LinkApi:
     def check_links(self, request: HttpRequest) -> Deferred[Answer]:
         """Let the mirrors of links compare their keys, and repair what differs."""
         parse_query(request.query)
-        try:
-            body = msgspec.json.decode(request.body, type=Check)
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise BadRequest(f"expected JSON with a list of links: {error}") from None
+        body = _body(request, Check, "a list of links")
         pending = ensureDeferred(self._links().check(body))
         return pending.addCallback(lambda _: Answer(200, to_json(Success())))
+
+    @app.route("/kvs/links/set", methods=["POST"])
+    @answers(Kind.STATUS, Right.ADMIN)
+    def set_links(self, request: HttpRequest) -> Deferred[Answer]:
+        """Change the rules, quota, pause or addresses of shops."""
+        parse_query(request.query)
+        # A rule can hand any keys to a shop, or let the shop replace them.
+        _check_rights(request, Right.READ, Right.WRITE)
+        body = _body(request, LinkChange, "links and a change")
+        pending = ensureDeferred(self._links().change(body))
+        return pending.addCallback(lambda changed: Answer(200, to_json(changed)))
+
+    @app.route("/kvs/links/remove", methods=["POST"])
+    @answers(Kind.STATUS, Right.ADMIN)
+    def remove_links(self, request: HttpRequest) -> Deferred[Answer]:
+        """Remove shops from the links, with or without their keys."""
+        parse_query(request.query)
+        _check_rights(request, Right.WRITE)
+        body = _body(request, LinkRemoval, "a list of links")
+        pending = ensureDeferred(self._links().remove(body))
+        return pending.addCallback(lambda changed: Answer(200, to_json(changed)))
+
+
+def _check_rights(request: HttpRequest, *rights: Right) -> None:
+    """Raise ``Forbidden`` unless the access token has these rights for all keys."""
+    if request.token is not None:
+        for right in rights:
+            request.token.check_right(right)
+        request.token.check_key("")
+
+
+def _body(request: HttpRequest, kind: type[_T], content: str) -> _T:
+    try:
+        return msgspec.json.decode(request.body, type=kind)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise BadRequest(f"expected JSON with {content}: {error}") from None

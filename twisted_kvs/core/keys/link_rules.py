@@ -2,16 +2,19 @@
 The rules of a link between two clusters, a shop and its head office.
 
 A rule names a prefix that is mirrored, or a list whose elements are moved.  Each key
-has one owner.  At head office, a shop's own keys have its name and a colon in front.
+has one owner.  At head office, a shop's own keys have its name and a colon in front,
+unless the rule has a name of its own there.
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from itertools import combinations
 from typing import Literal, TypeAlias, get_args
 
 import msgspec
+from msgspec.structs import replace
 
 from twisted_kvs.core.errors import BadConfiguration
 
@@ -31,6 +34,11 @@ RULES_MAX, NAME_CHARACTERS_MAX = 32, 100
 MESSAGE_BYTES_MAX = 32 * 2**20
 """Limit for a message of a link, also when it is decompressed.  The largest value fits
 in base64, together with the changes before it in the message."""
+SHOP = "{shop}"
+"""In a rule's name at head office, this stands for the name of the shop."""
+_SEPARATOR = "\N{NO-BREAK SPACE}as\N{NO-BREAK SPACE}"
+"""Separates the two names of a rule in files and keys.  A name may have an ordinary
+space, but not this one.  So 0.8.0 refuses such a rule, and does not misread it."""
 _DATABASE = re.compile(r"([0-9]{1,2})/(.*)", re.DOTALL)
 
 
@@ -41,16 +49,30 @@ class Rule(msgspec.Struct, frozen=True):
     name: str
     """The prefix or the list, as the shop names it."""
     db: int = 0
+    at_office: str = ""
+    """Its name at head office, such as ``{shop}:price:``; empty for the default."""
 
     @classmethod
     def parse(cls, kind: RuleKind, text: str) -> Rule:
-        """Return the rule for ``NAME``, or for ``DATABASE/NAME``."""
+        """Return the rule that has this ``text``."""
+        text, _, at_office = text.partition(_SEPARATOR)
         match = _DATABASE.fullmatch(text)
-        return cls(kind, match[2], int(match[1])) if match else cls(kind, text)
+        name, db = (match[2], int(match[1])) if match else (text, 0)
+        return cls(kind, name, db, at_office)
+
+    @property
+    def text(self) -> str:
+        """``NAME`` or ``DATABASE/NAME``, and then the name at head office, if any."""
+        database = f"{self.db}/" if self.db or _DATABASE.match(self.name) else ""
+        return database + self.name + (self.at_office and _SEPARATOR + self.at_office)
+
+    @property
+    def id(self) -> str:
+        """Names the rule in the keys of its records."""
+        return f"{self.kind} {self.text}"
 
     def __str__(self) -> str:
-        database = f"{self.db}/" if self.db or _DATABASE.match(self.name) else ""
-        return f"{self.kind} {database}{self.name}"
+        return self.id.replace(_SEPARATOR, " as ", 1)
 
     @property
     def is_mirror(self) -> bool:
@@ -60,23 +82,65 @@ class Rule(msgspec.Struct, frozen=True):
     def starts_at_shop(self) -> bool:
         return self.kind in ("push", "send")
 
+    @property
+    def is_shared(self) -> bool:
+        """Whether other shops may pull the same keys, or send to the same list."""
+        return self.kind in ("pull", "send") and SHOP not in self.at_office
+
+    @property
+    def in_shop(self) -> Rule:
+        """The rule without its name at head office."""
+        return replace(self, at_office="")
+
     def name_at(self, shop: str) -> bytes:
         """
         Return the name of the prefix or list at the head office of ``shop``.  If
         ``shop`` is empty, return its name in the shop.
         """
+        if shop and self.at_office:
+            return self.at_office.replace(SHOP, shop).encode()
         is_renamed = shop and self.kind in ("push", "receive")
         return (f"{shop}:{self.name}" if is_renamed else self.name).encode()
 
+    def for_shop(self, shop: str) -> Rule:
+        """
+        Return a rule of the command line as one shop stores it.
+
+        With a name at head office, the name in the shop may have ``SHOP``, too.
+        Without, it is taken as it is, as 0.8.0 did.
+        """
+        if not self.at_office:
+            return self
+        rule = replace(self, name=self.name.replace(SHOP, shop))
+        plain = rule.in_shop
+        has_default_name = rule.name_at(shop) == plain.name_at(shop)
+        return plain if has_default_name and rule.is_shared == plain.is_shared else rule
+
+    def check(self) -> None:
+        """Raise ``BadConfiguration`` unless a link can have this rule."""
+        if not 0 <= self.db < DATABASES:
+            expected = f"a database below {DATABASES}, or 0/ before the name"
+        else:
+            expected = _fault(self.name) or (self.at_office and _fault(self.at_office))
+        if expected:
+            got = f"{self!s:.220}"
+            raise BadConfiguration(f"got {got!r}, expected {expected}")
+
 
 class LinkRules(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The name of a shop and its rules, each as ``NAME`` or ``DATABASE/NAME``."""
+    """The name of a shop and its rules, each as its ``Rule.text``."""
 
     name: str
     pull: tuple[str, ...] = ()
     push: tuple[str, ...] = ()
     send: tuple[str, ...] = ()
     receive: tuple[str, ...] = ()
+
+    @staticmethod
+    def of(name: str, rules: Iterable[Rule]) -> LinkRules:
+        rules = [*rules]
+        texts = [tuple(one.text for one in rules if one.kind == kind) for kind in KINDS]
+        return LinkRules(name, *texts)
 
     def rules(self) -> list[Rule]:
         return [Rule.parse(kind, one) for kind in KINDS for one in getattr(self, kind)]
@@ -90,9 +154,7 @@ class LinkRules(msgspec.Struct, frozen=True, omit_defaults=True):
                 "--send and --receive"
             )
         for rule in rules:
-            if expected := _fault(rule):
-                got = f"{rule!s:.120}"
-                raise BadConfiguration(f"got {got!r}, expected {expected}")
+            rule.check()
         for first, other in combinations(rules, 2):
             for shop, where in ("", "in the shop"), (self.name, "at head office"):
                 if _includes(first, other, shop) or _includes(other, first, shop):
@@ -110,11 +172,15 @@ def is_record(key: str) -> bool:
     return key.startswith(RECORDS) and not key.startswith(PARTS)
 
 
-def _fault(rule: Rule) -> str | None:
-    """Return what was expected instead of an invalid rule; None if it is valid."""
-    name = rule.name
+def rule_of_record(key: str) -> Rule | None:
+    """Return the rule of a record in a shop, such as ``~link:queue::send orders``."""
+    word, _, text = key.partition("::")[2].partition(" ")
+    return next((Rule.parse(kind, text) for kind in KINDS if kind == word), None)
+
+
+def _fault(name: str) -> str:
+    """Return what was expected instead of an invalid name; empty if it is valid."""
     faults = {
-        f"a database below {DATABASES}, or 0/ before the name": rule.db >= DATABASES,
         f"a printable name of 1 to {NAME_CHARACTERS_MAX} characters": not (
             name.isprintable() and 0 < len(name) <= NAME_CHARACTERS_MAX
         ),
@@ -122,7 +188,7 @@ def _fault(rule: Rule) -> str | None:
         f"other keys than those of the links, {RECORDS}": name.startswith(RECORDS)
         or RECORDS.startswith(name),
     }
-    return next((expected for expected, applies in faults.items() if applies), None)
+    return next((expected for expected, applies in faults.items() if applies), "")
 
 
 def _includes(rule: Rule, other: Rule, shop: str) -> bool:

@@ -2,8 +2,9 @@
 Knows which keys belong to links: these are never evicted or flushed, and only their
 owner may write them.
 
-A shop's node has the rules in its settings.  Head office stores the rules of each shop
-when the shop first connects, and its replicas read the rules from the store.
+Head office stores the rules of each shop, and its replicas read them from the store.  A
+shop's node has the rules of its file in its settings.  When head office changes them,
+the shop stores the new ones in the same way, without a name.
 """
 
 from __future__ import annotations
@@ -18,12 +19,19 @@ from twisted_kvs.core.causality import Dot
 from twisted_kvs.core.errors import OwnedByLink
 from twisted_kvs.core.keys.databases import DATABASES, database_and_name, in_words
 from twisted_kvs.core.keys.link_pause import scope_of
-from twisted_kvs.core.keys.link_rules import KINDS, QUEUES, RECORDS, LinkRules
+from twisted_kvs.core.keys.link_rules import (
+    QUEUES,
+    RECORDS,
+    LinkRules,
+    Rule,
+    rule_of_record,
+)
 from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.core.versions import visible
 
 SHOPS = f"{RECORDS}shop:"
-"""This prefix and a shop's name are the key of the shop's rules at head office."""
+"""This prefix and a shop's name are the key of the shop's rules at head office.  The
+prefix alone is the key of the rules that this cluster has learned as a shop."""
 SHOPS_VERSION = f"{RECORDS}version"
 """A key that is written together with any shop's rules, so that replicas notice a
 change."""
@@ -31,22 +39,31 @@ _PULLED = (
     "is pulled from head office, so change it there; to restore a backup, start the "
     "node without KVS_LINK"
 )
-_decode = msgspec.json.Decoder(LinkRules).decode
+
+
+class StoredRules(LinkRules, frozen=True):
+    """The part of a value under ``SHOPS`` that says which keys belong to a link."""
+
+    file_id: str = ""
+    """In a shop: the file with which it has learned the rules.  A newer file replaces
+    them."""
+
+
+_decode = msgspec.json.Decoder(StoredRules).decode
 
 
 def rules_of_records(keys: Iterable[str]) -> LinkRules | None:
     """Return a shop's rules from the keys of their records; None if it has none."""
-    rules = [key.partition("::")[2].partition(" ") for key in keys]
-    by_kind = [tuple(name for kind, _, name in rules if kind == one) for one in KINDS]
-    return LinkRules("", *by_kind) if rules else None
+    rules = [*filter(None, map(rule_of_record, keys))]
+    return LinkRules.of("", rules) if rules else None
 
 
 class LinkedKeys:
     """The keys of the links of one cluster; test a key with ``in``."""
 
-    def __init__(self, own: LinkRules | None) -> None:
-        """:param own: the rules of this cluster's link, if it is a shop."""
-        self.own = own
+    def __init__(self, in_file: LinkRules | None, file_id: str = "") -> None:
+        """:param in_file: the rules in the file of this cluster's link, if any."""
+        self.in_file, self.file_id = in_file, file_id
         self._version: list[Dot] = []
         self.set_shops(())
 
@@ -69,25 +86,31 @@ class LinkedKeys:
         self.queues: dict[str, list[str]] = {}
         """For the scope of each list, the keys of the records of its queues."""
         self.shops: set[str] = set()
+        self.own = self.in_file
+        """The rules of this cluster's link, if it is a shop."""
         for value in stored:
             with suppress(msgspec.DecodeError):  # Skip a client's old value.
-                self._add(rules := _decode(value or b""), rules.name)
-                self.shops.add(rules.name)
+                rules = _decode(value or b"")
+                if rules.name and (listed := rules.rules()):  # A removed shop has none.
+                    self._add(listed, rules.name)
+                    self.shops.add(rules.name)
+                elif self.own and not rules.name and rules.file_id == self.file_id:
+                    self.own = LinkRules.of(self.own.name, rules.rules())
         self.has_shops = bool(self.shops)
         if self.own is not None:
-            self._add(self.own, "")
+            self._add(self.own.rules(), "")
         self.any = self.has_shops or self.own is not None
         """Whether the cluster has links."""
         for db in range(DATABASES if self.any else 0):
             self._add_prefix(db, RECORDS.encode(), "holds the state of a link")
 
-    def _add(self, rules: LinkRules, shop: str) -> None:
-        for rule in rules.rules():
+    def _add(self, rules: list[Rule], shop: str) -> None:
+        for rule in rules:
             name = rule.name_at(shop)
             if not rule.is_mirror:
                 self._lists.add((rule.db, name))
                 records = self.queues.setdefault(scope_of(rule.db, name), [])
-                records.append(f"{QUEUES}{shop}:{rule}")
+                records.append(f"{QUEUES}{shop}:{rule.id}")
             elif rule.starts_at_shop and shop:
                 reason = f"is pushed by the shop {shop}, so change it there"
                 self._add_prefix(rule.db, name, reason)

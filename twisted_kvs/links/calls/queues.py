@@ -67,6 +67,13 @@ class Offer(RuleCall[Offered], frozen=True):
     is_repeatable = True
 
 
+class Confirm(RuleCall[None], frozen=True):
+    """Like ``Offer``, but offer nothing; for a dropped rule.  0.8.0 lacks the call."""
+
+    received: Annotated[list[Batch], Meta(max_length=RECEIVED_MAX)]
+    allowed = ("receive",)
+
+
 class LastReceived(RuleCall[list[Batch]], frozen=True):
     """Return the last batch of a queue's target."""
 
@@ -93,4 +100,4 @@ class WouldAccept(RuleCall[None], frozen=True):
     allowed = ("send",)
 
 
-CALLS = Offer, LastReceived, Accept, WouldAccept
+CALLS = Offer, Confirm, LastReceived, Accept, WouldAccept

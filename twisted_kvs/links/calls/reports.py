@@ -15,7 +15,12 @@ from msgspec import Meta
 from msgspec.structs import replace
 
 from twisted_kvs.core.keys.databases import DATABASES
-from twisted_kvs.core.keys.link_rules import NAME_CHARACTERS_MAX, RULES_MAX, Rule
+from twisted_kvs.core.keys.link_rules import (
+    NAME_CHARACTERS_MAX,
+    RULES_MAX,
+    LinkRules,
+    Rule,
+)
 from twisted_kvs.core.payload import CHECKPOINT_BYTES_MAX
 
 from .base import Call, Count, Message, Text
@@ -58,7 +63,7 @@ class _AboutRule(Message, frozen=True):
 
     def __post_init__(self) -> None:
         if (
-            len(self.rule.name) > NAME_CHARACTERS_MAX
+            max(len(self.rule.name), len(self.rule.at_office)) > NAME_CHARACTERS_MAX
             or not 0 <= self.rule.db < DATABASES
         ):
             raise ValueError("no link can have this rule")
@@ -101,7 +106,7 @@ class Backlog(_AboutRule, frozen=True):
 
 
 class RulePause(_AboutRule, frozen=True):
-    """A rule that an import has paused; an idle rule makes no call that would fail."""
+    """A rule whose calls an end refuses; an idle rule makes none that would fail."""
 
     reason: Text
 
@@ -111,6 +116,24 @@ class Reason(Message, frozen=True):
 
     text: Text
     at: Seconds
+
+
+class Route(Message, frozen=True):
+    """How a shop is to reach head office; an empty field leaves that part as it is."""
+
+    office: tuple[str, ...] = ()
+    """The URLs, as in a link's file."""
+    ca: str = ""
+    """The certificates to trust."""
+
+
+class Setup(Message, frozen=True):
+    """What head office has stored for a shop, as the shop needs it."""
+
+    id: Id
+    """Names the last change."""
+    rules: LinkRules
+    route: Route = Route()
 
 
 class Reported(Message, frozen=True):
@@ -135,10 +158,12 @@ class Reported(Message, frozen=True):
     """From head office: whether another cluster has reported under the shop's name a
     short time ago, and whether the two report in turn."""
     cluster: Id = ""
-    """From the shop: the identity of its cluster."""
+    """The identity of this end's cluster, which a backup does not bring back."""
     last_reason: Reason | None = None
     """From the shop: the last reason that it has stored."""
     pauses: Annotated[list[RulePause], Meta(max_length=RULES_MAX)] = []
+    setup: Setup | None = None
+    """From head office: the setup that is to replace the one in the report."""
 
 
 class Report(Call[Reported], frozen=True):
@@ -173,6 +198,12 @@ class Report(Call[Reported], frozen=True):
     """How often the clocks have jumped; each time needs a check."""
     is_shared: bool = False
     """Whether head office has said that two clusters use the link's file."""
+    setup_id: Id = ""
+    """The last ``Setup`` that the shop has stored; empty if it has only its file."""
+    obstacle: Text = ""
+    """Why the shop does not follow all of that setup."""
+    allow: Annotated[tuple[Text, ...], Meta(max_length=RULES_MAX)] | None = None
+    """The field ``allow`` of the shop's file."""
 
     def moved_to(self, now: float) -> Report:
         """Return the report with its times by another clock, which shows ``now``."""

@@ -47,7 +47,8 @@ UNUSED_S = 120.0
 class _Scan:
     """A place in the change feed, and the keys that have changed before it."""
 
-    rule: Rule
+    prefix: str
+    """In stored form."""
     since: str
     tried_at: float
     names: set[int] = field(default_factory=set)
@@ -117,7 +118,8 @@ class Backlogs:
         rule, since, now = position.rule, position.checkpoint, self._node.runtime.now()
         mirror = self._mirrors.get((shop, rule))
         if mirror is None or mirror.checkpoint != since:
-            mirror = self._mirrors[shop, rule] = _Mirror(since, _Scan(rule, since, now))
+            scan = _Scan(encoded_key(rule.db, rule.name_at(shop)), since, now)
+            mirror = self._mirrors[shop, rule] = _Mirror(since, scan)
         mirror.used_at = now
         return mirror
 
@@ -137,14 +139,14 @@ class Backlogs:
         for mirror in mirrors:
             users.setdefault(mirror.scan, []).append(mirror)
         held = sum(len(one.names) for one in {m.scan for m in self._mirrors.values()})
-        caught_up: dict[tuple[Rule, bool, frozenset[int]], _Scan] = {}
+        caught_up: dict[tuple[str, bool, frozenset[int]], _Scan] = {}
         try:
             for scan in sorted(users, key=lambda one: one.tried_at):
                 if now() >= (until := began + self._credit_s):
                     break
                 held -= len(scan.names)
                 if await self._advance(scan, until, min(COUNT_MAX, NAMES_MAX - held)):
-                    key = scan.rule, scan.lacks_deletes, frozenset(scan.names)
+                    key = scan.prefix, scan.lacks_deletes, frozenset(scan.names)
                     if (first := caught_up.setdefault(key, scan)) is not scan:
                         for mirror in users[scan]:
                             mirror.scan = first
@@ -161,8 +163,7 @@ class Backlogs:
             return False
         node, now = self._node, self._node.runtime.now
         scan.tried_at = now()
-        prefix = encoded_key(scan.rule.db, scan.rule.name.encode())
-        options = WatchOptions(prefix=prefix, since=scan.since, values=False)
+        options = WatchOptions(prefix=scan.prefix, since=scan.since, values=False)
         with (
             suppress(KVSError),  # The count then stays incomplete.
             closing(await node.watch(options, EMPTY_PAYLOAD, ends=True)) as watch,

@@ -44,6 +44,8 @@ def answer(store: LinkStore, shop: str, call: RuleCall[Any]) -> Awaitable[object
             return mirror.publish(call)
         case queues.Offer():
             return queue.offer(call)
+        case queues.Confirm():
+            return queue.confirm(call)
         case queues.LastReceived():
             return queue.last_received()
         case queues.Accept():

@@ -18,6 +18,7 @@ from twisted_kvs.links.calls.mirrors import (
     Follow,
     Page,
 )
+from twisted_kvs.links.calls.queues import Accept
 from twisted_kvs.links.calls.reports import Report
 
 from . import dispatch
@@ -25,6 +26,7 @@ from .feeds import Pages, ReadAhead
 from .mirrors import MirrorEnd
 from .pauses import unpaused
 from .reports import LinkReports
+from .setups import unless_dropped
 from .store import LinkStore, shielded
 
 
@@ -53,6 +55,8 @@ class LocalEnd:
             return await (self.reports or LinkReports(self.store)).save(self.shop, call)
         assert isinstance(call, RuleCall), call
         store = await unpaused(self.store, self.shop, call.rule)
+        if isinstance(call, Accept):
+            store = await unless_dropped(store, self.shop, call.rule)
         return await dispatch.answer(store, self.shop, call)
 
     async def pages(self, call: Follow) -> Pages:

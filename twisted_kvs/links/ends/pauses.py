@@ -26,7 +26,7 @@ async def unpaused(store: LinkStore, shop: str, rule: Rule) -> LinkStore:
     read = await store.read(PAUSE)
     if read.version and (why := Pause.decode(read.version.value).reason(shop, rule)):
         raise Paused(why)
-    return _FencedStore(store, Record(PAUSE, [], read.etag).condition)
+    return FencedStore(store, Record(PAUSE, [], read.etag).condition)
 
 
 def with_pause(stored: StoredReport, shop: str, pause: Pause) -> StoredReport:
@@ -40,22 +40,25 @@ def with_pause(stored: StoredReport, shop: str, pause: Pause) -> StoredReport:
     return replace(stored, report=replace(stored.report, rules=rules))
 
 
-class _FencedStore(LinkStore):
+class FencedStore(LinkStore):
     """A store whose writes have one more condition."""
 
     def __init__(self, store: LinkStore, fence: Write) -> None:
         super().__init__(store.node)
-        self._fence = fence
+        self._store, self._fence = store, fence
+
+    async def room(self, *, for_mirror: bool) -> int:
+        return await self._store.room(for_mirror=for_mirror)
 
     async def write(self, *writes: Write, **options: Any) -> str:
         # A mirror's fullest batch has no room for it.  The check after the import
         # repairs what such a batch has written too late.
         fence = [self._fence] * (len(writes) < WRITES_MAX)
-        return await super().write(*writes, *fence, **options)
+        return await self._store.write(*writes, *fence, **options)
 
     async def run(
         self, *commands: Command, only_if: tuple[Write, ...] = (), **options: Any
     ) -> list[Any]:
         # Commands without a condition only read, and need no primary.
         only_if = only_if and (*only_if, self._fence)
-        return await super().run(*commands, only_if=only_if, **options)
+        return await self._store.run(*commands, only_if=only_if, **options)

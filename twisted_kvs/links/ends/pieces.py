@@ -71,7 +71,7 @@ class UploadEnd:
 
     def _piece_key(self, upload: _StoredUpload, number: int) -> str:
         prefix = f"{RECORDS}upload:" if upload.is_above_cap else PARTS
-        return f"{prefix}piece:{self.shop}:{self.rule}:{upload.digest}:{number}"
+        return f"{prefix}piece:{self.shop}:{self.rule.id}:{upload.digest}:{number}"
 
     async def _load(self) -> tuple[_StoredUpload | None, tuple[str, ...]]:
         """Return the record, and the condition that it is unchanged."""

@@ -23,6 +23,7 @@ from twisted_kvs.links.calls.queues import (
     ELEMENTS_MAX,
     Accept,
     Batch,
+    Confirm,
     Offer,
     Offered,
     WouldAccept,
@@ -73,11 +74,7 @@ class QueueEnd:
             sent = _latest([one for one in record.values if not one.digests])
             unconfirmed = [one for one in record.values if one.number > sent[0].number]
             if arrived := next((one for one in unconfirmed if one.id in ids), None):
-                removals = [
-                    self._on_list(b"LREM", b"-1", element)
-                    for element in await self._find(record, arrived)
-                ]
-                await self._save(record, [replace(arrived, digests=[])], *removals)
+                await self._remove(record, arrived)
             elif last := next((one for one in sent if one.id in ids), None):
                 return await self._offer_oldest(record, last, unconfirmed, call)
             elif call.overrides == sent[0].id:
@@ -86,6 +83,22 @@ class QueueEnd:
                 waiting, oldest = await self._peek(record, 0, 1)
                 digests = [*map(_digest, oldest)]
                 return Offered(waiting, conflict=replace(sent[0], digests=digests))
+
+    async def confirm(self, call: Confirm) -> None:
+        record, ids = await self._load(), {one.id for one in _latest(call.received)}
+        [sent, *_] = _latest([one for one in record.values if not one.digests])
+        for batch in record.values:
+            if batch.number > sent.number and batch.id in ids:
+                return await self._remove(record, batch)
+        return None
+
+    async def _remove(self, record: Record[Batch], arrived: Batch) -> None:
+        """Remove the elements of a batch that the target has, and confirm it."""
+        removals = [
+            self._on_list(b"LREM", b"-1", element)
+            for element in await self._find(record, arrived)
+        ]
+        await self._save(record, [replace(arrived, digests=[])], *removals)
 
     async def _offer_oldest(
         self, record: Record[Batch], last: Batch, unconfirmed: list[Batch], call: Offer

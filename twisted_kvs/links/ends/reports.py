@@ -8,7 +8,7 @@ All are stored as keys, so every node of the cluster can show them.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import TypeVar
 
@@ -33,6 +33,7 @@ from twisted_kvs.links.calls.reports import (
     RuleStatus,
 )
 from twisted_kvs.links.check_turns import CheckTurns
+from twisted_kvs.links.fleet.shops import Shop
 from twisted_kvs.links.status import (
     LinkStatus,
     StoredReport,
@@ -43,26 +44,12 @@ from twisted_kvs.links.status import (
 
 from .backlogs import Backlogs
 from .pauses import with_pause
-from .store import Command, LinkStore, record_key
+from .store import Command, LinkStore, decoded, record_key, value_of
 
 LENGTHS_MAX = 100
 """How many lists have their length read in one turn."""
 _IDENTITY = record_key("cluster", "")
 _T = TypeVar("_T")
-
-
-class _Issued(msgspec.Struct, frozen=True):
-    """A part of what head office stores about a shop."""
-
-    name: str
-    issued: float
-
-
-def _decode(value: bytes | None, kind: type[_T]) -> _T | None:
-    """Return a stored JSON value; None if it is missing, or a client has written it."""
-    with suppress(msgspec.DecodeError):
-        return msgspec.json.decode(value or b"", type=kind)
-    return None
 
 
 class LinkReports:
@@ -81,11 +68,10 @@ class LinkReports:
         return f"{self.store.node.runtime.rng.getrandbits(64):016x}"
 
     async def _bytes(self, key: str) -> bytes | None:
-        read = await self.store.read(key)
-        return read.version.value if read.version else None
+        return value_of(await self.store.read(key))
 
     async def value(self, key: str, kind: type[_T]) -> _T | None:
-        return _decode(await self._bytes(key), kind)
+        return decoded(await self._bytes(key), kind)
 
     async def _values(self, prefix: str) -> dict[str, bytes | None]:
         entries = await self.store.entries(encoded_key(0, prefix.encode()))
@@ -125,12 +111,10 @@ class LinkReports:
             backlogs=await self._count(shop, stored),
             check=check if may_hear else "",
             others=others,
+            cluster=await self.identity(),
             pauses=[RulePause(rule, why) for rule, why in reasons.items() if why],
         )
-        if shop:
-            return answer
-        cluster = await self._identity()
-        return replace(answer, cluster=cluster, last_reason=stored.latest_reason())
+        return answer if shop else replace(answer, last_reason=stored.latest_reason())
 
     async def _count(self, shop: str, stored: StoredReport) -> list[Backlog]:
         """Return the backlogs for the answer to a report."""
@@ -143,7 +127,7 @@ class LinkReports:
             late = [one for one in late if link and one.rule in link.rules()]
         return (await self._backlogs.count({shop: late}))[shop]
 
-    async def _identity(self) -> str:
+    async def identity(self) -> str:
         """Return the identity of this cluster; empty while it cannot store one."""
         if identity := await self.value(_IDENTITY, str):
             return identity
@@ -185,21 +169,21 @@ class LinkReports:
         for start in range(0, len(writes), WRITES_MAX):
             await self.store.write(*writes[start : start + WRITES_MAX])
 
-    async def issued(self) -> dict[str, float]:
-        """
-        Return for each shop when the newest link file that it has used was issued.
-        """
-        shops = [_decode(one, _Issued) for one in (await self._values(SHOPS)).values()]
-        return {one.name: one.issued for one in shops if one}
+    async def last_reports(self) -> dict[str, Report]:
+        """Return the last report of each shop."""
+        prefix, reports = record_key("report", ""), {}
+        for key, value in (await self._values(prefix)).items():
+            await self.store.node.runtime.turn.wait_for_time()
+            if stored := decoded(value, StoredReport):
+                reports[key.removeprefix(prefix)] = stored.report
+        return reports
 
-    async def survey(self) -> list[LinkStatus]:
-        """Return this cluster's own link, if it is a shop, and its shops' links."""
+    async def survey(self, shops: Collection[Shop]) -> list[LinkStatus]:
+        """Return this cluster's own link, if it is a shop, and these shops' links."""
         links = dict[str, LinkRules]()
         if own := self.store.node.linked_keys.own:
             links[""] = own
-        for value in (await self._values(SHOPS)).values():
-            if rules := _decode(value, LinkRules):
-                links[rules.name] = rules
+        links |= {one.name: one for one in shops}
         self._backlogs.drop_unused()
         if not links:
             return []
@@ -209,13 +193,11 @@ class LinkReports:
         pause = Pause.decode(await self._bytes(PAUSE))
         for shop, rules in links.items():
             await self.store.node.runtime.turn.wait_for_time()
-            stored = _decode(reports.get(record_key("report", shop)), StoredReport)
+            stored = decoded(reports.get(record_key("report", shop)), StoredReport)
             if stored and pause.restores:
                 stored = with_pause(stored, shop, pause)
             check = _check_id(shop, requests, stored.report) if stored else ""
-            statuses[shop] = status = shown(
-                rules, stored, at_office=bool(shop), check=check, now=now
-            )
+            statuses[shop] = status = shown(rules, stored, check=check, now=now)
             is_known = stored and not status.is_shared
             late[shop] = (
                 _late(status.rules, stored, shop) if stored and is_known else []

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Awaitable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Generic, NamedTuple, TypeVar, cast
 
@@ -23,7 +24,7 @@ from twisted_kvs.commands.steps import plan
 from twisted_kvs.commands.table import KEY_COMMANDS, NODE_COMMANDS
 from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.errors import BadRequest, KVSError, NotServing, TooLarge
-from twisted_kvs.core.keys.link_rules import RECORDS
+from twisted_kvs.core.keys.link_rules import RECORDS, Rule
 from twisted_kvs.core.messages.requests import (
     KEYS_MAX,
     LISTED_MAX,
@@ -88,9 +89,21 @@ def fields_of(values: Iterable[object]) -> dict[bytes, bytes]:
     return {hashlib.sha256(text).hexdigest()[:16].encode(): text for text in texts}
 
 
-def record_key(kind: str, shop: str, *parts: object) -> str:
+def record_key(kind: str, shop: str, rule: Rule | None = None) -> str:
     """Return the key of a record; ``shop`` is empty in the shop itself."""
-    return ":".join([f"{RECORDS}{kind}", shop, *map(str, parts)])
+    return f"{RECORDS}{kind}:{shop}" + (f":{rule.id}" if rule else "")
+
+
+def value_of(read: Read) -> bytes | None:
+    """Return the value that a read has found, if any."""
+    return read.version.value if read.version else None
+
+
+def decoded(value: bytes | None, kind: type[_T]) -> _T | None:
+    """Return a stored JSON value; None if it is missing, or a client has written it."""
+    with suppress(msgspec.DecodeError):
+        return msgspec.json.decode(value or b"", type=kind)
+    return None
 
 
 def shielded(work: Awaitable[_T]) -> Deferred[_T]:

@@ -75,6 +75,7 @@ RETRIES_S = 0.5, 1, 2, 4, 8, 15, 15, 15
 After the last the rule gets the error, which costs the pieces so far."""
 _RATIO_MAX, _USUAL_RATIO = 16.0, 4.0
 """By how much gzip shortens a batch: at most, for this estimate, and usually."""
+_ID_BYTES = 64
 _PUT_BYTES = 600
 """The most that a ``PutPiece`` has besides its content."""
 _FAILURES = PeerError, RequestTimedOut
@@ -106,6 +107,12 @@ class Line:
         now, feed = self.world.now(), self._feeds.get(rule)
         behind_since = feed.behind_since if feed else math.inf
         return now - min(self._busy_since.get(rule, now), behind_since)
+
+    def forget(self, rule: Rule) -> None:
+        """Free what a dropped rule has left."""
+        self._feeds.pop(rule, None)
+        for key in [key for key in self.downloads if key[0] == rule]:
+            del self.downloads[key]
 
     def publish(self) -> None:
         """Set the size of batches by the slower of the directions that are in use."""
@@ -193,7 +200,8 @@ class Line:
 
     async def _exchange(self, call: RuleCall[Answer], size: int = 0) -> Answer:
         """Make one request, and learn from it; ``size`` is 0 for a short one."""
-        if size >= self._refused:
+        # The same call has another id at its next try, so gzip may make it shorter.
+        if size > WINDOW_BYTES_MIN and size + _ID_BYTES >= self._refused:
             raise self._proxy_refusal(size)
         began = self.world.now()
         try:

@@ -64,6 +64,7 @@ if no other follows within this time."""
 CHECK_EVERY_S = 86400.0
 """A mirror checks itself up to a quarter sooner, so that shops drift apart."""
 EXAMPLES_MAX = 5
+_CHOOSE_IN_SHOP = "; its file does not allow this prefix, so choose in the shop"
 
 
 @dataclass
@@ -168,7 +169,7 @@ class Mirror(Transfer):
             async for _ in self._names():
                 raise WritesMissing(
                     f"{self.target_role} has keys with this prefix, but no record that "
-                    "the link has written them"
+                    f"the link has written them{_CHOOSE_IN_SHOP * self.hides_target}"
                 )
         return Progress()
 
@@ -193,6 +194,9 @@ class Mirror(Transfer):
                 yield page.names
 
     async def assess(self) -> Hold:
+        if self.hides_target and self.hold_id == self.first_hold_id:
+            counts = [len(names) async for names in self._names()]
+            return Hold(self.hold_id, deletes=sum(counts))  # At most so many.
         count, deletes, examples = 0, 0, list[str]()
         async for names in self._names():
             missing = (await self.source.ask(FindMissing(self.rule, "", names))).names

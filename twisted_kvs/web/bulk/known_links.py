@@ -27,7 +27,7 @@ class KnownLinks:
     async def current(self, target: NodeTarget, own: LinkRules | None) -> LinkedKeys:
         """:param own: the rules of this cluster's link, if it is a shop."""
         etag = (await target.read(SHOPS_VERSION)).etag
-        if (etag, own) != (self._etag, self._keys.own):
+        if (etag, own) != (self._etag, self._keys.in_file):
             keys = LinkedKeys(own)
             shops = await target.entries(SHOPS, values=True) if etag else []
             keys.set_shops([one.value for one in shops])

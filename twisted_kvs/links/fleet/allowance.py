@@ -1,0 +1,50 @@
+"""
+Decides which rules of head office a shop runs, without I/O.
+
+Whoever can run ``kvs link set --all --push session:`` at head office would get the
+sessions of all shops.  So the shop's own file says what head office may take.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from twisted_kvs.core.keys.link_rules import LinkRules, Rule
+
+
+class Allowance(NamedTuple):
+    """What a shop's file allows."""
+
+    in_file: LinkRules
+    prefixes: tuple[str, ...] | None
+    """The field ``allow`` of the file."""
+
+    def refusal(self, rule: Rule) -> str:
+        """Return why the shop does not run a rule; empty if it does."""
+        if any(rule.in_shop == one.in_shop for one in self.in_file.rules()):
+            return ""
+        if self.prefixes is None:
+            return (
+                f"the shop's file is from 0.8.0, and allows no new rule like '{rule}'; "
+                'it needs a new file, or "allow": [] in this one'
+            )
+        if not rule.starts_at_shop or is_under(rule, self._allowed()):
+            return ""
+        return (
+            f"the shop's file does not allow '{rule}'; it needs a file from: kvs link "
+            f"add --allow {rule.in_shop.text}"
+        )
+
+    def may_replace(self, rule: Rule) -> bool:
+        """Whether head office may see and replace the keys that a new pull finds."""
+        pulls = [one for one in self.in_file.rules() if one.kind == "pull"]
+        return is_under(rule, [*pulls, *self._allowed()])
+
+    def _allowed(self) -> list[Rule]:
+        return [Rule.parse("push", one) for one in self.prefixes or ()]
+
+
+def is_under(rule: Rule, prefixes: Iterable[Rule]) -> bool:
+    """Whether some prefix has all keys that a rule has in the shop."""
+    return any(rule.db == one.db and rule.name.startswith(one.name) for one in prefixes)

@@ -1,0 +1,74 @@
+"""
+Finds the rules that reach the keys of another shop, without I/O.
+
+All shops pull ``outlet:``.  Then a shop gets the name ``outlet``, and pushes ``sale:``.
+At head office its sales are ``outlet:sale:*``, so every other shop would get them.
+Each link is valid by itself; only head office has all the rules to compare.
+
+Two shops may only pull the same keys, or send to the same list.  They may not do even
+that if a rule has the name of its shop in it, as ``{shop}:price:`` has.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+from twisted_kvs.core.keys.link_rules import LinkRules, Rule
+
+
+class Claim(NamedTuple):
+    """A rule of a shop."""
+
+    shop: str
+    rule: Rule
+
+
+def claims_of(shops: Iterable[LinkRules]) -> list[Claim]:
+    """Return the rules in force of some shops."""
+    return [Claim(shop.name, rule) for shop in shops for rule in shop.rules()]
+
+
+def overlaps(claims: Iterable[Claim]) -> dict[Claim, str]:
+    """Return the rules that overlap with one of another shop, each with the reason."""
+    found: dict[Claim, str] = {}
+    for some, others in _nested(claims):
+        if some[0].rule.is_shared and _role(some[0]) == _role(others[0]):
+            continue
+        for ours, theirs in (some, others), (others, some):
+            for claim in ours:
+                if other := next((o for o in theirs if o.shop != claim.shop), None):
+                    found.setdefault(claim, _reason(claim, other))
+    return found
+
+
+def _role(claim: Claim) -> tuple[str, bool]:
+    return claim.rule.kind, claim.rule.is_shared
+
+
+def _nested(claims: Iterable[Claim]) -> Iterator[tuple[list[Claim], list[Claim]]]:
+    """
+    Yield the pairs of groups that have keys in common, and each group with itself.
+
+    A group has the equal rules of many shops, so a thousand shops do not make a million
+    pairs.  In the order of their names, the groups under a prefix follow that prefix.
+    """
+    groups: dict[tuple[int, bytes, tuple[str, bool]], list[Claim]] = {}
+    for claim in claims:
+        place = claim.rule.db, claim.rule.name_at(claim.shop), _role(claim)
+        groups.setdefault(place, []).append(claim)
+    around: list[tuple[int, bytes, list[Claim]]] = []
+    for db, name, role in sorted(groups):
+        around = [one for one in around if one[0] == db and name.startswith(one[1])]
+        around.append((db, name, group := groups[db, name, role]))
+        for _, outer_name, outer in around:
+            if outer[0].rule.is_mirror or outer_name == name:
+                yield outer, group
+
+
+def _reason(claim: Claim, other: Claim) -> str:
+    name = max(claim.rule.name_at(claim.shop), other.rule.name_at(other.shop))
+    return (
+        f"'{claim.rule}' of {claim.shop} and '{other.rule}' of {other.shop} both reach "
+        f"{name.decode()} at head office"
+    )

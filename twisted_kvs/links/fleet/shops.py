@@ -1,0 +1,96 @@
+"""
+What head office stores about a shop, and whether the shop has that setup, without I/O.
+
+On Monday the operator drops the rule ``push card:``.  On Tuesday head office is
+restored from Sunday's backup.  A shop that took whatever head office has would push its
+cards again.  A version number does not prevent that: two changes later, the restored
+setup has the higher number.
+
+So each change gets a random id, and the record keeps these ids.  A shop gets a setup
+only if the one that it reports is among them.  Otherwise the two differ, and each end
+keeps its own until an operator chooses one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Literal, TypeAlias
+
+from msgspec.structs import asdict, replace
+
+from twisted_kvs.core.errors import Forbidden, KVSError, Paused
+from twisted_kvs.core.keys.link_rules import LinkRules, Rule
+from twisted_kvs.links.calls.reports import Report
+
+CHANGES_MAX = 100
+"""How many ids a record keeps.  A shop that has missed more changes differs."""
+PAUSED = "an operator has paused the link; to go on: kvs link set NAME --no-pause"
+DIFFERS = (
+    "the shop has a setup that head office does not know, as after a restore; choose "
+    "one with: kvs link set NAME --keep shop, or --keep office"
+)
+TOO_OLD = "the shop cannot follow until all members of both ends run 0.9.0 or later"
+Standing: TypeAlias = Literal["latest", "pending", "refused", "differs"]
+"""Whether a shop follows its setup, has not heard of it yet, cannot follow all of it,
+or has one that head office does not know."""
+
+
+class Shop(LinkRules, frozen=True):
+    """
+    The record of a shop.  The inherited fields have the rules that are in force, and
+    0.8.0 reads only these and ``issued``.
+    """
+
+    issued: float = 0.0
+    """When the shop's access token was issued; an older link file is refused."""
+    changes: tuple[str, ...] = ()
+    """The ids of the changes since that file has connected, the oldest first."""
+    file: LinkRules | None = None
+    """After a change: the rules of the file, which the shop allows in any case."""
+    refused: tuple[tuple[Rule, str], ...] = ()
+    """The rules of the file that reach the keys of another shop, with the reasons."""
+    office: tuple[str, ...] = ()
+    ca_id: str = ""
+    """Names the certificates, which are stored once for all shops."""
+    quota: int = 0
+    """How many bytes the shop may keep here; 0: any number."""
+    is_paused: bool = False
+    state: Literal["linked", "revoked", "removed"] = "linked"
+    """A revoked shop is back when the auth file lets it in; a removed one needs a new
+    file."""
+    former: tuple[Rule, ...] = ()
+    """The rules that were in force when the shop was revoked or removed."""
+
+    @property
+    def setup_id(self) -> str:
+        return self.changes[-1] if self.changes else ""
+
+    def wanted(self) -> list[Rule]:
+        """Return the rules that the shop is to run; head office may refuse some."""
+        return [*self.rules(), *(rule for rule, _ in self.refused)]
+
+    def with_rules(self, rules: Iterable[Rule], refused: Mapping[Rule, str]) -> Shop:
+        in_force = LinkRules.of(self.name, [r for r in rules if r not in refused])
+        return replace(self, **asdict(in_force), refused=tuple(refused.items()))
+
+    def with_changes(self, *ids: str) -> Shop:
+        return replace(self, changes=(*self.changes, *ids)[-CHANGES_MAX:])
+
+    def refusal(self, rule: Rule) -> KVSError | None:
+        """Return why head office refuses the calls of a rule; None if it does not."""
+        if self.is_paused:
+            return Paused(PAUSED.replace("NAME", self.name))
+        if rule in self.rules():
+            return None
+        unknown = f"head office has no rule '{rule!s:.200}' for {self.name}"
+        return Forbidden(dict(self.refused).get(rule, unknown))
+
+    def standing(self, report: Report) -> tuple[Standing, str]:
+        """Return whether the shop of a report has this setup, and why not."""
+        if report.setup_id and report.setup_id not in self.changes:
+            return "differs", DIFFERS.replace("NAME", self.name)
+        if report.setup_id != self.setup_id:
+            # Without a report, nothing is known of the shop's release.
+            is_too_old = report.release and not report.can_check
+            return ("refused", TOO_OLD) if is_too_old else ("pending", "")
+        return ("refused", report.obstacle) if report.obstacle else ("latest", "")

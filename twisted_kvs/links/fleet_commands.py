@@ -1,0 +1,159 @@
+"""Carries out ``kvs link set`` and ``kvs link rm`` at head office."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from functools import partial
+
+from twisted_kvs.core.errors import BadConfiguration, BadRequest
+from twisted_kvs.core.keys.databases import encoded_key
+from twisted_kvs.core.keys.link_rules import Rule
+from twisted_kvs.core.keys.validation import stored_key
+from twisted_kvs.core.messages.link_changes import (
+    ChangedLink,
+    ChangedLinks,
+    LinkChange,
+    LinkRemoval,
+)
+from twisted_kvs.core.messages.requests import Write
+
+from .calls.base import LINK_PROTOCOL
+from .calls.reports import Route
+from .ends.reports import LinkReports
+from .fleet import changes
+from .fleet.overlaps import Claim, claims_of, overlaps
+from .fleet.shops import Shop
+from .link_file import check_route
+from .registry import BATCH_WRITES, Records, Registry
+
+DELETING_S = 2.0
+"""A request deletes keys for about so long; the next one goes on."""
+
+
+@dataclass(frozen=True)
+class FleetCommands:
+    """What operators can do with the shops of this cluster."""
+
+    registry: Registry
+    reports: LinkReports
+
+    async def change(self, change: LinkChange) -> ChangedLinks:
+        self._check_protocol()
+        try:
+            check_route(Route(tuple(change.office), change.ca))
+            for rule in *change.add, *change.drop:
+                rule.check()
+        except BadConfiguration as error:
+            raise BadRequest(str(error)) from None
+        return await self.registry.updating(partial(self._change, change))
+
+    async def _change(self, change: LinkChange, records: Records) -> ChangedLinks:
+        runtime = self.registry.store.node.runtime
+        linked = {n: one for n, one in records.shops.items() if one.state == "linked"}
+        shops, reports = _chosen(linked, change), await self.reports.last_reports()
+        changes.check_drops(shops, change)
+        updated, answers = [], []
+        for old in shops:
+            await runtime.turn.wait_for_time()
+            report = reports.get(old.name)
+            updated.append(new := changes.changed(old, change, report, self._new_id))
+            answers.append(changes.described(old, new, report))
+        changes.check_overlaps(records.shops, updated)
+        if not change.dry_run:
+            if change.ca:
+                await self.registry.store_ca(change.ca)
+            await self.registry.write(records, updated)
+        return ChangedLinks(links=answers)
+
+    def _new_id(self) -> str:
+        return f"{self.registry.store.node.runtime.rng.getrandbits(32):08x}"
+
+    def _check_protocol(self) -> None:
+        if self.registry.store.node.protocol.version < LINK_PROTOCOL:
+            raise BadRequest("this needs 0.9.0 or later at all members of head office")
+
+    async def forget(self, names: list[str]) -> None:
+        """Take revoked shops out of the links; their data and their records stay."""
+
+        async def revoke(records: Records) -> None:
+            shops = [records.shops[name] for name in names if name in records.shops]
+            linked = [one for one in shops if one.state == "linked"]
+            revoked = [changes.retired(one, "revoked") for one in linked]
+            await self.registry.write(records, revoked)
+
+        await self.registry.updating(revoke)
+
+    async def remove(self, removal: LinkRemoval) -> ChangedLinks:
+        self._check_protocol()
+        return await self.registry.updating(partial(self._remove, removal))
+
+    async def _remove(self, removal: LinkRemoval, records: Records) -> ChangedLinks:
+        shops = _chosen(records.shops, removal)
+        removed = {one.name: changes.retired(one, "removed") for one in shops}
+        owned = [
+            Claim(shop.name, rule)
+            for shop in removed.values()
+            for rule in shop.former
+            if removal.delete_keys and rule.kind in ("push", "receive")
+        ]
+        # Another shop may have got these keys since this one was removed.
+        others = claims_of((records.shops | removed).values())
+        others = [one for one in others if one.rule.kind != "pull"]
+        taken = overlaps([*owned, *others])
+        answers = {
+            one.name: ChangedLink(one.name, ["remove"] * (one.state != "removed"), [])
+            for one in shops
+        }
+        for claim in owned:
+            if claim in taken:
+                answers[claim.shop].warnings.append(f"the keys stay: {taken[claim]}")
+            else:
+                answers[claim.shop].changes.append(f"delete {_pattern(*claim)}")
+        deleted, has_more = 0, False
+        if not removal.dry_run:
+            await self.registry.write(records, removed.values())
+            deleted, has_more = await self._delete([c for c in owned if c not in taken])
+        links = [*answers.values()]
+        return ChangedLinks(links=links, deleted_keys=deleted, has_more=has_more)
+
+    async def _delete(self, claims: list[Claim]) -> tuple[int, bool]:
+        """Delete keys for a while; return their number, and whether more are left."""
+        store, deleted = self.registry.store, 0
+        until = store.node.runtime.now() + DELETING_S
+        for shop, rule in claims:
+            while keys := await self._some_keys(shop, rule):
+                if deleted and store.node.runtime.now() >= until:
+                    return deleted, True
+                await store.write(*map(Write, keys))
+                deleted += len(keys)
+        return deleted, False
+
+    async def _some_keys(self, shop: str, rule: Rule) -> list[str]:
+        store, name = self.registry.store, rule.name_at(shop)
+        await store.node.runtime.turn.wait_for_time()
+        if not rule.is_mirror:
+            return [*await store.etags([stored_key(rule.db, name)])]
+        cursor: str | None = ""
+        while cursor is not None:
+            page = await store.listing(encoded_key(rule.db, name), cursor)
+            if page.entries:
+                return [one.key for one in page.entries[: 4 * BATCH_WRITES]]
+            cursor = page.next
+        return []
+
+
+def _pattern(shop: str, rule: Rule) -> str:
+    database = f" in database {rule.db}" if rule.db else ""
+    return f"{rule.name_at(shop).decode()}{'*' * rule.is_mirror}{database}"
+
+
+def _chosen(shops: Mapping[str, Shop], asked: LinkChange | LinkRemoval) -> list[Shop]:
+    if bool(asked.links) == asked.all:
+        raise BadRequest("expected the names of some links, or all")
+    if unknown := {*asked.links} - shops.keys():
+        raise BadRequest(
+            f"there is no shop {min(unknown)!r:.100}; head office knows a shop from "
+            "its first contact on"
+        )
+    return [shops[name] for name in sorted({*asked.links} or shops)]
