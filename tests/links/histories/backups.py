@@ -17,6 +17,7 @@ from twisted.python.monkey import MonkeyPatcher
 
 from tests.links.chain import Chain, Cluster
 from twisted_kvs import clock
+from twisted_kvs.cli.main import main
 from twisted_kvs.client import Client
 from twisted_kvs.client.blocking import BlockingConnection
 
@@ -95,13 +96,15 @@ class Terminal(Client):
     def run_command(self, command: click.Command, *words: str) -> None:
         """Run a command of ``kvs`` in simulated time, and drop its output."""
         assert command.callback is not None
+        # A command keeps the help option of its first run, also for later tests.
+        parent = click.Context(main, **main.context_settings)
         waits = MonkeyPatcher(
             (time, "sleep", self.chain.advance), (clock, "seconds", self._now)
         )
         with (
             redirect_stdout(io.TextIOWrapper(io.BytesIO())),
             redirect_stderr(io.TextIOWrapper(io.BytesIO())),
-            command.make_context(command.name, [*words]) as context,
+            command.make_context(command.name, [*words], parent) as context,
             self,
         ):
             for name in "nodes", "ca", "payload_file":  # These only make a client.
