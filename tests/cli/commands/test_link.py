@@ -129,7 +129,7 @@ class OfficeTests(CommandsCase):
         """Without a choice, the command says what each would do, and does nothing."""
         report(self.office, held=True)
         text = self.printed("link resume")
-        self.assertIn("and deletes 2 keys, such as shop7:private", text)
+        self.assertIn("and deletes 2 keys, such as shop7:sale:private", text)
         self.assertIn("deletes none, and copies 2 keys to the shop", text)
         self.assertIn("expected the NAME", self.printed("link resume --fill", 2))
         self.assertIn("no link 'x'", self.printed("link resume x --fill", 2))

@@ -1,10 +1,12 @@
-"""``kvs link add``: print the file that joins a shop to its head office."""
+"""``kvs link add``: write the files that join shops to their head office."""
 
 from __future__ import annotations
 
-import re
+import os
+import stat
+import sys
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
@@ -12,44 +14,40 @@ from typing import NamedTuple
 
 import click
 
-from twisted_kvs.cli.client_options import (
-    GivenPath,
-    one_line_errors,
+from twisted_kvs.cli.client_options import GivenPath, one_line_errors
+from twisted_kvs.cli.link_options import (
+    CommandWithRules,
+    parse_office,
+    read_ca,
+    rule_options,
+    rule_warnings,
 )
-from twisted_kvs.client.connections.nodes import NodeAddress, parse_nodes
-from twisted_kvs.core.auth.access_tokens import check_name, parse_auth_file
+from twisted_kvs.cli.terminal import echo, warn
+from twisted_kvs.client.connections.nodes import NodeAddress
+from twisted_kvs.core.auth.access_tokens import AuthSecrets, check_name, parse_auth_file
 from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.errors import BadConfiguration
-from twisted_kvs.core.keys.link_rules import LinkRules
+from twisted_kvs.core.keys.link_rules import RULES_MAX, SHOP, LinkRules, Rule
 
 from .token import DAYS_DEFAULT, DAYS_MAX, auth_file_option
 
 
-@click.command()
-@click.argument("name")
+@click.command(cls=CommandWithRules)
+@click.argument("names", nargs=-1, required=True, metavar="NAME...")
+@rule_options
 @click.option(
-    "--pull",
+    "--allow",
     multiple=True,
     metavar="PREFIX",
-    help="Mirror these keys of head office in the shop, where they are read-only.",
+    help="Let kvs link set add --push and --send rules under this prefix of the shop.  "
+    "[default: none]",
 )
 @click.option(
-    "--push",
-    multiple=True,
-    metavar="PREFIX",
-    help="Mirror these keys of the shop at head office, as NAME:PREFIX.",
-)
-@click.option(
-    "--send",
-    multiple=True,
-    metavar="LIST",
-    help="Move the elements of this list to the same list at head office.",
-)
-@click.option(
-    "--receive",
-    multiple=True,
-    metavar="LIST",
-    help="Move the elements of NAME:LIST at head office to LIST in the shop.",
+    "--dir",
+    "directory",
+    type=GivenPath(file_okay=False),
+    metavar="DIR",
+    help="Write each file as DIR/NAME.link; needed for several shops.",
 )
 @click.option(
     "--office",
@@ -60,6 +58,8 @@ from .token import DAYS_DEFAULT, DAYS_MAX, auth_file_option
 )
 @click.option(
     "--ca",
+    "--office-ca",
+    "ca",
     type=GivenPath(exists=True, dir_okay=False),
     metavar="FILE",
     help="The certificates that the shop trusts; turns TLS on.  [default: the CA of "
@@ -74,82 +74,124 @@ from .token import DAYS_DEFAULT, DAYS_MAX, auth_file_option
 )
 @auth_file_option
 def add(
-    name: str,
+    names: tuple[str, ...],
+    rules: list[Rule],
+    allow: tuple[str, ...],
+    directory: str | None,
     office: tuple[str, ...],
     ca: str | None,
     days: int,
     auth_file: str,
-    **rules: tuple[str, ...],
 ) -> None:
     """
     Print the file that links the shop NAME; its nodes need it in KVS_LINK.
 
     Each rule may be repeated.  For another database than 0, write 3/PREFIX or 3/LIST.
-    No node is contacted.  A newer file of a shop replaces the older one when it first
-    connects.  If head office has no auth file, give --auth-file ''.
+    No node is contacted.  If head office has no auth file, give --auth-file ''.
+
+    A newer file of a shop replaces the older one when it first connects, and also the
+    rules and addresses that kvs link set has given the shop.
     """
     from twisted_kvs.links.link_file import LinkFile, parse_link_file
-    from twisted_kvs.service.configuration.text_files import read_text
 
     with one_line_errors():
-        check_name(name)
-        link_rules = LinkRules(name, **rules)
-        link_rules.check()
+        if len(names) > 1 and not directory:
+            raise BadConfiguration(
+                f"got {len(names)} names, expected --dir for their files; to give a "
+                "rule several prefixes or lists, repeat its option"
+            )
+        shops = _shops(names, rules)
         cluster = _cluster_of(auth_file) if auth_file else _Cluster()
         if not (office := office or cluster.nodes):
             raise BadConfiguration("--office: expected where the shop reaches a node")
         certificates = () if ca else cluster.certificates
         ca = ca or cluster.ca
-        addresses = [
-            _parse_office(one, tls=ca is not None)
-            for one in ",".join(office).split(",")
-        ]
-        token = LinkToken.issue(link_rules, days=days, now=time.time())
-        file = LinkFile(
-            rules=link_rules,
-            office=[node.url + path for node, path in addresses],
-            token=token.encode(_secret(auth_file, name) if auth_file else b""),
-            ca=read_text(ca) if ca else "",
-        )
-        if "PRIVATE KEY" in file.ca:
-            raise BadConfiguration(
-                f"{ca} has a private key; expected only certificates"
-            )
-        parse_link_file(text := file.encode())
-    nodes = [node for node, _ in addresses]
-    for warning in *_commas(rules), *_missing_names(nodes, certificates):
-        click.echo(f"kvs: {warning}", err=True)
-    click.echo(text)
+        addresses = parse_office(office, tls=ca is not None)
+        trusted, auth = read_ca(ca) if ca else "", _auth(auth_file)
+        files = {
+            shop.name: LinkFile(
+                rules=shop,
+                office=[*addresses],
+                token=_signed(LinkToken.issue(shop, days=days, now=time.time()), auth),
+                ca=trusted,
+                allow=_allowed(allow, shop.name),
+            ).encode()
+            for shop in shops
+        }
+        parse_link_file(files[names[0]])
+        for text in (
+            *rule_warnings(rules),
+            *_missing_names(addresses.values(), certificates),
+        ):
+            warn(text)
+        if directory:
+            _write(files, Path(directory))
+        else:
+            _protect_output()
+            echo(files[names[0]])
 
 
-def _parse_office(text: str, *, tls: bool) -> tuple[NodeAddress, str]:
-    """Return the address in a value of ``--office``, and its path."""
-    from twisted_kvs.links.link_file import URL_PATH
+def _shops(names: Iterable[str], rules: Sequence[Rule]) -> list[LinkRules]:
+    """Return the rules of each shop; raise unless head office can take them all."""
+    from twisted_kvs.links.fleet.overlaps import claims_of, overlaps
 
-    scheme, separator, rest = text.strip().rpartition("://")
-    address, slash, path = rest.partition("/")
-    [node] = parse_nodes([scheme + separator + address], tls=tls)
-    if not re.fullmatch(URL_PATH, path := (slash + path).rstrip("/")):
+    shops = []
+    for name in dict.fromkeys(names):
+        check_name(name)
+        shops.append(LinkRules.of(name, [one.for_shop(name) for one in rules]))
+        shops[-1].check()
+    if reasons := [*overlaps(claims_of(shops)).values()]:
+        raise BadConfiguration(f"{reasons[0]}; expected each shop's own keys")
+    return shops
+
+
+def _allowed(prefixes: Sequence[str], shop: str) -> tuple[str, ...]:
+    if len(prefixes) > RULES_MAX:
         raise BadConfiguration(
-            f"--office: got the path {path!r:.100}, expected one like /kvs, without a "
-            "query"
+            f"--allow: got {len(prefixes)} prefixes, expected at most {RULES_MAX}"
         )
-    return node, path
+    rules = [Rule.parse("push", one.replace(SHOP, shop)) for one in prefixes]
+    try:
+        for rule in rules:
+            rule.check()
+    except BadConfiguration as error:
+        reason = str(error).replace("push ", "", 1)
+        raise BadConfiguration(f"--allow: {reason}") from None
+    return tuple(one.text for one in rules)
 
 
-def _commas(rules: Mapping[str, Sequence[str]]) -> Iterator[str]:
-    """Warn of names with a comma.  They are valid, so they are not split."""
-    for kind, names in rules.items():
-        for name in names:
-            if "," in name:
-                yield (
-                    f"--{kind} {name} is one rule, for a name with a comma; for "
-                    f"several rules, repeat --{kind}"
-                )
+def _write(files: Mapping[str, str], directory: Path) -> None:
+    """Write the file of each shop, so that only its owner can read it."""
+    directory.mkdir(0o700, parents=True, exist_ok=True)
+    for name, text in files.items():
+        path = directory / f"{name}.link"
+        path.unlink(missing_ok=True)  # An older file would keep its mode.
+        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        with open(descriptor, "w", encoding="utf-8") as file:
+            file.write(text + "\n")
+    echo(
+        f"wrote {path}"
+        if len(files) == 1
+        else f"wrote {len(files):,} files to {directory}"
+    )
+
+
+def _protect_output() -> None:
+    """If standard output is a file, let only its owner read it."""
+    try:
+        descriptor = sys.stdout.fileno()
+        mode = os.fstat(descriptor).st_mode
+    except (AttributeError, OSError):  # It is closed, or no file of the system.
+        return
+    if stat.S_ISREG(mode) and mode & 0o077:
+        try:
+            os.fchmod(descriptor, mode & 0o700)
+        except OSError as error:
+            warn(f"other users may read the file, which has a token: {error}")
 
 
 def _missing_names(
-    nodes: Sequence[NodeAddress], certificates: Sequence[bytes]
+    nodes: Iterable[NodeAddress], certificates: Sequence[bytes]
 ) -> Iterator[str]:
     from twisted_kvs.cli.admin.certificate_authority import names_host
 
@@ -191,12 +233,18 @@ def _cluster_of(auth_file: str) -> _Cluster:
     return _Cluster(nodes, str(directory / CA_CERT), tuple(certificates))
 
 
-def _secret(auth_file: str, name: str) -> bytes:
+def _auth(auth_file: str) -> AuthSecrets | None:
     from twisted_kvs.service.configuration.text_files import read_text
 
-    auth = parse_auth_file(read_text(auth_file))
-    if name in auth.revoked:
-        raise BadConfiguration(f"the name {name} is revoked; choose another one")
-    if not auth.signing:
+    auth = parse_auth_file(read_text(auth_file)) if auth_file else None
+    if auth is not None and not auth.signing:
         raise BadConfiguration(f"{auth_file} has no secret, expected one to sign with")
-    return auth.by_line[auth.signing[0]]
+    return auth
+
+
+def _signed(token: LinkToken, auth: AuthSecrets | None) -> str:
+    if auth is None:
+        return token.encode(b"")
+    if token.sub in auth.revoked:
+        raise BadConfiguration(f"the name {token.sub} is revoked; choose another one")
+    return token.encode(auth.by_line[auth.signing[0]])

@@ -14,18 +14,24 @@ CAP_BYTES_MAX = 2**50
 _SIZE = re.compile(r"([0-9]{1,15})b?|((?:[0-9]{,15}\.)?[0-9]{1,15}) ?([kmgt])(i?b?)")
 
 
-def parse_size(variable: Variable, text: str, least: float, most: float) -> int:
+def size_of(text: str) -> int | None:
     """
-    Return a number of bytes, or raise ``BadConfiguration``.
+    Return the number of bytes that a text stands for; None if it is no size.
 
     Units are those of Redis and Kubernetes: ``1m`` is a million bytes, and ``1mb``,
     ``1Mi`` and ``1MiB`` are 2**20.
     """
-    if match := _SIZE.fullmatch(text.strip().lower()):
-        plain, number, unit, binary = match.groups()
-        factor = (1024 if binary else 1000) ** ("kmgt".index(unit) + 1) if unit else 1
-        if least <= (size := int(Decimal(plain or number) * factor)) <= most:
-            return size
+    if not (match := _SIZE.fullmatch(text.strip().lower())):
+        return None
+    plain, number, unit, binary = match.groups()
+    factor = (1024 if binary else 1000) ** ("kmgt".index(unit) + 1) if unit else 1
+    return int(Decimal(plain or number) * factor)
+
+
+def parse_size(variable: Variable, text: str, least: float, most: float) -> int:
+    """Return the number of bytes in a setting, or raise ``BadConfiguration``."""
+    if (size := size_of(text)) is not None and least <= size <= most:
+        return size
     raise BadConfiguration(
         f"{variable.shown}: got {text[:100]!r}, expected a whole number from {least} "
         f"to {most}, or such a size with a unit, as in 512kb, 64mb or 2GiB"

@@ -1,0 +1,96 @@
+"""
+The output of ``kvs link ls``, ``set`` and ``rm``.
+
+A thousand shops mostly have the same changes and reasons, apart from their own names.
+So each such text is shown once, with the shops that have it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+from twisted_kvs.core.keys.link_rules import SHOP
+
+from . import link_table
+from .link_table import Fields, counted, one_line, span, state_of
+from .status_table import aligned, size_text
+
+NAMES_MAX = 3
+"""How many of the shops with the same text are named."""
+
+
+def shop_lines(links: Sequence[Fields], now: float) -> Iterator[str]:
+    """Yield a table of some links, and their reasons; for one link also its rules."""
+    heading = "NAME", "STATE", "LAG", "WAITING", "BYTES", "RELEASE", "SETUP"
+    yield aligned([heading, *(_row(link, now) for link in links)])
+    yield ""
+    if len(links) == 1:
+        yield from _details(links[0], now)
+    else:
+        yield f"{counted(len(links), 'link')}: {link_table.state_counts(links)}"
+        yield from grouped({one["name"]: link_table.reasons_of(one) for one in links})
+
+
+def _row(link: Fields, now: float) -> Sequence[str]:
+    state, since = state_of(link), link.get("behind_since")
+    size = "-" if link.get("bytes") is None else size_text(int(link["bytes"]))
+    if quota := link.get("quota"):
+        size += f" of {size_text(int(quota))}"
+    return (
+        link["name"],
+        state + ", paused" * (bool(link.get("is_paused")) and state != "paused"),
+        span(now - since) if since else "-",
+        _waiting(link),
+        size,
+        one_line(link["release"]) or "-",
+        link.get("setup") or "-",
+    )
+
+
+def _waiting(status: Fields) -> str:
+    return f"{status.get('waiting', 0):,.0f}" + "+" * bool(status.get("more_may_wait"))
+
+
+def _details(link: Fields, now: float) -> Iterator[str]:
+    rows = [("RULE", "AT HEAD OFFICE", "STATE", "WAITING")]
+    for status in link["rules"]:
+        rule = link_table.rule_of(status)
+        at_office = rule.name_at(link["name"]).decode() + "*" * rule.is_mirror
+        names = one_line(str(rule.in_shop)), one_line(at_office)
+        rows.append((*names, status["state"], _waiting(status)))
+    yield aligned(rows)
+    yield ""
+    if office := link.get("office"):
+        yield f"addresses from kvs link set: {', '.join(office)}"
+    if (allow := link.get("allow")) is not None:
+        prefixes = one_line(", ".join(allow)) or "no prefix"
+        yield f"its file allows new --push and --send rules under: {prefixes}"
+    yield from (line[2:] for line in link_table.lines_of(link, now))
+
+
+def grouped(texts: Mapping[str, Iterable[str]]) -> Iterator[str]:
+    """Yield each of the texts of some shops once, after the names of its shops."""
+    groups = defaultdict[str, dict[str, str]](dict)
+    pairs = [(shop, text) for shop, own in texts.items() for text in own]
+    counts = Counter(text for _, text in pairs)
+    for shop, text in pairs:
+        groups[text if counts[text] > 1 else _for_any_shop(text, shop)][shop] = text
+    for common, by_shop in [*groups.items()][: link_table.SHOWN_MAX]:
+        first, *others = by_shop.values()
+        text = first if all(one == first for one in others) else common
+        yield f"{shop_names([*by_shop])}: {one_line(text)}"
+    if (hidden := len(groups) - link_table.SHOWN_MAX) > 0:
+        yield f"and {counted(hidden, 'more line')}; --json has all"
+
+
+def _for_any_shop(text: str, shop: str) -> str:
+    """Return a text with the placeholder wherever the shop's name is a whole word."""
+    return re.sub(r"[\w.@-]+", lambda word: SHOP if word[0] == shop else word[0], text)
+
+
+def shop_names(names: Sequence[str]) -> str:
+    """Return some names, or the first few and the number of the others."""
+    more = f" and {len(names) - NAMES_MAX:,} more" * (len(names) > NAMES_MAX)
+    return ", ".join(names[:NAMES_MAX]) + more
