@@ -223,13 +223,18 @@ class RemoveTests(FleetCase):
         keys = [*(f"a:sale:{number}" for number in range(count)), "price:1"]
         lines = [json.dumps({"key": key, "value": "1"}) for key in keys]
         with MemoryClient(cast(World, self.network), self.office.name) as client:
-            backup.load(client, [line.encode() for line in lines])
+            backup.load(client, [f"{line}\n".encode() for line in lines])
+
+    def assert_protected(self, key: str) -> None:
+        self.network.advance(1)
+        self.assertIn("is pushed by the shop", self.printed(f"delete {key}", 3))
 
     def test_keys_stay_as_ordinary_ones(self) -> None:
         """After the removal, a client can delete what the shop has pushed."""
         self.fill(1)
-        self.printed("delete a:sale:0", 3)
+        self.assert_protected("a:sale:0")
         self.assertIn("a: remove\nThe keys stay", self.printed("link rm a"))
+        self.network.advance(1)
         self.printed("delete a:sale:0")
         self.assertEqual([*self.listed()], ["b"])
 
@@ -256,11 +261,12 @@ class RemoveTests(FleetCase):
         """After ``--all``, every key from head office's backup can be deleted."""
         self.fill(2)
         Path(path := self.mktemp()).write_text(self.kvs(self.office, "export").stdout)
-        self.office = self.machine(2, K="1", VIEW="10.0.0.2:7000")
+        self.office = self.machine(1)
         self.network.advance(80)
         self.kvs(self.office, "import", path)
-        self.printed("delete a:sale:0", 3)
+        self.assert_protected("a:sale:0")
         self.printed("link rm --all")
+        self.network.advance(1)
         for key in self.printed("ls").split():
             self.printed(f"delete {key}")
         self.assertEqual(self.printed("ls"), "")
