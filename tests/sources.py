@@ -2,4 +2,4 @@
 
 from __future__ import annotations
 
-ROOTS = (".ci", "bench", "tests", "twisted_kvs")
+ROOTS = (".ci", "bench", "examples", "tests", "twisted_kvs")
