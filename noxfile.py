@@ -561,7 +561,10 @@ def links(session: nox.Session) -> None:
     """Link shops to a head office, also behind NAT and proxies; needs root."""
     switch = (*AS_ROOT, "env", "KVS_PROCESS_TESTS=1", "KVS_HOST_TESTS=required")
     # The tests mostly wait, those with NAT longest.  The gate has test_first_shop.
-    modules = "nat", "dialling", "restores", "tokens", "updates", "celery", "proxies"
+    modules = (
+        *("nat", "example", "dialling", "restores"),
+        *("tokens", "updates", "celery", "proxies"),
+    )
     names = session.posargs or [f"tests.process.links.test_{one}" for one in modules]
     run_tests(session, *switch, PYTHON, *TRIAL, "-j4", *names)
 
