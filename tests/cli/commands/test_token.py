@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import time
 from datetime import UTC, datetime
 from pathlib import Path
 from resource import RLIMIT_FSIZE, getrlimit, setrlimit
@@ -14,6 +16,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_kvs.cli.client_options import Failed
 from twisted_kvs.cli.main import main
 from twisted_kvs.core.auth.access_tokens import decode_token
+from twisted_kvs.core.auth.link_tokens import decode_link_token
 from twisted_kvs.core.errors import Unauthorized
 from twisted_kvs.service.auth_file import AuthFile
 
@@ -144,6 +147,54 @@ class RevokeTests(SynchronousTestCase):
         self.assertEqual((self.top / "auth").read_text().count("revoked"), 1)
         refused = self.kvs("token", "--name=shop", "--rights=read", status=2)
         self.assertIn("choose another", refused.stderr)
+
+    def file_of(self, shop: str) -> str:
+        """Return a shop's file, which is 2 ms newer than the one before."""
+        self.clock.advance(0.002)
+        self.patch(time, "time", lambda: 1.8e9 + self.clock.seconds())
+        return self.kvs("link", "add", shop, "--pull=price:").stdout
+
+    def accepts_file(self, file: str) -> bool:
+        self.clock.pump([1, 1])
+        header = f"Bearer {json.loads(file)['token']}".encode()
+        try:
+            return bool(self.node.decode_link(header))
+        except Unauthorized as error:
+            self.assertIn("is revoked", str(error))
+            return False
+
+    def test_file_of_a_shop(self) -> None:
+        """The shop's older files end with it; newer ones and other shops' stay."""
+        files = [*map(self.file_of, ["other", "shop", "shop", "shop", "shop"])]
+        self.assertIn("all older files of shop", self.kvs("revoke", files[3]).stdout)
+        self.kvs("revoke", files[1])
+        files.append(self.file_of("shop"))
+        accepted = [*map(self.accepts_file, files)]
+        self.assertEqual(accepted, [True, False, False, False, True, True])
+
+    def test_line_of_release_0_8(self) -> None:
+        """It revokes only its own file, until that file is revoked again."""
+        files = self.file_of("shop"), self.file_of("shop")
+        token = decode_link_token(json.loads(files[1])["token"].encode(), None)
+        for path in self.top.rglob("auth"):
+            path.write_text(f"{path.read_text()}revoked {token.id}  # the link\n")
+        self.assertEqual([*map(self.accepts_file, files)], [True, False])
+        self.kvs("revoke", files[1])
+        self.assertFalse(self.accepts_file(files[0]))
+
+    def test_file_from_the_future(self) -> None:
+        """After its revocation, no file is issued that would be refused."""
+        self.kvs("revoke", self.file_of("shop"))
+        self.patch(time, "time", lambda: 1.7e9)
+        refused = self.kvs("link", "add", "shop", "--pull=price:", status=2)
+        self.assertIn("check the clock", refused.stderr)
+
+    def test_name_of_a_file(self) -> None:
+        """An operator who gives the file's name is told that the file still works."""
+        self.top = self.top.absolute()
+        self.enterContext(CliRunner().isolated_filesystem())
+        Path("shop.link").write_text(self.file_of("shop"))
+        self.assertIn("$(cat shop.link)", self.kvs("revoke", "shop.link").stderr)
 
     def test_mistyped_revocation(self) -> None:
         """All commands warn, and what they do outlasts the removal of the line."""

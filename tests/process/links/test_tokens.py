@@ -210,7 +210,20 @@ class RevocationTests(TokenCase):
         kvs(f"revoke {token} --auth-file {self.auth}")
         until("the shop leaves the status", lambda: not office.links())
         answer = self.send("POST", PATH, gzip_messages.encode(Follow(PRICES, "")))
-        self.assertIn("a newer file", answer.fields["msg"])
+        self.assertIn("is revoked", answer.fields["msg"])
+
+    def test_a_file_that_has_not_connected(self) -> None:
+        """The shop's older file ends with it, and the next file works."""
+        office, shop = self.start_both()
+        self.assert_works(shop)
+        token = json.loads(self.add_link().read_bytes())["token"]
+        kvs(f"revoke {token} --auth-file {self.auth}")
+        self.assert_ended(shop, "the token of shop37 is revoked")
+        until("the shop leaves the status", lambda: not office.links())
+        shop.asked.settings["KVS_LINK"] = str(self.add_link())
+        shop.restart()
+        office.wait_for("live")
+        self.assert_works(shop)
 
 
 def open_stream(office: Cluster, token: str) -> HTTPResponse:

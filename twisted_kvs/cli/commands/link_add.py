@@ -24,8 +24,8 @@ from twisted_kvs.cli.link_options import (
 )
 from twisted_kvs.cli.terminal import echo, warn
 from twisted_kvs.client.connections.nodes import NodeAddress
-from twisted_kvs.core.auth.access_tokens import AuthSecrets, check_name, parse_auth_file
-from twisted_kvs.core.auth.link_tokens import LinkToken
+from twisted_kvs.core.auth.access_tokens import check_name, parse_auth_file
+from twisted_kvs.core.auth.link_tokens import LinkToken, RevokedLinks
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.core.keys.link_rules import RULES_MAX, SHOP, LinkRules, Rule
 
@@ -107,12 +107,12 @@ def add(
         certificates = () if ca else cluster.certificates
         ca = ca or cluster.ca
         addresses = parse_office(office, tls=ca is not None)
-        trusted, auth = read_ca(ca) if ca else "", _auth(auth_file)
+        trusted, tokens = read_ca(ca) if ca else "", _tokens(shops, days, auth_file)
         files = {
             shop.name: LinkFile(
                 rules=shop,
                 office=[*addresses],
-                token=_signed(LinkToken.issue(shop, days=days, now=time.time()), auth),
+                token=tokens[shop.name],
                 ca=trusted,
                 allow=_allowed(allow, shop.name),
             ).encode()
@@ -233,18 +233,24 @@ def _cluster_of(auth_file: str) -> _Cluster:
     return _Cluster(nodes, str(directory / CA_CERT), tuple(certificates))
 
 
-def _auth(auth_file: str) -> AuthSecrets | None:
+def _tokens(shops: Iterable[LinkRules], days: int, auth_file: str) -> dict[str, str]:
+    """Return the token of each shop; without an auth file, no secret signs it."""
     from twisted_kvs.service.configuration.text_files import read_text
 
-    auth = parse_auth_file(read_text(auth_file)) if auth_file else None
-    if auth is not None and not auth.signing:
+    auth = parse_auth_file(read_text(auth_file) if auth_file else "")
+    if auth_file and not auth.signing:
         raise BadConfiguration(f"{auth_file} has no secret, expected one to sign with")
-    return auth
-
-
-def _signed(token: LinkToken, auth: AuthSecrets | None) -> str:
-    if auth is None:
-        return token.encode(b"")
-    if token.sub in auth.revoked:
-        raise BadConfiguration(f"the name {token.sub} is revoked; choose another one")
-    return token.encode(auth.by_line[auth.signing[0]])
+    secret = auth.by_line[auth.signing[0]] if auth_file else b""
+    revoked, now, tokens = RevokedLinks(auth.revoked), time.time(), {}
+    for shop in shops:
+        if shop.name in auth.revoked:
+            raise BadConfiguration(
+                f"the name {shop.name} is revoked; choose another one"
+            )
+        if revoked.has(shop.name, now):
+            raise BadConfiguration(
+                f"{auth_file} revokes the files of {shop.name} up to a time in the "
+                "future; check the clock, or choose another name"
+            )
+        tokens[shop.name] = LinkToken.issue(shop, days=days, now=now).encode(secret)
+    return tokens

@@ -7,6 +7,7 @@ import os
 import re
 import sys
 import time
+from collections.abc import Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
@@ -156,6 +157,9 @@ def revoke(which: str, auth_file: str) -> None:
     """
     Revoke one access token, or all tokens with a name, such as that of a shop.
 
+    The file of a shop, given as "$(cat shop37.link)", takes the shop's older files with
+    it.
+
     This adds a line to the auth file, and to the copies that kvs init has made beside
     it.  No node is contacted.  A node refuses the token within seconds after its own
     file has changed.
@@ -165,7 +169,7 @@ def revoke(which: str, auth_file: str) -> None:
 
     path, edited, faults = Path(auth_file), [], []
     with one_line_errors():
-        entry, description = _identify(which, _parse(read_text(auth_file), auth_file))
+        entries = _identify(which, _parse(read_text(auth_file), auth_file))
         if (parent := path.absolute().parent.parent).joinpath(PLAN).exists():
             path = parent / path.name  # The given file is a node's copy.
         paths = [path]
@@ -174,14 +178,17 @@ def revoke(which: str, auth_file: str) -> None:
             paths += filter(Path.exists, (copy.with_name(path.name) for copy in nodes))
     for copy in paths:
         try:
-            _add_revocation(copy, entry, description)
+            _add_revocations(copy, entries)
             edited.append(f"  {copy}")
         except (BadConfiguration, OSError) as error:
             faults.append(f"{copy}: {error}")
     if edited:
+        description = " and ".join(entries.values())
         echo("\n".join([f"revoked {description}, in:", *edited]))
         echo("A node on another machine accepts it until you copy the file there.")
-    if entry == which:
+    if which in entries and os.path.isfile(which):
+        warn(f'this was taken as a name; to revoke that file, give "$(cat {which})"')
+    elif which in entries:
         warn("check the spelling: there is no list of issued names")
     if faults:
         raise Failed(f"not revoked in {'; '.join(faults)}")
@@ -194,8 +201,8 @@ def _parse(content: str, path: str) -> AuthSecrets:
     return auth
 
 
-def _identify(given: str, auth: AuthSecrets) -> tuple[str, str]:
-    """Return the auth file entry that revokes a token or a name, and a description."""
+def _identify(given: str, auth: AuthSecrets) -> dict[str, str]:
+    """Return the auth file entries that revoke a token or a name, with descriptions."""
     if match := _TOKEN.search(given):
         text = match[0].encode()
         with suppress(Unauthorized):
@@ -204,7 +211,10 @@ def _identify(given: str, auth: AuthSecrets) -> tuple[str, str]:
             link = decode_link_token(text, None)
             if text.decode() not in map(link.encode, auth.secrets):
                 warn("no secret of this auth file has signed it; is it the right file?")
-            return link.id, f"the link of {link.sub} from {_utc_text(link.iat)}"
+            return {
+                link.id: f"the link of {link.sub} from {_utc_text(link.iat)}",
+                link.id_with_older: f"all older files of {link.sub}",
+            }
         try:
             claims = decode_token(text, auth.secrets)
         except Unauthorized:
@@ -212,12 +222,12 @@ def _identify(given: str, auth: AuthSecrets) -> tuple[str, str]:
                 "no secret of this auth file has signed the token; is it complete?"
             ) from None
         name, end = claims.name, _utc_text(claims.expires_s)
-        return token_id(name, text), f"the token of {name} that expires at {end}"
+        return {token_id(name, text): f"the token of {name} that expires at {end}"}
     check_name(given)
-    return given, f"every token with the name {given}"
+    return {given: f"every token with the name {given}"}
 
 
-def _add_revocation(path: Path, entry: str, comment: str) -> None:
+def _add_revocations(path: Path, entries: Mapping[str, str]) -> None:
     from twisted_kvs.service.configuration.text_files import read_bytes
 
     # Write in place, so that the file keeps its owner, and a container sees the change.
@@ -227,9 +237,14 @@ def _add_revocation(path: Path, entry: str, comment: str) -> None:
         auth = parse_auth_file(decode(old))
         # Add the line despite a mistyped revocation: such a line revokes nothing
         # at an older node, and the operator is to delete it.
-        if entry in auth.revoked and not auth.mistyped_lines:
+        lines = [
+            f"revoked {entry}  # {comment}\n"
+            for entry, comment in entries.items()
+            if entry not in auth.revoked or auth.mistyped_lines
+        ]
+        if not lines:
             return
-        text = f"{decode(old).rstrip()}\nrevoked {entry}  # {comment}\n"
+        text = f"{decode(old).rstrip()}\n{''.join(lines)}"
         parse_auth_file(text)
         new = text.encode(errors="surrogateescape")  # A comment may be in any encoding.
         if file.write(new) < len(new):

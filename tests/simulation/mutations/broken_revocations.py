@@ -1,0 +1,24 @@
+"""Ways to break the revocation of a shop's files."""
+
+from __future__ import annotations
+
+from tests.simulation.mutations.mutation import Mutation
+
+_FILE = "tests.cli.commands.test_token.RevokeTests.test_file_of_a_shop"
+
+MUTATIONS = (
+    Mutation(
+        "links",
+        "a revoked file leaves the older files of its shop valid",
+        "return is_older or not self._revoked",
+        "return not self._revoked",
+        _FILE,
+    ),
+    Mutation(
+        "links",
+        "the revocation of an old file undoes that of a newer one",
+        "map(_UP_TO.fullmatch, sorted(revoked))",
+        "map(_UP_TO.fullmatch, sorted(revoked, reverse=True))",
+        _FILE,
+    ),
+)
