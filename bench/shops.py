@@ -38,6 +38,7 @@ from typing import Any
 
 import msgspec
 
+from tests.links.fixed_route import FixedRoute
 from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.errors import KVSError, PeerUnreachable, error_of
 from twisted_kvs.core.keys.link_rules import Rule
@@ -63,7 +64,7 @@ from twisted_kvs.links.calls.queues import Batch, LastReceived, Offer, Offered
 from twisted_kvs.links.calls.reports import Report, Reported
 from twisted_kvs.links.dialling.remote_office import ANSWER_S, CONNECT_S
 from twisted_kvs.links.fleet.allowance import Allowance
-from twisted_kvs.links.fleet.follower import FixedRoute, Follower, Learned
+from twisted_kvs.links.fleet.follower import Follower, Learned
 from twisted_kvs.links.link import Link
 from twisted_kvs.links.transfer import World
 from twisted_kvs.peers.sockets.tls import PATIENT

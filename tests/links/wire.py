@@ -10,10 +10,11 @@ from __future__ import annotations
 
 import math
 import re
+import ssl
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 
 from twisted.internet import error
 from twisted.internet.address import IPv4Address
@@ -22,12 +23,15 @@ from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from twisted_kvs.links.calls.reports import Route
+
 PACKET_BYTES, HEADER_BYTES = 1400, 52
 """The payload of a packet, and its headers of IP and TCP."""
 WINDOW_BYTES = 4 * PACKET_BYTES
 """How much of one connection waits in the shared queue, at the least."""
 TWISTED_BYTES = 64 * 1024
 """Twisted pauses a producer if so much waits outside the kernel's buffer."""
+_ONE_ADDRESS = Route(("http://office.test:8080",))
 _LENGTH = re.compile(rb"(?im)^content-length: *(\d+)")
 _TOO_LARGE = (
     b"HTTP/1.1 413 Request Entity Too Large\r\nServer: nginx\r\n"
@@ -53,6 +57,14 @@ class Direction:
         return self.free_at - now
 
 
+class Request(NamedTuple):
+    """Where a request has arrived."""
+
+    host: str
+    cluster: Any
+    has_token: bool
+
+
 @dataclass(eq=False)
 class Wire:
     """The properties of a line; a test may change them at any time."""
@@ -67,6 +79,18 @@ class Wire:
     """How far a sender may run ahead of the line: the buffers of kernel and proxy."""
     is_silent: bool = False
     """Whether a cut resets no connection, so that only time limits end them."""
+    hosts: dict[str, Any] = field(default_factory=dict)
+    """The ``Cluster`` at each host name, or None.  Without an entry, ``office.test``
+    leads to head office, and other names refuse connections.  A change resets the
+    connections to that name."""
+    certificates: dict[str, ssl.SSLContext] = field(default_factory=dict)
+    """For the host names that speak TLS."""
+    read_only: set[str] = field(default_factory=set)
+    """The host names whose proxy passes on only ``GET``."""
+    in_file: Route = _ONE_ADDRESS
+    """The addresses and the CA with which a node of the shop starts."""
+    requests: list[Request] = field(default_factory=list)
+    """All requests that have reached a proxy whole."""
 
     @classmethod
     def of(cls, kbit_per_s: float, **more: Any) -> Wire:
@@ -157,6 +181,9 @@ class Socket:
 
     getHost = getPeer
 
+    def setTcpNoDelay(self, is_on: bool) -> None:
+        """Do nothing, since no write waits for another."""
+
     def lose(self, reason: Exception | None = None) -> None:
         """Close the connection for the protocol; by default with a reset."""
         if self.connected:
@@ -225,11 +252,13 @@ class Proxy(Protocol):
 
     transport: Any
 
-    def __init__(self, port: Any, wire: Wire, passes: Callable[[Proxy, bytes], bool]):
+    def __init__(
+        self, port: Any, wire: Wire, passes: Callable[[Proxy, bytes, bytes], bool]
+    ):
         """
         :param port: the protocol of head office's HTTP port.
-        :param passes: gets each whole body; if it returns False, the end of that
-            request waits for ``pass_on``.
+        :param passes: gets the head and the body of each whole request; if it returns
+            False, the end of that request waits for ``pass_on``.
         """
         self._port, self._wire, self._passes = port, wire, passes
         self._request, self._passed = bytearray(), 0
@@ -249,15 +278,19 @@ class Proxy(Protocol):
         if (body_at := self._request.find(b"\r\n\r\n") + 4) < 4:
             return
         announced = _LENGTH.search(self._request, 0, body_at)
-        assert announced, "the proxy reads only requests with a length"
-        if (length := int(announced[1])) > self._wire.request_bytes_max:
+        assert announced or self._request.startswith(b"GET "), "a body needs a length"
+        if (
+            length := int(announced[1]) if announced else 0
+        ) > self._wire.request_bytes_max:
             self._has_refused = True  # The client closes, as the answer asks it to.
             self.transport.write(_TOO_LARGE)
         elif len(self._request) < body_at + length:
             if not self._wire.buffers_requests:
                 self._port.dataReceived(bytes(self._request[self._passed :]))
                 self._passed = len(self._request)
-        elif self._passes(self, bytes(self._request[body_at:])):
+        elif self._passes(
+            self, bytes(self._request[:body_at]), bytes(self._request[body_at:])
+        ):
             self.pass_on()
 
     def pass_on(self) -> None:

@@ -26,8 +26,9 @@ from twisted_kvs.links.calls.ends import ANSWERS
 from twisted_kvs.links.link_file import LinkFile
 from twisted_kvs.links.service import LinkService
 from twisted_kvs.node import Node
+from twisted_kvs.peers.sockets.tls import TlsServer
 
-from .wire import Proxy, Socket, Wire
+from .wire import Proxy, Request, Socket, Wire
 
 REPORT_S = 5
 _CALLS = reduce(or_, ANSWERS)
@@ -68,6 +69,8 @@ class _OfficeSocket(Socket):
     """Head office's end, whose answers have the date of its simulated clock."""
 
     node: Node
+    host: str
+    cluster: Any
 
     def write(self, data: bytes) -> None:
         if data.startswith(b"HTTP/"):
@@ -84,13 +87,16 @@ class WiredLine:
         self.calls: list[Call[Any]] = []
         """The calls that have reached the proxy whole."""
         self._open: list[_OfficeSocket] = []
+        self._hosts: list[str] = []
+        """The names that were resolved; each has its index in its IP address."""
         clock = node.runtime.clock
         self.seconds, self.callLater = clock.seconds, clock.callLater
         self.nameResolver = self
         directlyProvides(self, IReactorPluggableNameResolver)
         file = LinkFile(
             rules=chain.rules,
-            office=["http://office.test:8080"],
+            office=[*chain.wire.in_file.office],
+            ca=chain.wire.in_file.ca,
             token=chain.token.encode(b""),
             report_s=REPORT_S,
             allow=chain.allow,
@@ -101,23 +107,31 @@ class WiredLine:
 
     def resolveHostName(self, receiver: Any, host: str, portNumber: int = 0) -> None:
         receiver.resolutionBegan(None)
-        receiver.addressResolved(IPv4Address("TCP", "192.0.2.1", portNumber))
+        if host not in self._hosts:
+            self._hosts.append(host)
+        address = f"192.0.2.{self._hosts.index(host)}"
+        receiver.addressResolved(IPv4Address("TCP", address, portNumber))
         receiver.resolutionComplete()
 
     def connectTCP(self, host: str, port: int, factory: Any, **_: Any) -> Any:
         chain, clock = self._chain, self._chain.machines.clock
         up_s = chain.wire.up.enqueue(0, clock.seconds()) + chain.delay_s
         wait_s = up_s + chain.wire.down.enqueue(0, clock.seconds()) + chain.delay_s
-        call = self.callLater(wait_s, self._connect, factory)
+        name = self._hosts[int(host.rpartition(".")[2])]
+        call = self.callLater(wait_s, self._connect, name, factory)
         connector = SimpleNamespace(
             stopConnecting=lambda: call.cancel() if call.active() else None
         )
         factory.startedConnecting(connector)
         return connector
 
-    def _connect(self, factory: Any) -> None:
-        chain, wire = self._chain, self._chain.wire
-        is_cut, nodes = chain.is_cut(self._node), chain.office.nodes()
+    def _cluster_at(self, host: str) -> Any:
+        chain = self._chain
+        return {"office.test": chain.office, **chain.wire.hosts}.get(host)
+
+    def _connect(self, host: str, factory: Any) -> None:
+        chain, wire, cluster = self._chain, self._chain.wire, self._cluster_at(host)
+        is_cut, nodes = chain.is_cut(self._node), cluster.nodes() if cluster else []
         if is_cut and wire.is_silent:
             return
         if is_cut or not nodes:
@@ -126,23 +140,35 @@ class WiredLine:
             )
             return
         office = nodes[chain.dials % len(nodes)]
-        port = chain.office.http_port(office).buildProtocol(None)
-        client, proxy = factory.buildProtocol(None), Proxy(port, wire, self._passes)
+        port = cluster.http_port(office).buildProtocol(None)
+        client = factory.buildProtocol(None)
+        server: Any = Proxy(port, wire, lambda *request: self._passes(far, *request))
+        if context := wire.certificates.get(host):
+            server = TlsServer(server, lambda: context, refuse=None)
         timing = chain.machines.clock, lambda: chain.delay_s
         near = Socket(client, wire, wire.up, *timing)
-        far = _OfficeSocket(proxy, wire, wire.down, *timing)
-        near.other, far.other, far.node = far, near, office
+        far = _OfficeSocket(server, wire, wire.down, *timing)
+        near.other, far.other = far, near
+        far.node, far.host, far.cluster = office, host, cluster
         self._open.append(far)
-        proxy.makeConnection(far)
+        server.makeConnection(far)
         client.makeConnection(near)
 
-    def _passes(self, proxy: Proxy, body: bytes) -> bool:
+    def _passes(
+        self, far: _OfficeSocket, proxy: Proxy, head: bytes, body: bytes
+    ) -> bool:
         chain, clock = self._chain, self._chain.machines.clock
+        has_token = b"\r\nauthorization:" in head.lower()
+        chain.wire.requests.append(Request(far.host, far.cluster, has_token))
+        if far.host in chain.wire.read_only and not head.startswith(b"GET "):
+            proxy.transport.write(b"HTTP/1.1 403 No\r\nContent-Length: 0\r\n\r\n")
+            return False
+        if not body:  # The shop probes an address.
+            return True
         [text] = gzip_messages.Splitter().feed(body)
         self.calls.append(call := gzip_messages.decode(text, _CALLS))
         if (late_s := chain.loses(call)) is None:
             return True
-        far = proxy.transport
         self._open.remove(far)
         far.is_cut = far.other.is_cut = True
         clock.callLater(0.05, far.other.lose)
@@ -162,7 +188,7 @@ class WiredLine:
         is_cut = chain.is_cut(self._node)
         for far in [*self._open]:
             is_dead = chain.machines.process(far.node) is None
-            if is_cut or is_dead:
+            if is_cut or is_dead or self._cluster_at(far.host) is not far.cluster:
                 far.is_cut = far.other.is_cut = True
                 if not (is_cut and chain.wire.is_silent):
                     far.other.lose()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import re
 from typing import Annotated
+from urllib.parse import urlsplit
 
 import msgspec
 from twisted.internet.ssl import Certificate
@@ -49,6 +50,10 @@ class LinkFile(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
         """Differs for each ``kvs link add``, and is no secret."""
         return hashlib.blake2b(self.token.encode(), digest_size=8).hexdigest()
 
+    @property
+    def route(self) -> Route:
+        return Route(tuple(self.office), self.ca)
+
     def encode(self) -> str:
         text = msgspec.json.format(msgspec.json.encode(self)).decode()
         # A mail program or an editor may turn this into an ordinary space.
@@ -70,10 +75,19 @@ def parse_certificates(ca: str) -> list[Certificate]:
     return parsed
 
 
+def _is_address(url: str) -> bool:
+    if len(url) > URL_CHARACTERS_MAX or not re.match(_URL, url):
+        return False
+    try:
+        return urlsplit(url).port != 0
+    except ValueError:  # The port is too high, or no IPv6 address is in the brackets.
+        return False
+
+
 def check_route(route: Route) -> None:
     """Raise ``BadConfiguration`` unless a link's file could have this route."""
     for url in route.office:
-        if len(url) > URL_CHARACTERS_MAX or not re.match(_URL, url):
+        if not _is_address(url):
             raise BadConfiguration(
                 f"got the address {url!r:.100}, expected one like https://HOST:PORT"
             )

@@ -40,11 +40,23 @@ class Check(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The names of some links; empty for all."""
 
 
+class Identities(msgspec.Struct, frozen=True, kw_only=True):
+    """The answer to ``GET /v1/link``."""
+
+    result: Literal["success"] = "success"
+    identities: list[str]
+    """None before the first link has reported, and several if that was in a
+    partition."""
+
+
 class LinksApi(Protocol):
     """What the port needs of the links of its cluster."""
 
     async def answer_shop(self, authorization: bytes, body: bytes) -> Answer | Stream:
         """Answer a request of a shop, whose access token the port has checked."""
+
+    async def identities(self) -> list[str]:
+        """Return the identities by which shops may know this cluster."""
 
     async def status(self, *, shows_keys: bool) -> list[object]:
         """Return the status of each link, with or without names of keys."""
@@ -86,6 +98,18 @@ class LinkApi:
         parse_query(request.query)
         header = request.headers.get(b"authorization", b"")
         return ensureDeferred(self._links().answer_shop(header, request.body))
+
+    @app.route(PATH, methods=["GET"])
+    @answers(Kind.STATUS, Right.NONE)
+    def identify(self, request: HttpRequest) -> Deferred[Answer]:
+        """Tell a shop which cluster this is, before it sends its access token."""
+        parse_query(request.query)
+
+        async def answer() -> Answer:
+            found = await self.links.identities() if self.links else []
+            return Answer(200, to_json(Identities(identities=found)))
+
+        return ensureDeferred(answer())
 
     @app.route("/kvs/links", methods=["GET"])
     @answers(Kind.STATUS, Right.ADMIN)

@@ -10,13 +10,12 @@ from __future__ import annotations
 
 import re
 from collections import deque
-from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.endpoints import HostnameEndpoint
 from twisted.internet.protocol import Protocol, connectionDone
-from twisted.internet.ssl import optionsForClientTLS
+from twisted.internet.ssl import optionsForClientTLS, trustRootFromCertificates
 from twisted.protocols.tls import TLSMemoryBIOFactory
 from twisted.python.failure import Failure
 from twisted.web import client
@@ -24,6 +23,8 @@ from twisted.web.client import URI, ResponseDone
 from twisted.web.http import PotentialDataLoss
 from twisted.web.http_headers import Headers
 
+from twisted_kvs.links.fleet.ways import Way
+from twisted_kvs.links.link_file import parse_certificates
 from twisted_kvs.peers.sockets.direct_send import EagerSender
 from twisted_kvs.peers.sockets.tls import PATIENT, OneProtocol
 from twisted_kvs.service.configuration.link_proxy import LinkProxy
@@ -47,23 +48,13 @@ class Failed(Exception):
     """A connection has failed; the message is the reason, in plain words."""
 
 
-@dataclass(frozen=True)
-class Way:
-    """How a shop reaches one address of head office."""
-
-    url: str
-    trust_root: Any
-    """The CA of the link's file; None: those of the system."""
-    proxy: LinkProxy | None
-
-
 class OfficeConnection(Protocol):
     """Carries one request after another.  Its waits fail only with ``Failed``."""
 
     transport: Any
 
-    def __init__(self, way: Way, reactor: Any) -> None:
-        self.way, self._reactor = way, reactor
+    def __init__(self, way: Way, proxy: LinkProxy | None, reactor: Any) -> None:
+        self.way, self._proxy, self._reactor = way, proxy, reactor
         self._uri = URI.fromBytes((way.url + PATH).encode())
         self._host = self._uri.host.decode().strip("[]")
         self._http, self._body = _HttpClient(), _Body()
@@ -114,23 +105,33 @@ class OfficeConnection(Protocol):
 
     async def post(self, token: str, data: bytes) -> Any:
         """Send a request, and return Twisted's response; ``read`` has its body."""
+        headers = Headers({"Content-Type": [GZIP]})
+        headers.addRawHeader("Authorization", f"Bearer {token}")
+        return await self._request(b"POST", headers, _Upload(data))
+
+    async def get(self) -> Any:
+        """Ask for the identity of the cluster; otherwise like ``post``."""
+        return await self._request(b"GET", Headers(), None)
+
+    async def _request(
+        self, method: bytes, headers: Headers, upload: _Upload | None
+    ) -> Any:
         if self._above is None:
             await self._connect()
-        uri, proxy = self._uri, self.way.proxy
+        uri, proxy = self._uri, self._proxy
         # Leave out a default port, as the rules of a web server expect.
         host = uri.netloc.removesuffix(b":443" if self._tls else b":80")
-        headers = Headers({"Host": [host], "Content-Type": [GZIP]})
-        headers.addRawHeader("Authorization", f"Bearer {token}")
+        headers.addRawHeader("Host", host)
         target, keeps_open = uri.originForm, True
         if proxy and self._tls is None:
             # Tinyproxy closes after each answer, and does not announce that.
             target, keeps_open = uri.toBytes(), False
             if proxy.authorization:
                 headers.addRawHeader("Proxy-Authorization", proxy.authorization)
-        request = _Request(b"POST", target, headers, _Upload(data), keeps_open)
+        request = _Request(method, target, headers, upload, keeps_open)
         self._body, self.is_unanswered = _Body(), True
         responded = self._http.request(request).addCallback(self._body.receive)
-        return await self._wait(responded, ANSWER_S, len(data))
+        return await self._wait(responded, ANSWER_S, upload.length if upload else 0)
 
     async def read(self, silence_s: float) -> bytes:
         """Return the next bytes of the answer's body; empty at its end."""
@@ -146,7 +147,7 @@ class OfficeConnection(Protocol):
         return b""
 
     async def _connect(self) -> None:
-        proxy, is_secure = self.way.proxy, self._uri.scheme == b"https"
+        proxy, is_secure = self._proxy, self.way.is_secure
         host, port = (proxy.host, proxy.port) if proxy else (self._host, self._uri.port)
         endpoint = HostnameEndpoint(self._reactor, host, port, CONNECT_S + QUEUED_S_MAX)
         connecting = endpoint.connect(OneProtocol(self))
@@ -167,7 +168,8 @@ class OfficeConnection(Protocol):
         self._hand_to(self._tls or self._http)
 
     def _tls_layer(self) -> Any:
-        root, alpn = self.way.trust_root, [b"http/1.1", PATIENT]
+        certificates, alpn = parse_certificates(self.way.ca), [b"http/1.1", PATIENT]
+        root = trustRootFromCertificates(certificates) if certificates else None
         try:
             options = optionsForClientTLS(self._host, root, acceptableProtocols=alpn)
         except ValueError as error:
@@ -207,9 +209,8 @@ class OfficeConnection(Protocol):
         assert error is not None
         why = ""
         if self._tls is not None and not self.has_answered:
-            has_ca = self.way.trust_root is not None
             why = reasons.of_certificate(
-                self._tls.getHandle(), self._host, has_ca=has_ca
+                self._tls.getHandle(), self._host, has_ca=bool(self.way.ca)
             )
         return Failed(why or reasons.of_error(error))
 

@@ -100,7 +100,7 @@ def of_certificate(tls: SSL.Connection, host: str, *, has_ca: bool) -> str:
 
     This only explains the handshake's decision, and takes no part in it.
 
-    :param has_ca: whether the link's file has a CA; else the system's are trusted.
+    :param has_ca: whether the link has a CA; else the system's are trusted.
     """
     chain, store = tls.get_peer_cert_chain(), tls.get_context().get_cert_store()
     if not chain or store is None:
@@ -136,7 +136,7 @@ def _of_chain(error: crypto.X509StoreContextError, *, has_ca: bool) -> str:
             f"{whose} has expired at {_minute(certificate.not_valid_after_utc)}; "
             "renew it, unless the shop's clock is wrong"
         )
-    trusted = "the CA in the link's file" if has_ca else "a CA that this system trusts"
+    trusted = "the link's CA" if has_ca else "a CA that this system trusts"
     issuer = certificate.issuer.rfc4514_string()
     return f"its certificate is not from {trusted} (issuer {issuer!a:.80}: {error})"
 

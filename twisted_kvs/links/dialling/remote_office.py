@@ -10,12 +10,12 @@ from __future__ import annotations
 
 import os
 from collections import deque
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from random import Random
 from typing import Any, cast
 
-from twisted.internet.ssl import trustRootFromCertificates
+from twisted.logger import Logger
 from twisted.web.http import stringToDatetime
 
 from twisted_kvs.core.errors import (
@@ -29,16 +29,19 @@ from twisted_kvs.links import gzip_messages
 from twisted_kvs.links.calls.base import Answer, Call
 from twisted_kvs.links.calls.ends import ANSWERS, Closed, RequestTooLarge
 from twisted_kvs.links.calls.mirrors import Follow, Page
+from twisted_kvs.links.calls.reports import Route
 from twisted_kvs.links.ends.feeds import ReadAhead
 from twisted_kvs.links.ends.mirrors import CHECKPOINT_S
-from twisted_kvs.links.link_file import LinkFile
+from twisted_kvs.links.fleet.ways import Way, ways_of
+from twisted_kvs.links.link_file import LinkFile, check_route
 from twisted_kvs.service.configuration.link_proxy import LinkProxy
 from twisted_kvs.service.configuration.variables import LINK_PROXY
 from twisted_kvs.timer import Timer
+from twisted_kvs.web.link_api import Identities
 from twisted_kvs.web.messages.bodies import Error
 
 from . import reasons
-from .connection import ANSWER_S, CONNECT_S, Failed, OfficeConnection, Way
+from .connection import ANSWER_S, CONNECT_S, Failed, OfficeConnection
 
 __all__ = ["ANSWER_S", "CONNECT_S", "RemoteOffice"]
 
@@ -47,7 +50,13 @@ CHECK_S = 1.0
 IDLE_S, SPARE_S = 240.0, 3.0
 """For how long the last used connection stays open without a request, and the others.
 Each takes memory at head office, but a new one takes seconds of a slow line."""
-_ERROR_BYTES_MAX = 64 * 1024
+LOST_S = 600.0
+"""After so long without head office, the reason names the remedy for a missed move."""
+_MAY_HAVE_MOVED = (
+    "; if head office has changed its addresses or CA meanwhile, the shop needs a new "
+    "file"
+)
+_JSON_BYTES_MAX = 64 * 1024
 _FAILOVER_STATUSES = {410, 500, 503, 504, 507}
 _PROXY_VARIABLES = "HTTPS_PROXY", "https_proxy"
 _UNKNOWN_SCOPE = "but invalid: Expected `str` matching regex"
@@ -58,8 +67,8 @@ path."""
 class _Connections:
     """The open connections of a shop: reuses idle ones, and closes silent ones."""
 
-    def __init__(self, reactor: Any) -> None:
-        self._reactor, self._timer = reactor, Timer(reactor)
+    def __init__(self, reactor: Any, proxy: LinkProxy | None) -> None:
+        self._reactor, self._proxy, self._timer = reactor, proxy, Timer(reactor)
         self._busy: dict[OfficeConnection, None] = {}
         self._idle_since: dict[OfficeConnection, float] = {}
 
@@ -70,7 +79,7 @@ class _Connections:
                 break
             connection.close()
         else:
-            connection = OfficeConnection(way, self._reactor)
+            connection = OfficeConnection(way, self._proxy, self._reactor)
         self._busy[connection] = None
         if not self._timer.is_set:
             self._timer.start(CHECK_S, self._check)
@@ -113,7 +122,9 @@ class _Connections:
 
 
 class RemoteOffice:
-    """The ``End`` at the addresses of a link's file."""
+    """Head office as an ``End``, and the ``Dialler`` of a shop."""
+
+    _log = Logger()
 
     def __init__(
         self,
@@ -131,18 +142,18 @@ class RemoteOffice:
             set for other programs, and would lead a working link another way.
         """
         self._reactor, self._on_date = reactor, on_date
-        certificates = file.certificates()
-        root = trustRootFromCertificates(certificates) if certificates else None
-        # Shuffle the URLs, so that shops spread over the nodes of head office.
-        urls = rng.sample(file.office, len(file.office))
-        self._ways = deque(Way(url, root, proxy) for url in urls)
+        self._rng, self._proxy = rng, proxy
+        self._ways = self._shuffled(ways_of(file.route))
+        self._cut_at: float | None = None
         self._tokens = deque([file.token])
         """The file's access token and its renewal; a refused token goes last."""
         self._file_token = file.token
         self._why_refused = ""
         """Why head office refuses the renewed token.  Errors name this reason, since
         the file's token may have expired long ago."""
-        self._connections = _Connections(reactor)
+        self._connections = _Connections(reactor, proxy)
+        self._probing = _Connections(reactor, proxy)
+        """A probe has its own connection, which no failure of a call closes."""
         self._dropped_calls: set[type] = set()
         """The kinds of call whose last request has met a closed connection."""
         ignored = [name for name in _PROXY_VARIABLES if environ.get(name)]
@@ -153,9 +164,70 @@ class RemoteOffice:
     def use_token(self, renewed: str) -> None:
         self._tokens = deque([renewed, self._file_token])
 
+    def _shuffled(self, ways: Sequence[Way]) -> deque[Way]:
+        """Return ways in random order, so that shops spread over the nodes."""
+        return deque(self._rng.sample(ways, len(ways)))
+
+    def use_ways(self, trusted: Sequence[Way]) -> None:
+        if {*trusted} == {*self._ways}:
+            return
+        urls = sorted({one.url for one in trusted})
+        self._log.info("the link now dials {urls}", urls=", ".join(urls))
+        current, self._ways = self._ways[0], self._shuffled(trusted)
+        if current in trusted:
+            self._ways.rotate(-self._ways.index(current))
+        else:
+            self._connections.close()
+
+    @property
+    def is_cut(self) -> bool:
+        return self._cut_at is not None
+
+    def _note_cut(self) -> float:
+        """Return for how long no node has served the shop."""
+        now: float = self._reactor.seconds()
+        self._cut_at = now if self._cut_at is None else self._cut_at
+        return now - self._cut_at
+
     def close(self) -> None:
         """Close all connections; the calls under way fail."""
         self._connections.close()
+        self._probing.close()
+
+    # Probes.
+
+    async def identities_at(self, way: Way) -> list[str]:
+        check_route(Route((way.url,), way.ca))
+        with self._probe_of(way) as connection:
+            response = await connection.get()
+            text = await _json_of(connection, response)
+            if response.code == 200:
+                with suppress(BadRequest):
+                    found: Identities = gzip_messages.decode(text, Identities)
+                    return found.identities
+            raise Failed(_explain(connection, response, text))
+
+    async def try_token(self, way: Way) -> None:
+        # A node checks the access token first, and then refuses the empty body.
+        with self._probe_of(way) as connection:
+            response = await connection.post(self._tokens[0], b"")
+            text = await _json_of(connection, response)
+            connection.close()
+            if not (response.code == 400 and text):
+                raise Failed(_explain(connection, response, text))
+
+    @contextmanager
+    def _probe_of(self, way: Way) -> Iterator[OfficeConnection]:
+        connection = self._probing.take(way)
+        try:
+            yield connection
+        except Failed as error:
+            connection.close()
+            raise PeerUnreachable(str(error)) from None
+        finally:
+            self._probing.give_back(connection)
+
+    # Calls.
 
     async def ask(self, call: Call[Answer]) -> Answer:
         connection = self._connections.take(self._ways[0])
@@ -202,17 +274,17 @@ class RemoteOffice:
             raise await self._refusal(reply, response, token)
         if _header(response, "content-type").startswith("text/html"):
             raise self.unreachable(connection, reasons.of_page(200))
-        self._why_refused = ""
+        self._why_refused, self._cut_at = "", None
         with suppress(ValueError, IndexError):  # A proxy may send no valid date.
             self._on_date(stringToDatetime(_header(response, "date").encode()))
         return reply
 
     async def _refusal(self, reply: _Reply, response: Any, token: str) -> KVSError:
-        status, connection, text = response.code, reply.connection, b""
-        # Read no page of a proxy, which may reset the connection in the middle of it.
-        if _header(response, "content-type").startswith("application/json"):
-            while len(text) < _ERROR_BYTES_MAX and (data := await reply.read(ANSWER_S)):
-                text += data
+        status, connection = response.code, reply.connection
+        try:
+            text = await _json_of(connection, response)
+        except Failed as failure:
+            return self.unreachable(connection, str(failure))
         try:
             error = _error_of(text)
         except BadRequest:  # A proxy has answered, or the port has not read the path.
@@ -220,7 +292,6 @@ class RemoteOffice:
                 connection.close()
                 return RequestTooLarge("a proxy refuses a request for its size (413)")
             return self.unreachable(connection, _explain(connection, response, text))
-        connection.has_answered = True
         if status == 404 or (status == 401 and _UNKNOWN_SCOPE in str(error)):
             return self.unreachable(connection, "it needs 0.8.0 or later")
         if isinstance(error, Unauthorized):
@@ -229,19 +300,24 @@ class RemoteOffice:
             if token != self._file_token:
                 self._why_refused = str(error)
             error = Unauthorized(self._why_refused or str(error))
-        if status in _FAILOVER_STATUSES and self._ways[0] is connection.way:
+        if status in _FAILOVER_STATUSES or isinstance(error, Unauthorized):
+            self._note_cut()
+        if status in _FAILOVER_STATUSES and self._ways[0] == connection.way:
             self._ways.rotate()
         return error
 
     def unreachable(self, connection: OfficeConnection, why: str) -> KVSError:
         """Give up the address of a connection, and return the error for its failure."""
         way = connection.way
-        if self._ways[0] is way and not connection.is_abandoned:
+        if self._ways[0] == way and not connection.is_abandoned:
             self._ways.rotate()
-            self.close()
+            self._connections.close()
         connection.close()
-        through = f" through the proxy {way.proxy}" if way.proxy else ""
+        if way not in self._ways:
+            return Closed("the shop has moved to another address or CA")
+        through = f" through the proxy {self._proxy}" if self._proxy else ""
         hint = "" if connection.has_answered else self._hint
+        hint += _MAY_HAVE_MOVED if self._note_cut() >= LOST_S else ""
         return PeerUnreachable(
             f"head office is unreachable at {way.url}{through}: {why:.300}{hint}"
         )
@@ -276,6 +352,17 @@ class _Reply:
 
 def _header(response: Any, name: str) -> str:
     return str(response.headers.getRawHeaders(name.encode(), [b""])[0], "latin-1")
+
+
+async def _json_of(connection: OfficeConnection, response: Any) -> bytes:
+    """Return the body of an answer; empty unless it is JSON."""
+    text = b""
+    # Read no page of a proxy, which may reset the connection in the middle of it.
+    if _header(response, "content-type").startswith("application/json"):
+        while len(text) < _JSON_BYTES_MAX and (data := await connection.read(ANSWER_S)):
+            text += data
+        connection.has_answered = True
+    return text
 
 
 def _explain(connection: OfficeConnection, response: Any, text: bytes) -> str:

@@ -22,6 +22,7 @@ from twisted_kvs.core.keys.link_pause import CHECK, PAUSE, Pause
 from twisted_kvs.core.keys.link_rules import LinkRules, Rule
 from twisted_kvs.core.messages.requests import WRITES_MAX, Write
 from twisted_kvs.core.queries.linked_keys import SHOPS
+from twisted_kvs.core.versions import etag
 from twisted_kvs.links.calls.reports import (
     REPORT_BYTES_MAX,
     Backlog,
@@ -128,13 +129,21 @@ class LinkReports:
         return (await self._backlogs.count({shop: late}))[shop]
 
     async def identity(self) -> str:
-        """Return the identity of this cluster; empty while it cannot store one."""
-        if identity := await self.value(_IDENTITY, str):
-            return identity
+        """
+        Return the identity of this cluster; empty while it cannot store one.
+
+        It names the write of a key, not its value, so a copy of the key lacks it.
+        """
+        read = await self.store.read(_IDENTITY)
+        if read.version and read.version.value:
+            return etag([read.version.dot])
         with suppress(KVSError):
-            await self.store.write(_write(_IDENTITY, identity := self._new_id()))
-            return identity
+            return await self.store.write(_write(_IDENTITY, self._new_id()))
         return ""
+
+    async def identities(self) -> list[str]:
+        """Return the identity, and those that other sides of a partition have had."""
+        return [etag([one.dot]) for one in await self.store.siblings(_IDENTITY)]
 
     def _log_news(self, shop: str, old: StoredReport | None, new: StoredReport) -> None:
         before = {one.rule: one.repaired for one in old.report.rules} if old else {}

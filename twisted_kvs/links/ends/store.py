@@ -41,6 +41,8 @@ from twisted_kvs.core.messages.results import (
     Rejected,
     Replied,
     Result,
+    Sibling,
+    VersionsResult,
     WriteOutcome,
 )
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
@@ -134,6 +136,13 @@ class LinkStore:
         options = RequestOptions(max_staleness_s=0 if asks_all else None)
         result = self.node.reads.get(key, EMPTY_PAYLOAD, options)
         return _expect(result if isinstance(result, Read) else await result, Read)
+
+    async def siblings(self, key: str) -> list[Sibling]:
+        """Return the concurrent versions of a key that have a value."""
+        result = await self.node.reads.route_read(
+            Operation.VERSIONS, key, EMPTY_PAYLOAD, RequestOptions()
+        )
+        return [one for one in _expect(result, VersionsResult).siblings if one.value]
 
     async def record(self, key: str, kind: type[_T]) -> Record[_T]:
         """Return a record, with the writes of all members that answer."""

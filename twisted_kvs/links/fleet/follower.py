@@ -58,17 +58,11 @@ class Router(Protocol):
     def obstacle(self) -> str:
         """Why the shop does not use all the addresses that head office has named."""
 
+    async def load(self) -> None:
+        """Go on with the stored addresses, which needs no line."""
+
     async def hear(self, cluster: str, route: Route | None) -> None:
         """Store the identity that head office has answered with, and its new route."""
-
-
-class FixedRoute:
-    """A ``Router`` that stays with the addresses of the file."""
-
-    obstacle = ""
-
-    async def hear(self, cluster: str, route: Route | None) -> None:
-        pass
 
 
 @dataclass(eq=False)
