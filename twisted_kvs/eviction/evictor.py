@@ -28,6 +28,7 @@ from twisted_kvs.core.crdt.sequences.consumer_groups import cursors_of
 from twisted_kvs.core.crdt.sequences.lanes import lanes_of
 from twisted_kvs.core.errors import CapReached, Overloaded, StorageFull
 from twisted_kvs.core.messages.peer import Cap
+from twisted_kvs.core.messages.requests import RequestOptions
 from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.core.replica.operations.eviction import (
     evict,
@@ -51,7 +52,9 @@ from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.timer import Timer
 
 from .census import Census
+from .holdings import Holdings
 from .outdated import OutdatedWrites
+from .quotas import Quotas
 from .read_sharing import ReadSharing
 from .room import Room
 from .victims import Victims
@@ -135,6 +138,8 @@ class Evictor:
             applied_bytes=self._applied_bytes,
             is_exhausted=lambda: self._settings.evicts and self._is_exhausted,
         )
+        holdings = Holdings(self.runtime, self.replica, self.storage)
+        self.quotas = Quotas(self.runtime, holdings)
         self._evicted_count = 0
         self._unfreed_bytes = 0
         """The bytes of this node's writes for which it has not made room yet.  If they
@@ -204,6 +209,15 @@ class Evictor:
             f"{self._settings.eviction_policy} has no key to evict{spared}; delete "
             "keys, or change KVS_DATA_BYTES_MAX or KVS_EVICTION_POLICY"
         )
+
+    def claim(self, growth: int, options: RequestOptions) -> None:
+        """Admit a write of a link, or raise as ``Room.claim`` does."""
+        if options.quota:
+            self.quotas.check(options.quota, growth)
+        if options.for_mirror:
+            self.room.claim(growth)
+        if options.quota:
+            self.quotas.note(options.quota, growth)
 
     def may_have_evicted(self, siblings: Antichain) -> bool:
         """Whether a key without a value may have one at a node that has renewed it."""
@@ -352,6 +366,7 @@ class Evictor:
         self._is_stopped = True
         self._timer.cancel()
         self._census.stop()
+        self.quotas.stop()
 
     def evict(self, keys: Mapping[str, float]) -> list[Version]:
         """

@@ -52,6 +52,7 @@ from .ends.reports import LinkReports
 from .ends.store import LinkStore, shielded
 from .fleet.shops import Shop
 from .line.downloads import TEXT_BYTES_MAX, LongAnswers
+from .quotas import store_for
 from .registry import Registry
 
 CALLS_MAX = 256
@@ -111,7 +112,7 @@ class Office:
             self._rule_counts[shop.name] = len(shop.rules())
             call = _parse(gzip_messages.only_message(body), shop)
             if isinstance(call, Follow):
-                pages = await self._end(shop).pages(call)
+                pages = await self._end(shop, call).pages(call)
                 return self._stream(token, shop, call, pages)
             if isinstance(call, RunUpload):
                 call = await shielded(self._take_upload(shop, call))
@@ -148,8 +149,9 @@ class Office:
             if not counts[link.name]:
                 del counts[link.name]
 
-    def _end(self, shop: Shop) -> LocalEnd:
-        return LocalEnd(self._store, shop.name, self._pages, self.reports, self._turn)
+    def _end(self, shop: Shop, call: Call[Any]) -> LocalEnd:
+        store = store_for(self._store, shop, call)
+        return LocalEnd(store, shop.name, self._pages, self.reports, self._turn)
 
     async def _run(self, shop: Shop, call: Call[Any]) -> Any:
         match call:
@@ -157,16 +159,17 @@ class Office:
                 return await self._answer_report(shop, call)
             case BeginUpload():
                 uploads = UploadEnd(self._store, shop.name, call.rule)
-                return await shielded(uploads.begin(call))
+                of_call = store_for(self._store, shop, call)
+                return await shielded(uploads.begin(call, of_call))
             case PutPiece():
                 uploads = UploadEnd(self._store, shop.name, call.rule)
                 return await shielded(uploads.put(call))
             case FetchPiece():
                 return await self._fetch_piece(shop, call)
-        return await self._end(shop).ask(call)
+        return await self._end(shop, call).ask(call)
 
     async def _answer_report(self, shop: Shop, report: Report) -> Reported:
-        answer = await self._end(shop).ask(report)
+        answer = await self._end(shop, report).ask(report)
         refusals = {one.rule: shop.refusal(one.rule) for one in report.rules}
         pauses = {one.rule: one for one in answer.pauses}
         pauses |= {r: RulePause(r, str(why)) for r, why in refusals.items() if why}
@@ -194,10 +197,10 @@ class Office:
         if piece := self._long_answers.cached_piece(shop.name, fetch):
             return piece
         if isinstance(call, Follow):
-            with closing(await self._end(shop).pages(call)) as pages:
+            with closing(await self._end(shop, call).pages(call)) as pages:
                 answer = await pages.read()
         else:
-            answer = await self._end(shop).ask(call)
+            answer = await self._end(shop, call).ask(call)
         return self._long_answers.piece_of(shop.name, fetch, answer)
 
     def _reserve_reconnect(self) -> float:

@@ -17,7 +17,7 @@ MUTATIONS = (
     Mutation(
         "links",
         "the writes of several mirrors get the same room",
-        "if options.for_mirror and self._evictor.room.limits_mirrors():",
+        "if self._needs_growth(options):",
         "if False:",
         f"{_ROOM}.LimitTests.test_many_mirrors_at_once_cannot_overshoot",
     ),

@@ -42,7 +42,7 @@ class Access(Struct, gc=False):
     """Whether the step may write the keys that belong to a link."""
     needs_room: bool = False
     """Whether a command that may add data has run at the cap (``maxmemory``), or for a
-    mirror."""
+    mirror or a quota."""
     has_written: bool | None = None
     """Whether the running script has called a command that writes; None if no script is
     running."""
@@ -53,7 +53,7 @@ class Access(Struct, gc=False):
         on once it has begun to write, so that workers can drain a full queue.
         """
         rules = self._context.writes
-        if command.writes and (rules.refusal or rules.for_mirror):
+        if command.writes and (rules.refusal or rules.for_mirror or rules.has_quota):
             self.needs_room |= not (Trait.AT_CAP in command.traits or self.has_written)
             if self.has_written is not None:
                 self.has_written = True
@@ -67,11 +67,12 @@ class Access(Struct, gc=False):
     ) -> None:
         """
         Raise ``CapReached`` if a command that ``needs_room`` has added data at the cap.
-        For a mirror, only note the growth: the node checks it before it writes.
+        For a mirror or a quota, note the growth: the node checks it before it writes.
         """
         context, growth = self._context, 0
         rules = context.writes
-        if not (self.needs_room and (rules.refusal or rules.for_mirror)):
+        notes_growth = rules.for_mirror or rules.has_quota
+        if not (self.needs_room and (rules.refusal or notes_growth)):
             return
         for key, edit in edits.items():
             if self._is_owner and is_record(head_of(key)):
@@ -81,9 +82,9 @@ class Access(Struct, gc=False):
                 growth -= _size(key, earlier[key])
             else:
                 growth -= readable_bytes(context.state.outline(key), context.wall_us)
-        if rules.for_mirror:
+        if notes_growth:
             context.growth += growth
-        elif growth > 0 and rules.refusal:
+        if growth > 0 and rules.refusal and not rules.for_mirror:
             raise rules.refusal.with_traceback(None)
 
     def check_key(self, key: str, right: str) -> None:

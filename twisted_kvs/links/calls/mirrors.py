@@ -123,6 +123,14 @@ class Updated(Message, frozen=True):
     """The patched keys that have no collection of that kind here."""
 
 
+class Room(Message, frozen=True):
+    """By about how many bytes a rule may still grow the data of its target."""
+
+    bytes: int
+    quota_reason: str = ""
+    """Set if the shop's quota is the limit, and not the target's cap."""
+
+
 class States(Message, frozen=True):
     """The answer to ``ReadKeys``."""
 
@@ -206,8 +214,8 @@ class Update(RuleCall[Updated], frozen=True):
     changes: Changes
 
 
-class AskRoom(RuleCall[int], frozen=True):
-    """Return about how many more bytes the target takes from mirrors."""
+class AskRoom(RuleCall[Room], frozen=True):
+    """Return about how many more bytes the target takes from this mirror."""
 
 
 class ReadKeys(RuleCall[States], frozen=True):

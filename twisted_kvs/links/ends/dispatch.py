@@ -16,7 +16,7 @@ from .store import LinkStore
 
 _NEW_CALLS: dict[type, Callable[[MirrorEnd, Any], Awaitable[object]]] = {
     mirrors.Update: updates.update,
-    mirrors.AskRoom: lambda end, _: end.store.room(for_mirror=True),
+    mirrors.AskRoom: lambda end, _: end.store.least_room(for_mirror=True),
     mirrors.ReadKeys: repairs.read_keys,
     mirrors.ReadItems: repairs.read_items,
     checks.ListRanges: digests.list_ranges,

@@ -44,7 +44,7 @@ class FencedStore(LinkStore):
     """A store whose writes have one more condition."""
 
     def __init__(self, store: LinkStore, fence: Write) -> None:
-        super().__init__(store.node)
+        super().__init__(store.node, store.quota)
         self._store, self._fence = store, fence
 
     async def room(self, *, for_mirror: bool) -> int:

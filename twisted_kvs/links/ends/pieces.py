@@ -7,6 +7,9 @@ Each shop has at most one upload for each rule: a record, and a key for each pie
 The pieces count towards the cap.  But a full head office must still get the calls that
 delete keys, or overwrite them without growing.  So if the pieces do not fit, and the
 call itself may, they are stored as records, which may exceed the cap.
+
+The pieces do not count for the shop's quota, or a full shop could not overwrite a long
+value.  But an upload begins only if its call may fit the quota, too.
 """
 
 from __future__ import annotations
@@ -23,6 +26,7 @@ from twisted_kvs.core.keys.link_rules import MESSAGE_BYTES_MAX, PARTS, RECORDS, 
 from twisted_kvs.core.messages.requests import WRITES_MAX, Write
 from twisted_kvs.core.values import OCTETS, Binary, content_view, pack
 from twisted_kvs.limits.admission import BoundedCounter
+from twisted_kvs.links.calls.mirrors import Room
 from twisted_kvs.links.calls.pieces import (
     PIECE_BYTES_MIN,
     BeginUpload,
@@ -93,7 +97,8 @@ class UploadEnd:
         for at in range(0, len(writes), WRITES_MAX):
             await self.store.write(*writes[at : at + WRITES_MAX])
 
-    async def begin(self, call: BeginUpload) -> int:
+    async def begin(self, call: BeginUpload, of_call: LinkStore) -> int:
+        """:param of_call: the store in which the uploaded call will run."""
         if call.size > MESSAGE_BYTES_MAX:
             raise TooLarge(f"a call has more than {MESSAGE_BYTES_MAX} bytes")
         upload, expects = await self._load()
@@ -102,24 +107,25 @@ class UploadEnd:
         if upload:
             await self._remove(upload, expects)
             expects = ()
-        room = max(await self.store.room(for_mirror=self.rule.is_mirror), 0)
+        room = await of_call.least_room(for_mirror=self.rule.is_mirror)
         # Allow for the keys of the pieces, which take room, too.
-        is_above_cap = 1.25 * call.size > room
+        is_above_cap = 1.25 * call.size > room.bytes
         if is_above_cap:
             await self._check_room(call, room)
         upload = _StoredUpload(call.digest, call.size, is_above_cap)
         await self.store.write(self._saving(upload, expects))
         return 0
 
-    async def _check_room(self, call: BeginUpload, room: int) -> None:
+    async def _check_room(self, call: BeginUpload, room: Room) -> None:
         """Raise ``CapReached`` if the call cannot fit; if in doubt, let it come."""
         # Compression adds some percent to a value that it cannot shorten.
         needed = int(0.9 * max(call.adds, call.size - ABOVE_CAP_BYTES))
-        lacking = needed - room - PIECE_BYTES_MIN
+        lacking = needed - room.bytes - PIECE_BYTES_MIN
         if lacking > 0 and lacking > await self._stored_bytes(call.replaces):
             raise CapReached(
-                "head office has no room for a long value; delete keys there, or raise "
-                "KVS_DATA_BYTES_MAX"
+                room.quota_reason
+                or "head office has no room for a long value; delete keys there, or "
+                "raise KVS_DATA_BYTES_MAX"
             )
 
     async def _stored_bytes(self, name: str | None) -> int:

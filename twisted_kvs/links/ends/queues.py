@@ -35,6 +35,9 @@ from .store import Command, LinkStore, Record, fields_of, record_key
 UNCONFIRMED_MAX = 8
 """Limit for the unconfirmed batches.  If an older batch still arrives, the queue waits
 for an operator."""
+ROW_BYTES = 200
+"""About the most that an element takes in the store, beside its content and its list's
+name."""
 
 
 @dataclass(frozen=True)
@@ -171,6 +174,10 @@ class QueueEnd:
             raise TooLarge(f"it has {call.size} bytes; KVS_VALUE_BYTES_MAX is {limit}")
         if await self.store.room(for_mirror=False) <= call.size * call.needs_room:
             raise CapReached("the data has reached 'maxmemory', or the disk is full")
+        # Unlike the cap, a quota takes no element that exceeds it.
+        quota = await self.store.quota_room()
+        if quota.bytes < call.size + len(self.rule.name_at(self.shop)) + ROW_BYTES:
+            raise CapReached(quota.quota_reason)
 
     async def accept(self, call: Accept) -> list[Batch]:
         record, batch = await self._load(), replace(call.batch, digests=[])

@@ -25,6 +25,7 @@ from twisted_kvs.commands.table import KEY_COMMANDS, NODE_COMMANDS
 from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.errors import BadRequest, KVSError, NotServing, TooLarge
 from twisted_kvs.core.keys.link_rules import RECORDS, Rule
+from twisted_kvs.core.messages.quotas import Quota
 from twisted_kvs.core.messages.requests import (
     KEYS_MAX,
     LISTED_MAX,
@@ -47,6 +48,7 @@ from twisted_kvs.core.messages.results import (
 )
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.versions import etag_of_name
+from twisted_kvs.links.calls.mirrors import Room
 from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.web.messages.database_lists import list_database
 from twisted_kvs.web.messages.names import after_cursor
@@ -57,9 +59,6 @@ Command = tuple[int, Sequence[bytes]]
 """A database, and the words of a Redis command."""
 UNLIMITED = 2**53 - 1
 """The room of a cluster without a cap."""
-_BY_LINK = RequestOptions(is_owner=True)
-"""The options that let a request write the keys that belong to a link."""
-_BY_MIRROR = RequestOptions(is_owner=True, for_mirror=True)
 
 
 class Record(NamedTuple, Generic[_T]):
@@ -129,8 +128,12 @@ def _expect(result: Result, kind: type[_Kind]) -> _Kind:
 class LinkStore:
     """This node's cluster, as a link uses it.  Methods raise only ``KVSError``."""
 
-    def __init__(self, node: NodeApi) -> None:
-        self.node = node
+    def __init__(self, node: NodeApi, quota: Quota | None = None) -> None:
+        """:param quota: a write that would exceed it raises ``CapReached``."""
+        self.node, self.quota = node, quota
+
+    def _write_options(self, *, for_mirror: bool) -> RequestOptions:
+        return RequestOptions(is_owner=True, for_mirror=for_mirror, quota=self.quota)
 
     async def read(self, key: str, *, asks_all: bool = False) -> Read:
         options = RequestOptions(max_staleness_s=0 if asks_all else None)
@@ -162,6 +165,18 @@ class LinkStore:
         """
         return int(min(await self.node.writes.room(for_mirror=for_mirror), UNLIMITED))
 
+    async def quota_room(self) -> Room:
+        """Return what the quota has left."""
+        if self.quota is None:
+            return Room(UNLIMITED)
+        left = await self.node.writes.quota_room(self.quota)
+        return Room(int(min(left, UNLIMITED)), self.quota.reason)
+
+    async def least_room(self, *, for_mirror: bool) -> Room:
+        """Return the room below the cap, or that of the quota if it is no larger."""
+        below_cap = Room(await self.room(for_mirror=for_mirror))
+        return min(await self.quota_room(), below_cap, key=lambda room: room.bytes)
+
     async def write(self, *writes: Write, for_mirror: bool = False) -> str:
         """
         Write keys, all or none; return the new ETag of the first.
@@ -169,7 +184,7 @@ class LinkStore:
         :param for_mirror: whether to raise ``CapReached`` if the writes together grow
             the data into the last tenth of the cap.
         """
-        options = _BY_MIRROR if for_mirror else _BY_LINK
+        options = self._write_options(for_mirror=for_mirror)
         result = await self.node.writes.change(
             Operation.BATCH, writes, EMPTY_PAYLOAD, options, waits=True
         )
@@ -202,7 +217,7 @@ class LinkStore:
             step=msgspec.structs.replace(planned.step, whole=True),
             needs=StepKind.DECISION if only_if else planned.needs,
         )
-        options = _BY_MIRROR if for_mirror else _BY_LINK
+        options = self._write_options(for_mirror=for_mirror)
         result, _ = await self.node.steps.run_for_http(planned, only_if, past, options)
         done = result if isinstance(result, Replied) else _expect(result, WriteOutcome)
         # Accept empty replies: the node may not keep them for a retried write, and

@@ -124,7 +124,7 @@ class _Updating:
         try:
             await self._run_patch(change.name, patch)
         except _NO_ROOM as error:
-            room = await self._end.store.room(for_mirror=True)
+            room = (await self._end.store.least_room(for_mirror=True)).bytes
             self._refuse(change.name, error, min(room + len(change.items), NEVER - 1))
             await self._run_patch(change.name, patch._replace(may_grow=False))
 

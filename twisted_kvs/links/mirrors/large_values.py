@@ -429,7 +429,7 @@ class LargeValues:
         if isinstance(error, _NO_ROOM) and record.has_new_calls:
             # The size of the value is unknown.  Demand a quarter more room than there
             # is, so that all tries together cost only a few times as much as the last.
-            room = await transfer.target.ask(AskRoom(transfer.rule))
+            room = (await transfer.target.ask(AskRoom(transfer.rule))).bytes
             need = min(room + room // 4 + 1, NEVER - 1)
         want = self._want(need, copy.size)._replace(has_changed=self._is_copy_outdated)
         reason = f"{transfer.rule.name}{name:.200}: {error}"

@@ -16,7 +16,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from twisted_kvs.core.messages.requests import KEYS_MAX
-from twisted_kvs.links.calls.mirrors import NEVER, AskRoom
+from twisted_kvs.links.calls.mirrors import NEVER, AskRoom, Room
 from twisted_kvs.links.transfer import Transfer, retry_after_s
 
 BLOCKED_MAX = 100_000
@@ -57,7 +57,7 @@ class WantedKeys:
         self.blocked: dict[str, Want] = {}
         self.forgotten = 0
         """How many blocked keys did not fit into memory."""
-        self._reason, self._room = "", 0
+        self._reason, self._room, self._quota_reason = "", 0, ""
         self._ask_at, self._pause_s = -math.inf, ROOM_FIRST_S
 
     @property
@@ -135,7 +135,7 @@ class WantedKeys:
         transfer, now = self._transfer, self._transfer.world.now()
         if self.due or not self.blocked or now < self._ask_at:
             return
-        self._room = await transfer.target.ask(AskRoom(transfer.rule))
+        self._note_room(await transfer.target.ask(AskRoom(transfer.rule)))
         for name, want in [*self.blocked.items()]:
             if want.need < self._room:
                 self._room -= want.need
@@ -147,6 +147,14 @@ class WantedKeys:
         limit_s = ROOM_MAX_S[transfer.rule.kind]
         self._pause_s = ROOM_FIRST_S if self.due else min(2 * self._pause_s, limit_s)
         self._ask_at = now + self._pause_s if self.blocked else -math.inf
+
+    def _note_room(self, room: Room) -> None:
+        """Note the room and its limit: keys that a check has found have no reason."""
+        if room.quota_reason and any(w.need < NEVER for w in self.blocked.values()):
+            self._reason = room.quota_reason
+        elif self._reason == self._quota_reason:
+            self._reason = ""
+        self._room, self._quota_reason = room.bytes, room.quota_reason
 
     def next_batch(self) -> list[str]:
         """Return the first due names, as many as fit into a batch."""

@@ -1,0 +1,334 @@
+"""A shop keeps no more at head office than its quota allows."""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Any
+
+from msgspec import Raw
+from msgspec.structs import replace
+from twisted.internet.defer import ensureDeferred
+
+from twisted_kvs.core.auth.link_tokens import LinkToken
+from twisted_kvs.core.errors import CapReached
+from twisted_kvs.core.keys.link_rules import LinkRules, Rule
+from twisted_kvs.core.settings import Settings
+from twisted_kvs.eviction import quotas
+from twisted_kvs.eviction.holdings import Holdings
+from twisted_kvs.links import gzip_messages
+from twisted_kvs.links.calls.mirrors import Apply, Change, Progress, Stored, Update
+from twisted_kvs.links.calls.pieces import BeginUpload
+from twisted_kvs.links.calls.queues import Accept
+from twisted_kvs.links.status import LinkStatus
+
+from .chain import RULES, ChainCase
+
+QUOTA, REMEDY = 20_000, "kvs link set shop7 --quota"
+SALES, RETURNS = Rule("push", "sale:"), Rule("send", "returns", 0, "{shop}:returns")
+OWN_LIST = LinkRules.of("shop7", [*RULES.rules(), RETURNS])
+
+
+class QuotaCase(ChainCase):
+    """A shop that pushes sales, and sends to a shared list and to one of its own."""
+
+    def start_with(self, quota: int = QUOTA, **more: Any) -> None:
+        self.start(OWN_LIST, **more)
+        self.chain.set(quota=quota)
+
+    def sell(self, count: int, *options: str | int, first: int = 0) -> None:
+        """Write sales that take 1,000 bytes each, and let them travel."""
+        for n in range(first, first + count):
+            self.shop("SET", f"sale:{n:03}", "x" * 984, *options)
+        self.advance(5)
+
+    def sales(self) -> int:
+        return len(self.office("KEYS", "shop7:sale:*"))
+
+    def at_office(self) -> LinkStatus:
+        found = self.chain.status(self.office)
+        assert found is not None
+        return found
+
+    def kept(self) -> int:
+        size = self.at_office().bytes
+        assert size is not None
+        return size
+
+    def assert_names_quota(self, rule: Rule) -> None:
+        self.advance(35)
+        for end in self.shop, self.office:
+            status = self.chain.status(end)
+            assert status is not None
+            [reason] = [one.reason for one in status.rules if one.rule == rule]
+            self.assertIn(REMEDY, reason)
+            self.assertNotIn("maxmemory", reason)
+
+    def sent(self) -> int:
+        """Return how many keys and elements the shop has sent."""
+        calls = [call for line in self.chain.lines.values() for call in line.calls]
+        keys = sum(len(one.changes) for one in calls if isinstance(one, Update))
+        return keys + sum(len(one.elements) for one in calls if isinstance(one, Accept))
+
+    def call(self, call: object, name: str = "shop7") -> Any:
+        """Send a call as some shop, without its link."""
+        token = LinkToken.issue(replace(OWN_LIST, name=name), days=90, now=1.0)
+        header, body = f"Bearer {token.encode(b'')}", gzip_messages.encode(call)
+        answering = self.office.links().answer_shop(header.encode(), body)
+        return self.chain.machines.wait(ensureDeferred(answering), limit_s=10)
+
+
+class KeyTests(QuotaCase):
+    """Pushed keys."""
+
+    def test_keys_wait_until_the_quota_is_raised(self) -> None:
+        """Both ends name the remedy; the keys are not sent again until it helps."""
+        self.start_with()
+        self.sell(50)
+        self.assertEqual((self.sales(), self.kept()), (20, QUOTA))
+        self.assert_names_quota(SALES)
+        before = self.sent()
+        self.advance(600)
+        self.assertEqual(self.sent(), before)
+        self.chain.set(quota=100_000)
+        self.chain.reach("live", limit_s=35)
+        self.assert_mirrored()
+
+    def test_the_reason_survives_a_restart(self) -> None:
+        """The keys that a check finds to be missing wait for the quota, too."""
+        self.start_with()
+        self.sell(50)
+        self.shop.kill()
+        self.shop.start()
+        self.assert_names_quota(SALES)
+
+    def test_the_reason_follows_the_limit(self) -> None:
+        """Without the quota, keys that still do not fit are blamed on the cap."""
+        self.start_with(office=Settings(data_bytes_max=100_000))
+        self.shop("SET", "sale:1", "x" * 95_000)
+        self.assert_names_quota(SALES)
+        self.chain.set(quota=0)
+        self.advance(70)
+        [reason] = [r.reason for r in self.at_office().rules if r.rule == SALES]
+        self.assertIn("maxmemory", reason)
+
+    def test_a_lower_quota(self) -> None:
+        """It deletes nothing; deletes, and overwrites that do not grow, pass."""
+        self.start_with(100_000)
+        self.shop("HSET", "sale:big", *[f"{n:040}" for n in range(1000)])
+        self.shop("HSET", "sale:small", "a", "1", "b", "2")
+        self.sell(10)
+        self.chain.set(quota=1000)
+        self.shop("SET", "sale:000", "y" * 984)
+        self.shop("DEL", "sale:001")
+        self.shop("HSET", "sale:small", "a", "3")
+        self.shop("HSET", "sale:big", f"{0:040}", "z" * 40)
+        self.shop("HDEL", "sale:big", f"{2:040}")
+        self.chain.reach("live")
+        self.assert_mirrored()
+        self.sell(1, first=10)
+        self.assertEqual(self.sales(), 11)
+
+    def test_deletes_free_room(self) -> None:
+        """The keys that wait take the room of deleted ones."""
+        self.start_with()
+        self.sell(25)
+        self.shop("DEL", *[f"sale:{n:03}" for n in range(10)])
+        self.chain.reach("live")
+        self.assert_mirrored()
+
+    def test_expired_keys_free_room(self) -> None:
+        """No write tells head office that a key has expired."""
+        self.start_with()
+        self.sell(19, "EX", 20)
+        self.sell(10, first=19)
+        self.chain.reach("live", limit_s=55)
+        self.assertEqual(self.sales(), 10)
+
+    def test_a_collection_cannot_grow_beyond_it(self) -> None:
+        """Patches of a large hash count."""
+        self.start_with(100_000)
+        for start in range(0, 4000, 500):
+            self.shop("HSET", "sale:1", *[f"{start + n:040}" for n in range(500)])
+            self.advance(3)
+        self.assertIn(self.kept(), range(60_000, 101_000))
+        self.assert_names_quota(SALES)
+
+    def test_parts_count(self) -> None:
+        """A value that is larger than the quota is given up, and leaves nothing."""
+        self.start_with(200_000)
+        self.shop("RPUSH", "sale:1", *["x" * 100] * 5000)
+        self.assert_names_quota(SALES)
+        self.assertEqual((self.sales(), self.kept()), (0, 0))
+
+    def test_a_long_list_is_replaced(self) -> None:
+        """A list that takes most of the quota needs none for its second copy."""
+        self.start_with(700_000)
+        self.shop("RPUSH", "sale:1", *["x" * 100] * 3000)
+        self.chain.reach("live")
+        self.assertGreater(self.kept(), 400_000)
+        for _ in range(3):
+            self.shop("LPOP", "sale:1")
+            self.chain.reach("live")
+            self.assert_mirrored()
+
+    def test_a_long_value_is_not_uploaded_in_vain(self) -> None:
+        """Head office refuses the upload before its first piece."""
+        self.start_with()
+        before = self.chain.wire.up.carried
+        self.shop("SET", "sale:1", Random(0).randbytes(900_000))
+        self.assert_names_quota(SALES)
+        self.assertLess(self.chain.wire.up.carried - before, 50_000)
+        with self.assertRaisesRegex(CapReached, REMEDY):
+            self.call(BeginUpload(SALES, "0" * 32, 20 * 2**20, adds=0))
+
+    def test_an_older_shop(self) -> None:
+        """The quota binds a shop that speaks as 0.8.0 does."""
+        self.start(older="shop")
+        self.chain.set(quota=QUOTA)
+        self.sell(10)
+        self.sell(40, first=10)
+        self.assertIn(self.kept(), range(10_000, QUOTA))
+        self.assert_names_quota(SALES)
+        self.chain.set(quota=0)
+        self.advance(60)
+        self.assert_mirrored()
+
+
+class ListTests(QuotaCase):
+    """Lists, and what is not the shop's doing."""
+
+    def test_an_own_list_waits_for_its_worker(self) -> None:
+        """The refused element is not sent again, and each arrives once."""
+        self.start_with()
+        elements = [b"%03000d" % n for n in range(10)]
+        self.shop("LPUSH", "returns", *elements)
+        self.assert_names_quota(RETURNS)
+        self.assertIn(self.kept(), range(QUOTA - 3300, QUOTA + 1))
+        before = self.sent()
+        self.advance(600)
+        self.assertEqual(self.sent(), before)
+        popped = self.office("RPOP", "shop7:returns", 5)
+        self.chain.reach("live", limit_s=35)
+        self.assertEqual(popped + self.office.queue("shop7:returns"), elements)
+
+    def test_keys_and_lists_share_it(self) -> None:
+        """Sales leave no room for the own list."""
+        self.start_with()
+        self.sell(19)
+        self.shop("LPUSH", "returns", "x" * 2000)
+        self.assert_names_quota(RETURNS)
+
+    def test_a_full_shop_disturbs_nothing_else(self) -> None:
+        """Its orders, prices and jobs move and do not count; other shops write."""
+        self.start_with()
+        self.sell(50)
+        before, long = self.kept(), b"x" * QUOTA
+        self.shop("LPUSH", "orders", long)
+        self.office("SET", "price:1", long)
+        self.office("LPUSH", "shop7:jobs", long)
+        self.advance(3)
+        self.assertEqual(self.office.queue("orders"), [long])
+        self.assertEqual(self.shop.queue("jobs"), [long])
+        self.assertEqual(self.shop("GET", "price:1"), long)
+        self.assertEqual(self.kept(), before)
+        sale = Change("1", Raw(b'{"value":"%s"}' % long))
+        self.call(Apply(SALES, Stored([], ""), Progress(), [sale]), "shop70")
+        self.assertEqual(self.office("GET", "shop70:sale:1"), long)
+
+
+class ClusterTests(QuotaCase):
+    """A head office of several nodes."""
+
+    def test_all_nodes_share_it(self) -> None:
+        """The shop gains nothing by dialling other nodes, also a proxy."""
+        self.start_with(office_nodes=3, k=2)
+        for dials in range(3):
+            self.chain.dials = dials
+            self.sell(10, first=10 * dials)
+        self.assertEqual(self.sales(), 20)
+        for node in self.office.nodes():
+            asking = ensureDeferred(self.office.links(node).status(shows_keys=True))
+            statuses: Any = self.chain.machines.wait(asking, limit_s=5)
+            self.assertEqual(statuses[0].bytes, QUOTA)
+
+    def test_a_primary_that_returns_measures_again(self) -> None:
+        """It does not trust a count from before another node took the shop's keys."""
+        self.start_with(office_nodes=3)
+        self.sell(1)
+        first = self.office.nodes()[0]
+        for sold in 18, 0:
+            self.office.nodes()[0].primary_order.give_way()
+            self.advance(3)
+            self.sell(sold, first=1)
+        self.office.nodes()[0].primary_order.give_way()
+        self.advance(3)
+        self.assertIs(self.office.nodes()[0], first)
+        self.sell(10, first=19)
+        self.assertEqual(self.sales(), 20)
+
+    def test_keys_from_before_the_quota_count(self) -> None:
+        """A size that was measured without a quota has missed later writes."""
+        self.start(OWN_LIST)
+        self.assertEqual(self.kept(), 0)
+        self.sell(19)
+        self.chain.set(quota=QUOTA)
+        self.sell(10, first=19)
+        self.assertEqual(self.sales(), 20)
+
+
+class SizeTests(QuotaCase):
+    """What the status shows, and what that costs."""
+
+    def fill(self, count: int) -> None:
+        for start in range(0, count, 250):
+            pairs = [(f"sale:{start + n:05}", "x") for n in range(250)]
+            self.shop("MSET", *[word for pair in pairs for word in pair])
+        self.chain.reach("live")
+
+    def test_the_size_is_shown_at_once(self) -> None:
+        """Also without a quota, with binary names, and with the rows of a list."""
+        self.start(OWN_LIST)
+        self.fill(3000)
+        self.assertEqual(self.kept(), 3000 * len('shop7:sale:00000"x"'))
+        before = self.kept()
+        self.shop("RPUSH", b"sale:\xff", *["x" * 1000] * 100)
+        self.advance(5)
+        self.assertIn(self.kept() - before, range(100_000, 115_000))
+        self.assertIsNone(self.chain.reach("live").bytes)  # The shop does not know it.
+
+    def test_metrics(self) -> None:
+        """They have the size and the quota."""
+        self.start_with()
+        self.sell(2)
+        self.office.links().refresh_statuses()
+        self.advance(1)
+        values = {one.name: one.value for one in self.office.links().metrics()}
+        self.assertEqual(values["kvs_link_bytes"], {("shop7", "office"): 2000})
+        self.assertEqual(values["kvs_link_quota_bytes"], {("shop7", "office"): QUOTA})
+
+    def test_a_write_waits_for_the_first_count(self) -> None:
+        """A large shop cannot write while head office does not know its size."""
+        self.start(OWN_LIST)
+        self.fill(3000)
+        self.chain.set(quota=3000 * 19 + 1500)
+        self.sell(5)
+        self.assertEqual(self.sales(), 3001)
+
+    def test_writes_do_not_measure(self) -> None:
+        """Below the quota, head office reads the shop's keys once."""
+        self.start_with(10**6)
+        self.sell(1)
+        self.patch(Holdings, "scan", lambda *_: self.fail("head office measures again"))
+        self.sell(100)
+        self.assertEqual(self.sales(), 100)
+
+    def test_measuring_has_a_budget(self) -> None:
+        """An operator who asks all the time gets an older size."""
+        self.patch(quotas, "CREDIT_MAX", 1)
+        self.patch(quotas, "COST_PER_S", 1)
+        self.start()
+        self.assertEqual(self.kept(), 0)
+        self.sell(1)
+        self.assertEqual(self.kept(), 0)
+        self.advance(60)
+        self.assertEqual(self.kept(), 1000)

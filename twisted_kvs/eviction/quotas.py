@@ -1,0 +1,239 @@
+"""
+Keeps each shop within its quota at head office.
+
+A shop has a quota of 100 MiB, and 100,000 keys.  To measure them for each sale would
+take 0.2 s.  To let each node add up what it admits would give the shop 100 MiB at every
+node.  But all writes of a link run at the primary, which knows by how much each one
+grows the data.  So the primary measures a holding (``holdings.py``) once, and then adds
+each growth to that count.
+
+A count does not see that a key expires, or that a worker pops an element.  So it is
+renewed when a write does not fit, and when it is old.  Such scans share a small part of
+the node's time; until one ends, the last count decides.
+
+Rule: R45, eviction.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from enum import IntEnum
+
+from attrs import Factory, define
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.errors import CapReached
+from twisted_kvs.core.messages.quotas import Holding, Quota, ShopUsage, UsageQuestion
+from twisted_kvs.core.pages.tree import NotReady
+from twisted_kvs.timer import Timer
+
+from .holdings import Holdings
+
+SLICE_COST = 1000
+"""One slice of the scans reads about this many versions, in a few milliseconds."""
+COST_PER_S, CREDIT_MAX = 10_000, 1_000_000
+"""The scans of full shops read this many versions a second, which takes about 2% of the
+node's time, and so do those for old counts.  Each kind saves up to ``CREDIT_MAX``."""
+CREDIT_WAIT_S = 0.1
+VALID_PER_COST_S = 2 / COST_PER_S
+"""A count is not renewed sooner, so one holding takes at most half of that time."""
+WRITTEN_AGE_MAX_S = 60.0
+"""A write renews an older count, also if it fits."""
+COUNTS_MAX = 100_000
+"""Beyond this number, the counts that were unused for longest are dropped."""
+
+
+class _Urgency(IntEnum):
+    """Why a holding is scanned; the most urgent reason comes first."""
+
+    WRITE_WAITS = 0
+    SHOP_IS_FULL = 1
+    COUNT_IS_OLD = 2
+
+
+@define(eq=False)
+class _Count:
+    """The bytes of a holding, and the scan that will replace them."""
+
+    has_quota: bool
+    """Only then do writes add their growth."""
+    bytes: int | None = None
+    counted_at: float = -math.inf
+    cost: int = 0
+    scan: _Scan | None = None
+
+
+@define(eq=False)
+class _Scan:
+    count: _Count
+    queries: Iterator[tuple[int, int]]
+    urgency: _Urgency
+    bytes: int = 0
+    cost: int = 0
+
+
+@define(eq=False, repr=False, slots=False)
+class Quotas:
+    """The counts of the primary."""
+
+    _runtime: Runtime
+    _holdings: Holdings
+    _counts: dict[Holding, _Count] = Factory(dict)
+    _term: int = 0
+
+    def __attrs_post_init__(self) -> None:
+        self._queues = [dict[_Scan, None]() for _ in _Urgency]
+        self._credits = [float(CREDIT_MAX) for _ in _Urgency]
+        self._credited_at = self._runtime.now()
+        self._timer = Timer(self._runtime.clock)
+
+    def follow_term(self, term: int) -> None:
+        """Forget all counts if another node may have been the primary meanwhile."""
+        if term != self._term:
+            self.stop()
+            self._term = term
+
+    def stop(self) -> None:
+        self._timer.cancel()
+        self._counts.clear()
+        for queue in self._queues:
+            queue.clear()
+
+    def check(self, quota: Quota, growth: int) -> None:
+        """
+        Check a write that grows the first holding by ``growth`` bytes, or shrinks it.
+
+        :raises CapReached: if it grows, and does not fit.
+        :raises NotReady: while a holding is measured for the first time.
+        """
+        if growth <= 0 or growth <= self._left(quota, _Urgency.COUNT_IS_OLD):
+            return
+        room = self._left(quota, _Urgency.SHOP_IS_FULL)
+        if growth > room and quota.replaces:
+            room += self._bytes(quota.replaces, _Urgency.SHOP_IS_FULL)
+        if growth > room:
+            raise CapReached(quota.reason)
+
+    def note(self, quota: Quota, growth: int) -> None:
+        """Add the growth of a write that has passed all checks."""
+        count = self._count(quota.holdings[0], has_quota=True)
+        if count.bytes is not None:
+            count.bytes = max(count.bytes + growth, 0)
+        if count.scan and count.scan.cost:
+            # The scan may be past a new key, and not yet at a deleted one.
+            count.scan.bytes += max(growth, 0)
+
+    def room(self, quota: Quota) -> int:
+        """Return how many bytes a shop may add, or raise ``NotReady``."""
+        return max(self._left(quota, _Urgency.SHOP_IS_FULL), 0)
+
+    def usage(self, question: UsageQuestion) -> list[ShopUsage]:
+        """Return what each shop keeps, as far as that is known; this never waits."""
+        shops = [
+            {one: self._count(one, has_quota=bool(q.bytes_max)) for one in q.holdings}
+            for q in question.quotas
+        ]
+        for counts in shops:
+            for holding, count in counts.items():
+                if self._is_due(count, question.age_max_s):
+                    self._enqueue(holding, count, _Urgency.COUNT_IS_OLD)
+        self._run_slice()
+        return [_usage_of([*counts.values()]) for counts in shops]
+
+    def _left(self, quota: Quota, urgency: _Urgency) -> int:
+        return quota.bytes_max - sum([self._bytes(h, urgency) for h in quota.holdings])
+
+    def _bytes(self, holding: Holding, urgency: _Urgency) -> int:
+        """Return the count of a holding, and renew it if that is due."""
+        count = self._count(holding, has_quota=True)
+        is_full = urgency is _Urgency.SHOP_IS_FULL
+        if self._is_due(count, 0 if is_full else WRITTEN_AGE_MAX_S):
+            # A short list must not wait for the scans of other shops.
+            if count.bytes is None or (is_full and count.cost < SLICE_COST):
+                urgency = _Urgency.WRITE_WAITS
+            scan = self._enqueue(holding, count, urgency)
+            if urgency is _Urgency.WRITE_WAITS and not scan.cost:
+                self._advance(scan)
+            if count.scan:
+                self._timer.start(0, self._run_slice)
+        if count.bytes is None:
+            raise NotReady("this node is measuring what a shop keeps; try again")
+        return count.bytes
+
+    def _count(self, holding: Holding, *, has_quota: bool) -> _Count:
+        count = self._counts.pop(holding, None)
+        if count is None or count.has_quota != has_quota:
+            self._end_scan(count)
+            count = _Count(has_quota)
+        self._counts[holding] = count
+        if len(self._counts) > COUNTS_MAX:
+            self._end_scan(self._counts.pop(next(iter(self._counts))))
+        return count
+
+    def _is_due(self, count: _Count, age_max_s: float) -> bool:
+        valid_s = max(age_max_s, VALID_PER_COST_S * count.cost)
+        return self._runtime.now() - count.counted_at >= valid_s
+
+    # Scans.
+
+    def _enqueue(self, holding: Holding, count: _Count, urgency: _Urgency) -> _Scan:
+        scan = count.scan or _Scan(count, self._holdings.scan(holding), urgency)
+        if urgency < scan.urgency:
+            self._end_scan(count)
+            scan.urgency = urgency
+        count.scan, self._queues[scan.urgency][scan] = scan, None
+        return scan
+
+    def _end_scan(self, count: _Count | None) -> None:
+        if count and count.scan:
+            del self._queues[count.scan.urgency][count.scan]
+            count.scan = None
+
+    def _run_slice(self) -> None:
+        now, cost = self._runtime.now(), 0
+        earned, self._credited_at = COST_PER_S * (now - self._credited_at), now
+        self._credits = [min(one + earned, CREDIT_MAX) for one in self._credits]
+        self._timer.cancel()
+        while cost < SLICE_COST and (scan := self._next_scan()):
+            cost += self._advance(scan)
+        if any(self._queues):
+            pause_s = self._runtime.settings.compact_pause_s
+            self._timer.start(pause_s if cost else CREDIT_WAIT_S, self._run_slice)
+
+    def _next_scan(self) -> _Scan | None:
+        """Return the scan whose turn it is; one that has begun needs no credit."""
+        for queue, credit in zip(self._queues, self._credits, strict=True):
+            scan = next(iter(queue), None)
+            if scan and (scan.cost or credit > 0):
+                return scan
+        return None
+
+    def _advance(self, scan: _Scan) -> int:
+        """Run one slice of a scan; return its cost."""
+        count, queue, before = scan.count, self._queues[scan.urgency], scan.cost
+        try:
+            for size, cost in scan.queries:
+                scan.bytes, scan.cost = scan.bytes + size, scan.cost + cost
+                if scan.cost - before >= SLICE_COST:
+                    break
+            else:
+                count.bytes, count.cost = scan.bytes, scan.cost
+                count.counted_at = self._runtime.now()
+                self._end_scan(count)
+        except Exception:  # The store has failed, so the next request begins anew.
+            self._end_scan(count)
+            raise
+        if scan.urgency is not _Urgency.WRITE_WAITS:
+            self._credits[scan.urgency] -= scan.cost - before
+        elif (
+            count.scan
+        ):  # Take turns, so that a small shop does not wait for large ones.
+            queue[scan] = queue.pop(scan)
+        return scan.cost - before
+
+
+def _usage_of(counts: list[_Count]) -> ShopUsage:
+    sizes = [one.bytes for one in counts if one.bytes is not None]
+    total = sum(sizes) if len(sizes) == len(counts) else None
+    return ShopUsage(total, is_counting=any(one.scan for one in counts))
