@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 import subprocess
 import sys
 from collections.abc import Callable, Mapping, Sequence
@@ -50,7 +51,7 @@ def until(what: str, look: Callable[[], object]) -> None:
 def kvs(words: str, environ: Mapping[str, str] | None = None, status: int = 0) -> str:
     """Run a command in this process, which saves its imports; return its output."""
     result = CliRunner().invoke(
-        main, words.split(), env=environ, catch_exceptions=False
+        main, shlex.split(words), env=environ, catch_exceptions=False
     )
     assert result.exit_code == status, result.output
     return result.output if status else result.stdout
@@ -184,21 +185,21 @@ class ShopsCase(ProcessCase):
         self.files = self.directory / "kvs-cluster"
         self.auth = self.files / "auth"
         kvs(f"init --dir {self.files} {' '.join(places)}")
-        nodes = []
-        for name, place in places.items():
-            own = self.files / name.replace(":", "_")
-            settings: dict[str, Any] = {
-                variable: str(own / value) if _PATHS.fullmatch(variable) else value
-                for variable, value in read_variables(own / "node.env").items()
-            }
-            settings["KVS_REDIS_LISTEN"] = _redis_address(name)
-            nodes.append(
-                self.node(at=HTTPS + name, command=SERVE, place=place, **settings)
-            )
+        nodes = [self.node_of(self.files, *named) for named in places.items()]
         self.office = self.cluster_of(
             nodes, **read_variables(self.files / "client.env")
         )
         return self.office
+
+    def node_of(self, files: Path, name: str, place: Place) -> NodeProcess:
+        """Prepare a node with the settings that ``kvs init`` has written for it."""
+        own = files / name.replace(":", "_")
+        settings: dict[str, Any] = {
+            variable: str(own / value) if _PATHS.fullmatch(variable) else value
+            for variable, value in read_variables(own / "node.env").items()
+        }
+        settings["KVS_REDIS_LISTEN"] = _redis_address(name)
+        return self.node(at=HTTPS + name, command=SERVE, place=place, **settings)
 
     def add_link(self, name: str = "shop37", options: str = RULES) -> Path:
         """Type ``kvs link add``; return the file, changed to report often."""

@@ -2,109 +2,35 @@
 
 from __future__ import annotations
 
-import os
 from functools import partial
-from pathlib import Path
 from secrets import token_hex
-from unittest import SkipTest
 
 from twisted.trial.unittest import FailTest
 
-from tests.hosts.host_case import missing
-from tests.hosts.namespaces import Namespace
-from tests.hosts.network import DIES_WITH_US, NETWORK, Host, Network
-from tests.process.harness import Place, wait_until
+from tests.process.harness import wait_until
 from tests.process.released import unpack_commit
 
-from .clusters import Cluster, ShopsCase, change_file, until
+from .clusters import Cluster, change_file, until
+from .nat import NatCase
 
 JOBS = 2000
-NAT = """
-table ip router {
-    chain out {
-        type nat hook postrouting priority 100;
-        oifname "eth0" masquerade;
-    }
-    chain faults { }
-    chain forward {
-        type filter hook forward priority 0;
-        iifname "eth0" ct state new drop;
-        jump faults;
-    }
-}
-"""
 LOSE_ANSWERS = 'iifname "eth0" meta length > 80 drop'
 """TCP's acknowledgements are shorter, so requests still arrive whole."""
 
 
-class Router:
-    """The only way out of a shop's network; no connection leads in."""
-
-    def __init__(self, host: Host, shop: Namespace) -> None:
-        self._namespace, self._address, self._changes = host.namespace, host.address, 0
-        host.namespace.links(
-            f"link add name lan type veth peer name eth0 netns {shop.name}",
-            "address add 192.168.1.1/24 dev lan",
-            "link set lan up",
-        )
-        shop.links(
-            "address add 192.168.1.11/24 dev eth0",
-            "link set eth0 up",
-            "route add default via 192.168.1.1",
-        )
-        with host.namespace.inside():
-            Path("/proc/sys/net/ipv4/ip_forward").write_text("1", "ascii")
-        host.namespace.run("nft", "-f", "-", feed=NAT)
-
-    def filter(self, *rules: str) -> None:
-        """Replace the faults of the line; without rules it is whole."""
-        commands = [f"add rule ip router faults {rule}" for rule in rules]
-        feed = "\n".join(["flush chain ip router faults", *commands])
-        self._namespace.run("nft", "-f", "-", feed=feed)
-
-    def slow_down(self, kbit_per_s: int) -> None:
-        """Limit both directions; a queue holds 30 kB, as in a modem."""
-        limit = f"root tbf rate {kbit_per_s}kbit burst 1600 limit 30000"
-        for device in "eth0", "lan":
-            self._namespace.run(*f"tc qdisc add dev {device} {limit}".split())
-
-    def change_address(self) -> None:
-        """Take a new public address; the kernel forgets all connections."""
-        self._changes += 1
-        old, self._address = self._address, f"{NETWORK}.{100 + self._changes}"
-        self._namespace.links(
-            f"address delete {old}/24 dev eth0",
-            f"address add {self._address}/24 dev eth0",
-        )
-
-
-class NatTests(ShopsCase):
+class NatTests(NatCase):
     """Head office has TLS, and cannot dial the shop."""
-
-    skip = (
-        None
-        if os.environ.get("KVS_HOST_TESTS")
-        else "makes network namespaces; KVS_HOST_TESTS=1 turns it on"
-    )
 
     def start_chain(self, *, offices: int, shops: int) -> tuple[Cluster, Cluster]:
         """Start head office and the shop with so many nodes; wait for their link."""
-        if reason := missing():
-            if os.environ["KVS_HOST_TESTS"] == "required":
-                self.fail(f"required, but not possible here: {reason}")
-            raise SkipTest(f"not possible here: {reason}")
-        self.network = Network(1 + offices)
-        self.addCleanup(self.network.close)
-        inside = Namespace("shop")
-        self.addCleanup(inside.remove)
-        router, *self.hosts = self.network.hosts
-        self.router = Router(router, inside)
+        router, *self.hosts = self.make_hosts(1 + offices)
+        self.router, inside = self.behind(router)
         office = self.prepare_office({host.name: host.place for host in self.hosts})
         office.start()
         # Frequent reports would often occupy the connection when answers get lost.
         change_file(link := self.add_link(), report_s=3)
         names = [f"192.168.1.11:{8080 + n}" for n in range(shops)]
-        shop = self.prepare_shop(link, names, Place(inside.inside, DIES_WITH_US))
+        shop = self.prepare_shop(link, names, inside)
         shop.start()
         office.wait_for("live")
         return office, shop
