@@ -562,7 +562,7 @@ def links(session: nox.Session) -> None:
     switch = (*AS_ROOT, "env", "KVS_PROCESS_TESTS=1", "KVS_HOST_TESTS=required")
     # The tests mostly wait, those with NAT longest.  The gate has test_first_shop.
     modules = (
-        *("nat", "example", "dialling", "restores"),
+        *("nat", "moves", "example", "dialling", "restores"),
         *("tokens", "updates", "celery", "proxies"),
     )
     names = session.posargs or [f"tests.process.links.test_{one}" for one in modules]
