@@ -24,6 +24,7 @@ from twisted_kvs.links.calls.ends import Closed, RequestTooLarge
 from twisted_kvs.links.calls.mirrors import Follow, Page
 from twisted_kvs.links.calls.queues import Accept, Batch, LastReceived
 from twisted_kvs.links.dialling.remote_office import RemoteOffice
+from twisted_kvs.links.fleet.ways import Way
 from twisted_kvs.links.link_file import LinkFile
 from twisted_kvs.peers.sockets.tls import OneProtocol, TlsServer
 from twisted_kvs.service.configuration.link_proxy import parse_link_proxy
@@ -35,6 +36,7 @@ HOST, ORDERS = "10.0.0.1", Rule("send", "orders")
 SMALL = LastReceived(ORDERS)
 LARGE = Accept(ORDERS, Batch(), [Random(0).randbytes(200_000)])
 PAGE = gzip_messages.encode(Page([], "c", live=True))
+JSON = "Content-Type: application/json"
 PROXY = f"http://till:p%40ss@{HOST}:80"
 
 
@@ -305,6 +307,59 @@ class ProxyTests(DialCase):
         ):
             error = self.assertRaises(BadConfiguration, parse_link_proxy, text)
             self.assertNotIn("secret", str(error))
+
+
+class ProbeTests(DialCase):
+    """The shop asks a new address which cluster it is."""
+
+    way = Way("http://new:8080/kvs", "")
+
+    def start(self, probe: Any) -> Deferred[Any]:
+        probing = ensureDeferred(probe(self.way))
+        self.net.advance(0.5)
+        return probing
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.dial(proxy=parse_link_proxy(PROXY))
+
+    def test_same_proxy_and_path(self) -> None:
+        """The probe travels as a call would, but without the token."""
+        probing = self.start(self.office.identities_at)
+        self.assertRegex(
+            self.ends[0].heard,
+            rb"(?s)^GET http://new:8080/kvs/v1/link .*Proxy-Authorization: Basic",
+        )
+        self.assertNotIn(b"Bearer", self.ends[0].heard)
+        self.send(answer(200, b'{"identities": ["a"]}', JSON))
+        self.assertEqual(self.successResultOf(probing), ["a"])
+
+    def test_other_servers(self) -> None:
+        """Each answer that is not from a node gives a reason."""
+        for page, words in (
+            (answer(200, b"<html>", "Content-Type: text/html"), "a web page"),
+            (answer(200, b'{"identities": 1}', JSON), "no node"),
+            (answer(200, b"[" * 100_000, JSON), "no node"),
+            (answer(302, b"", "Location: http://other"), "follows no redirect"),
+            (b"SSH-2.0\r\n\r\n", "does not speak HTTP"),
+        ):
+            probing = self.start(self.office.identities_at)
+            self.send(page)
+            self.assertIn(words, self.reason(probing))
+
+    def test_refused_token(self) -> None:
+        """A node with another auth file fails the proof, with its own words."""
+        probing = self.start(self.office.try_token)
+        self.send(answer(401, b'{"result": "error", "msg": "wrong signature"}', JSON))
+        self.assertIn("401: wrong signature", self.reason(probing))
+
+    def test_beside_failing_calls(self) -> None:
+        """A slow probe outlasts the calls that fail at the old address."""
+        probing, asking = self.start(self.office.identities_at), self.ask()
+        self.send(answer(502))
+        self.assertIn("cannot reach a node", self.reason(asking))
+        self.send(answer(200, b'{"identities": []}', JSON), end=0)
+        self.assertEqual(self.successResultOf(probing), [])
 
 
 class CertificateTests(DialCase):

@@ -201,11 +201,13 @@ class RemoteOffice:
         with self._probe_of(way) as connection:
             response = await connection.get()
             text = await _json_of(connection, response)
-            if response.code == 200:
-                with suppress(BadRequest):
-                    found: Identities = gzip_messages.decode(text, Identities)
-                    return found.identities
-            raise Failed(_explain(connection, response, text))
+            if response.code != 200 or not text:
+                raise Failed(_explain(connection, response, text))
+            try:
+                found: Identities = gzip_messages.decode(text, Identities)
+            except BadRequest:
+                raise Failed("it answers, but is no node") from None
+            return found.identities
 
     async def try_token(self, way: Way) -> None:
         # A node checks the access token first, and then refuses the empty body.

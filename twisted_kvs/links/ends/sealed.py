@@ -31,7 +31,7 @@ class SealedStore:
         self._store, self._cipher = store, Fernet(base64.urlsafe_b64encode(key))
 
     async def load_bytes(self, name: str) -> bytes | None:
-        read = await shielded(self._store.read(record_key(name, ""), asks_all=True))
+        read = await shielded(self._store.read(record_key(name, "")))
         try:
             return self._cipher.decrypt((decoded(value_of(read), str) or "").encode())
         except InvalidToken:

@@ -143,12 +143,12 @@ class ProvingRouter:
         return self._probes.get(way, _Probes()).reason
 
     async def load(self) -> None:
-        self._heard = await self.records.load(_WANTED, Route) or Route()
         if stored := await self.records.load(_TRUST, _Trust):
             if stored.in_file != self.in_file:
                 stored = replace(self._trust, cluster=stored.cluster)
             self._trust = self._stored = stored
             self.dialler.use_ways(self._trusted)
+        self._heard = await self.records.load(_WANTED, Route) or Route()
 
     async def hear(self, cluster: str, route: Route | None) -> None:
         self._trust = replace(self._trust, cluster=cluster or self._trust.cluster)
