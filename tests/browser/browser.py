@@ -9,6 +9,8 @@ from pathlib import Path
 from typing import Any
 
 REDRAWS_MAX = 5
+TAB, ENTER, ESCAPE = "\ue004", "\ue007", "\ue00c"
+"""Keys, as WebDriver names them."""
 
 
 class Browser:
@@ -106,6 +108,11 @@ class Browser:
         field = self.find(selector)
         field.clear()
         field.send_keys(text)
+
+    def press(self, *keys: str) -> None:
+        """Type keys, each into the element that has the focus then."""
+        for key in keys:
+            self._driver.switch_to.active_element.send_keys(key)
 
     def save_downloads(self, directory: Path) -> None:
         """Let the browser save downloads in a directory."""

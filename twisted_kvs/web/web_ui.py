@@ -27,6 +27,7 @@ SCRIPTS = (
     "groups",
     "sites",
     "links",
+    "opened_link",
     "demo",
     "shops",
     "queue",
