@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from functools import lru_cache
 from itertools import combinations
 from typing import Literal, TypeAlias, get_args
 
@@ -143,7 +144,7 @@ class LinkRules(msgspec.Struct, frozen=True, omit_defaults=True):
         return LinkRules(name, *texts)
 
     def rules(self) -> list[Rule]:
-        return [Rule.parse(kind, one) for kind in KINDS for one in getattr(self, kind)]
+        return [*_parsed(self.pull, self.push, self.send, self.receive)]
 
     def check(self) -> None:
         """Raise ``BadConfiguration`` unless the rules give each key one owner."""
@@ -162,6 +163,13 @@ class LinkRules(msgspec.Struct, frozen=True, omit_defaults=True):
                         f"'{first}' and '{other}' name the same keys {where}; expected "
                         "one rule for each key"
                     )
+
+
+# Head office needs the rules of a shop several times for each call and each survey.
+@lru_cache(maxsize=2048)
+def _parsed(*texts: tuple[str, ...]) -> tuple[Rule, ...]:
+    by_kind = zip(KINDS, texts, strict=True)
+    return tuple(Rule.parse(kind, one) for kind, some in by_kind for one in some)
 
 
 def is_record(key: str) -> bool:
