@@ -16,6 +16,7 @@ from typing import TypeVar
 
 import msgspec
 from twisted.internet.defer import DeferredLock
+from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from twisted_kvs.core.auth.link_tokens import LinkToken
@@ -116,7 +117,12 @@ class Registry:
 
         :param age_s: how long ago the records may have been read for its first run.
         """
+        has_to_wait = self._lock.locked
         async with self._lock:
+            if has_to_wait:
+                # A release runs the next caller at once.  A hundred callers that find
+                # nothing to write would exceed the limit of the stack.
+                await deferLater(self.store.node.runtime.clock, 0)
             for _ in range(TRIES_MAX):
                 is_old = self.store.node.runtime.now() - self._known.read_at >= age_s
                 if is_old or self._known.version != await self.version():
@@ -130,7 +136,9 @@ class Registry:
     async def write(self, records: Records, shops: Iterable[Shop]) -> None:
         """Store new records, and admit the refused rules that overlap no more."""
         new = {one.name: one for one in shops if one != records.shops.get(one.name)}
-        new |= {one.name: one for one in changes.admitted(records.shops | new)}
+        # A new shop ends no overlap, and a thousand may come.
+        if not new or any(name in records.shops for name in new):
+            new |= {one.name: one for one in changes.admitted(records.shops | new)}
         batch, writes = list[Shop](), list[Write]()
         for number, shop in enumerate(new.values(), 1):
             batch.append(shop)

@@ -32,13 +32,19 @@ def claims_of(shops: Iterable[LinkRules]) -> list[Claim]:
 def overlaps(claims: Iterable[Claim]) -> dict[Claim, str]:
     """Return the rules that overlap with one of another shop, each with the reason."""
     found: dict[Claim, str] = {}
+    # By the first claim of a group, those that have no reason yet.  If all shops pull a
+    # prefix above the keys of all shops, their group is in thousands of pairs.
+    left: dict[Claim, list[Claim]] = {}
     for some, others in _nested(claims):
         if some[0].rule.is_shared and _role(some[0]) == _role(others[0]):
             continue
         for ours, theirs in (some, others), (others, some):
-            for claim in ours:
+            unchecked, left[ours[0]] = left.get(ours[0], ours), []
+            for claim in unchecked:
                 if other := next((o for o in theirs if o.shop != claim.shop), None):
-                    found.setdefault(claim, _reason(claim, other))
+                    found[claim] = _reason(claim, other)
+                else:
+                    left[ours[0]].append(claim)
     return found
 
 
@@ -48,7 +54,8 @@ def _role(claim: Claim) -> tuple[str, bool]:
 
 def _nested(claims: Iterable[Claim]) -> Iterator[tuple[list[Claim], list[Claim]]]:
     """
-    Yield the pairs of groups that have keys in common, and each group with itself.
+    Yield the pairs of groups that have keys in common, and each group of several rules
+    with itself.
 
     A group has the equal rules of many shops, so a thousand shops do not make a million
     pairs.  In the order of their names, the groups under a prefix follow that prefix.
@@ -60,10 +67,13 @@ def _nested(claims: Iterable[Claim]) -> Iterator[tuple[list[Claim], list[Claim]]
     around: list[tuple[int, bytes, list[Claim]]] = []
     for db, name, role in sorted(groups):
         around = [one for one in around if one[0] == db and name.startswith(one[1])]
-        around.append((db, name, group := groups[db, name, role]))
+        group = groups[db, name, role]
         for _, outer_name, outer in around:
             if outer[0].rule.is_mirror or outer_name == name:
                 yield outer, group
+        if len(group) > 1:
+            yield group, group
+        around.append((db, name, group))
 
 
 def _reason(claim: Claim, other: Claim) -> str:
