@@ -13,23 +13,36 @@ import time
 from collections.abc import Callable, Collection, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from itertools import count
 from threading import Event
 from typing import Any, NamedTuple
 
+import msgspec
+
 from twisted_kvs.core.formats.protocol import LAST_RELEASE
+from twisted_kvs.core.keys.link_rules import Rule
 from twisted_kvs.links.link import LINK_POLL_S, REPORT_S
+from twisted_kvs.links.status import LinkStatus
 
 from .alternatives import unpack_release
 from .observing import median, percentile
-from .offices import CHECK_REPORT_S, linked_shop, redis_of, signed, start_office, store
+from .offices import (
+    ADDED,
+    CHECK_REPORT_S,
+    linked_shop,
+    operate,
+    redis_of,
+    signed,
+    start_office,
+    store,
+)
 from .processes import READY_S, Node, RunFailed, Sandbox
 from .report import Row, row
 from .wire import BrokenAnswer, Client, get_request, key_path, pipeline, put_request
 
-PARTS = "shops", "shops-hash", "returns"
-PRICES, PRICES_PER_S = 1000, 10
+PARTS = "shops", "shops-hash", "returns", "operate"
+PRICES, PRICES_PER_S, OFFERS = 1000, 10, 100
 TELL_S, DAY_S = 300.0, 86_400
 RETURNS = {"cut": "after a short cut", "cut-and-forget": "for a full copy each"}
 
@@ -139,6 +152,9 @@ def measure(sandbox: Sandbox, plan: Plan, parts: Collection[str]) -> Iterator[Ro
             load = _change_prices(_Fleet(office, plan, "alike"), prices, plan)
         what = f"{_about(plan)}, in one hash of {plan.fields:,} fields: CPU"
         yield _cpu_row("hash-cpu", what, _Costs(load, check_s, released), 2, plan)
+    if "operate" in parts:
+        with _office(sandbox, _KEYS) as office:
+            yield from _operate(office, plan)
 
 
 def _about(plan: Plan) -> str:
@@ -275,52 +291,116 @@ def _other_writes(office: Node, alone: Node, plan: Plan) -> Row:
     )
 
 
-def _return(fleet: _Fleet, command: str, plan: Plan) -> Row:
-    """Meanwhile one client changes prices, and one connects anew for each read."""
-    office = fleet.office
-    ended, waits, refused = Event(), list[float](), list[float]()
+@dataclass
+class _Others:
+    """What other clients of head office have met, and what it has spent meanwhile."""
 
-    def ask(*, writes: bool) -> None:
+    waits_s: list[float] = field(default_factory=list)
+    refused: int = 0
+    took_s: float = 0.0
+    cpu_s: float = 0.0
+    memory_mib: float = 0.0
+
+
+@contextmanager
+def _other_clients(office: Node) -> Iterator[_Others]:
+    """Meanwhile one client changes prices, and one connects anew for each read."""
+    ended, others = Event(), _Others()
+
+    def ask(*, writes: bool) -> int:
+        refused = 0
         with Client(office.address, secured=True) as client:
             for number in count():
                 read = signed(get_request(key_path("price:0")))
                 request, began = _price(number) if writes else read, time.monotonic()
                 try:
-                    is_served = client.ask(request, within_s=READY_S).status < 300
+                    refused += client.ask(request, within_s=READY_S).status >= 300
                 except (OSError, BrokenAnswer):
-                    is_served = False
-                waits.append(took_s := time.monotonic() - began)
-                refused.extend([] if is_served else [took_s])
+                    refused += 1
+                others.waits_s.append(took_s := time.monotonic() - began)
                 if not writes:
                     client.close()
                 if ended.wait(1 / PRICES_PER_S - took_s):
-                    return
+                    break
+        return refused
 
-    before = office.cpu_s()
+    before, began = office.cpu_s(), time.monotonic()
     with ThreadPoolExecutor() as threads:
         clients = [threads.submit(ask, writes=writes) for writes in (True, False)]
         try:
-            took_s, live = fleet.tell(command)
+            yield others
+            others.took_s = time.monotonic() - began
         finally:
             ended.set()
-    for client in clients:
-        client.result()
+    others.refused = sum(client.result() for client in clients)
+    others.cpu_s, others.memory_mib = (
+        office.cpu_s() - before,
+        office.rss_bytes() / 2**20,
+    )
+
+
+def _wait_row(name: str, during: str, others: _Others, live: int, plan: Plan) -> Row:
+    """A refused request misses the target, and so does a shop that is not live."""
     found = row(
-        f"links.{command}",
-        f"longest wait of other clients while all shops return {RETURNS[command]}",
-        max(waits),
+        f"links.{name}",
+        f"longest wait of other clients while {during}",
+        max(others.waits_s),
         unit=" s",
         at_most=1,
         judged=plan.judged,
-        besides=f"{len(refused)} of {len(waits)} refused; {live} are live after "
-        f"{took_s:.1f} s, for {office.cpu_s() - before:.1f} s of CPU; "
-        f"{office.rss_bytes() / 2**20:.0f} MiB",
-        samples={
-            "waits_s": waits,
-            "refused": len(refused),
-            "took_s": took_s,
-            "live": live,
-        },
+        besides=f"{others.refused} of {len(others.waits_s)} refused; {live} are live "
+        f"after {others.took_s:.1f} s, for {others.cpu_s:.1f} s of CPU; "
+        f"{others.memory_mib:.0f} MiB",
+        samples=asdict(others) | {"live": live},
     )
-    has_failed = found.met and (refused or live < plan.shops)
+    has_failed = found.met and (others.refused or live < plan.shops)
     return replace(found, met=False) if has_failed else found
+
+
+def _return(fleet: _Fleet, command: str, plan: Plan) -> Row:
+    with _other_clients(fleet.office) as others:
+        took_s, live = fleet.tell(command)
+    during = f"all shops return {RETURNS[command]}"
+    return _wait_row(command, during, replace(others, took_s=took_s), live, plan)
+
+
+def _operate(office: Node, plan: Plan) -> Iterator[Row]:
+    """Let new shops connect, list them, and add a rule to all."""
+    store(office, "MSET", ((f"{ADDED.name}{n}", "9.99") for n in range(OFFERS)))
+    with _other_clients(office) as others:
+        fleet = _Fleet(office, plan)
+    during = f"{plan.shops} new shops make their first contact and copy"
+    yield _wait_row("first", during, others, plan.shops, plan)
+    with _other_clients(office) as others:
+        live = _count_live(office)
+    yield _wait_row("ls", "kvs link ls runs", others, live, plan)
+    with _other_clients(office) as others:
+        began = time.monotonic()
+        operate(office, "link", "set", "--all", f"--{ADDED.kind}", ADDED.name)
+        command_s = time.monotonic() - began
+        fleet.tell("added")
+    live = _count_live(office, ADDED)
+    yield _wait_row("set-wait", "all shops get a new rule", others, live, plan)
+    found = row(
+        "links.set",
+        "kvs link set --all, until each shop has reported the new rule as live",
+        others.took_s,
+        unit=" s",
+        at_most=60,
+        judged=plan.judged,
+        besides=f"the command takes {command_s:.1f} s; {live} shops have the rule",
+        samples={"command_s": command_s, "live": live},
+    )
+    yield replace(found, met=False) if found.met and live < plan.shops else found
+
+
+def _count_live(office: Node, *rules: Rule) -> int:
+    """Return how many shops ``kvs link ls`` shows as live, with these rules."""
+    links = msgspec.json.decode(
+        operate(office, "link", "ls", "--json"), type=list[LinkStatus]
+    )
+    return sum(
+        (link.state, link.setup) == ("live", "latest")
+        and {*rules} <= {one.rule for one in link.rules}
+        for link in links
+    )

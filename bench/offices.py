@@ -12,7 +12,7 @@ from itertools import islice
 
 from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
 from twisted_kvs.core.auth.link_tokens import LinkToken
-from twisted_kvs.core.keys.link_rules import LinkRules
+from twisted_kvs.core.keys.link_rules import LinkRules, Rule
 from twisted_kvs.links.link import REPORT_S
 from twisted_kvs.links.link_file import LinkFile
 
@@ -29,6 +29,8 @@ COPY_S = 300.0
 """How long the first copy of a mirror, or a check, may take on a busy machine."""
 CHECK_REPORT_S = 3.0
 """A link hears of a check with its next report, so a shop that checks reports often."""
+ADDED = Rule("pull", "offer:")
+"""The rule that an operator adds to all shops."""
 _PAIRS_AT_ONCE = 500
 
 
@@ -75,6 +77,21 @@ def ask(node: Node, command: str) -> bytes:
     """Send a Redis command whose reply is one line."""
     with redis_of(node) as line:
         return line.succeed(pipeline([command]), 1)[0]
+
+
+def operate(office: Node, *words: str) -> bytes:
+    """Run a command of ``kvs`` at head office, and return what it has printed."""
+    sandbox, rights = office.sandbox, frozenset({"read", "write", "admin"})
+    token = encode_token(AccessToken("operator", rights, "", 2**32), SECRET.encode())
+    settings = {
+        "KVS_NODE": f"https://{office.address.name}",
+        "KVS_CA": "tls.crt",
+        "KVS_TOKEN": token,
+    }
+    process = sandbox.spawn(
+        ["-m", "twisted_kvs", *words], settings=settings, piped=True
+    )
+    return sandbox.output(process, COPY_S)
 
 
 def store(node: Node, command: str, pairs: Iterable[tuple[str, str]]) -> None:

@@ -15,6 +15,7 @@ Each line of the input is a command, and is answered with a line of JSON:
   seconds since the end of a cut, and how many shops are live.
 - ``cut``, ``cut-and-forget``: cut all lines for ``CUT_S``, and wait likewise.  Shops
   that forget their prices need a full copy.
+- ``added``: wait likewise until each shop has reported ``ADDED`` as live.
 - ``counts``: return the ages of the prices that have arrived since the last command,
   and how many requests have failed meanwhile.
 """
@@ -70,7 +71,7 @@ from twisted_kvs.links.transfer import World
 from twisted_kvs.peers.sockets.tls import PATIENT
 from twisted_kvs.web.link_api import GZIP, PATH
 
-from .offices import token_of
+from .offices import ADDED, token_of
 from .tokens import SECRET
 from .wire import http_request, with_header
 
@@ -110,13 +111,14 @@ class _Shop:
     """The end in a shop that sells nothing."""
 
     def __init__(self) -> None:
-        self.stored, self.lags = Stored([], ""), list[float]()
+        self.stored, self.lags = dict[Rule, Stored](), list[float]()
         self.has_large_value, self._newest = False, 0.0
         self._cluster = token_hex(8)
 
     @property
     def is_copying(self) -> bool:
-        return any(one.large or one.sweep is not None for one in self.stored.records)
+        records = [one for stored in self.stored.values() for one in stored.records]
+        return any(one.large or one.sweep is not None for one in records)
 
     def _note_lags(self, changes: list[Change]) -> None:
         times = [*map(float, _TIME.findall(msgspec.json.encode(changes)))]
@@ -128,10 +130,10 @@ class _Shop:
         match call:
             case Apply() | Update():
                 self._note_lags(call.changes)
-                self.stored = Stored([call.record], call.record.id)
-                return Updated(self.stored) if isinstance(call, Update) else self.stored
+                self.stored[call.rule] = stored = Stored([call.record], call.record.id)
+                return Updated(stored) if isinstance(call, Update) else stored
             case Load():
-                return self.stored
+                return self.stored.get(call.rule) or Stored([], "")
             case FindMissing():
                 return Names([] if self.has_large_value else call.names)
             case Publish():
@@ -166,7 +168,7 @@ class _Office:
         self._open: set[asyncio.StreamWriter] = set()
         self._idle: _Connection | None = None
         self._readers: set[asyncio.Task[None]] = set()
-        self.failures = 0
+        self.failures, self.has_added = 0, False
         self.shared: dict[bytes, Any] | None = None
         """Answers to checks that all shops share while they start ``alike``."""
         self.cut(0)
@@ -233,6 +235,8 @@ class _Office:
             self.awaited.discard(Report)
             if {one.state for one in call.rules} != {"live"}:
                 self.awaited.add(Report)
+            elif any(one.rule == ADDED for one in call.rules):
+                self.has_added = True
         return _decode(text, ANSWERS[type(call)])
 
     async def follow(self, call: Follow) -> _Feed:
@@ -304,7 +308,7 @@ async def _run(address: str, count: int, *, are_alike: bool) -> None:
         ends.append((shop := _Shop(), office := _Office(address, token, tls)))
         if are_alike:
             first, office.shared = ends[0][0], shared
-            shop.stored, shop.has_large_value = first.stored, first.has_large_value
+            shop.stored, shop.has_large_value = {**first.stored}, first.has_large_value
         follower = Follower(Allowance(token.rules, ()), _Memory())
         link = Link(
             follower, shop, office, FixedRoute(), world, spawn, office.use_token, id
@@ -322,9 +326,11 @@ async def _run(address: str, count: int, *, are_alike: bool) -> None:
             if command.startswith("cut"):
                 office.cut(began + CUT_S - time.monotonic())
             if command.endswith("forget"):
-                shop.stored = Stored([], "")
+                shop.stored = {}
         while True:
             live = count - _count_behind(ends, tasks)
+            if command == "added":
+                live = min(live, sum(office.has_added for _, office in ends))
             took_s = time.monotonic() - began - CUT_S
             if command == "counts" or live == count or took_s >= CATCH_UP_S:
                 break
