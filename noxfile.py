@@ -23,7 +23,7 @@ nox.needs_version = ">=2026.4.10"
 nox.options.sessions = ["lint", "types", "tests"]
 
 GATE = (
-    "tests.process.links.test_first_shop",
+    "tests.process.links.test_first_shop.FirstShopTests",
     "tests.process.test_access.AccessTests.test_client_library",
     "tests.process.test_clients.PromiseTests",
     "tests.process.test_cluster.RequestsTests.test_causal_reads",
@@ -560,9 +560,10 @@ def hosts(session: nox.Session) -> None:
 def links(session: nox.Session) -> None:
     """Link shops to a head office, also behind NAT and proxies; needs root."""
     switch = (*AS_ROOT, "env", "KVS_PROCESS_TESTS=1", "KVS_HOST_TESTS=required")
-    # The tests mostly wait, those with NAT longest.  The gate has test_first_shop.
+    # The tests mostly wait, those with NAT longest.  The gate has FirstShopTests.
     modules = (
         *("nat", "moves", "example", "dialling", "restores"),
+        "first_shop.GuideTests",
         *("tokens", "updates", "celery", "proxies"),
     )
     names = session.posargs or [f"tests.process.links.test_{one}" for one in modules]
