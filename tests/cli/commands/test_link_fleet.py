@@ -18,7 +18,9 @@ from tests.links.status_cases import new_report
 from twisted_kvs.cli.main import main
 from twisted_kvs.client import backup
 from twisted_kvs.core.errors import NotFound
+from twisted_kvs.core.keys.link_rules import Rule
 from twisted_kvs.links import fleet_commands
+from twisted_kvs.links.calls.reports import Hold, RuleStatus
 
 
 class FleetCase(CommandsCase):
@@ -127,6 +129,17 @@ class SetTests(FleetCase):
         self.assertEqual(route["office"], ["https://c.example:1"])
         self.assertEqual(route["ca"], Path("kvs-cluster/ca.crt").read_text())
 
+    def test_keep(self) -> None:
+        """A setup that head office does not know stays until the operator chooses."""
+        self.assertIsNone(self.report("a", setup_id="lost"))
+        self.assertIn(
+            "--keep shop, or --keep office", self.printed("link ls --outdated")
+        )
+        self.assertIn(
+            "a: end the difference", self.printed("link set --all --keep office")
+        )
+        self.assertIsNotNone(self.report("a", setup_id="lost"))
+
     def test_bad_input(self) -> None:
         """The error names the cause, and nothing changes."""
         for options, words in {
@@ -137,6 +150,7 @@ class SetTests(FleetCase):
             "a --drop price:": "expected a rule in quotes",
             "a --drop 'pull x'": "none of these shops has the rule 'pull x'",
             "a --pull x --drop 'pull price:' --as y": "once after its rule",
+            "a" + " --pull x" * 33: "got 33 rules, expected at most 32",
             "a --quota 0": "expected none, or a size",
             "a --quota lots": "expected none, or a size",
             "a --pull 'x*'": "not a pattern",
@@ -144,6 +158,12 @@ class SetTests(FleetCase):
         }.items():
             self.assertIn(words, self.printed(f"link set {options}", 2))
         self.assertIsNone(self.report("a"))
+
+    def test_cluster_without_shops(self) -> None:
+        """A change of all shops fails where it reaches none, as in a shop."""
+        self.office = self.machine(1)
+        self.network.advance(1)
+        self.assertIn("at head office", self.printed("link set --all --pause", 2))
 
     def test_older_node(self) -> None:
         """A node without these paths is named as the cause."""
@@ -200,6 +220,19 @@ class ListTests(FleetCase):
         self.assertRegex(text, r"\nreceive jobs +a:jobs +live")
         for shown in text, self.printed("status"):
             self.assertIn("'pull offer: as own:{shop}:': the shop does not run", shown)
+
+    def test_hold_of_a_renamed_rule(self) -> None:
+        """``kvs link resume`` names the keys as head office has them."""
+        self.printed("link set a --push sale: --as sold:{shop}:")
+        rule, hold = (
+            Rule("push", "sale:", 0, "sold:{shop}:"),
+            Hold("h", examples=["sale:1"]),
+        )
+        setup_id = self.report("a")["id"]
+        self.report("a", setup_id=setup_id, rules=[RuleStatus(rule, "held", hold=hold)])
+        text = self.printed("link resume")
+        self.assertIn("  push sale: as sold:{shop}: (counted", text)
+        self.assertIn("such as sold:a:1\n", text)
 
     def test_shop_that_cannot_follow(self) -> None:
         """The reason is shown although all rules are live."""

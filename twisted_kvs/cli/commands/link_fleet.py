@@ -32,7 +32,7 @@ from twisted_kvs.cli.link_options import (
 from twisted_kvs.cli.terminal import echo, warn
 from twisted_kvs.client import Client
 from twisted_kvs.core.errors import NotFound
-from twisted_kvs.core.keys.link_rules import KINDS, Rule
+from twisted_kvs.core.keys.link_rules import KINDS, RULES_MAX, Rule
 from twisted_kvs.core.messages.link_changes import (
     CA_CHARACTERS_MAX,
     LinkChange,
@@ -41,6 +41,7 @@ from twisted_kvs.core.messages.link_changes import (
 from twisted_kvs.service.configuration.sizes import CAP_BYTES_MAX, size_of
 
 _OWN_CA = "--ca is what this command trusts; the shops get a CA with --office-ca"
+_NO_SHOPS = "no shop has connected to this cluster"
 _DRY_RUN = "Nothing was changed; this was a dry run."
 _dry_run_option = flag("--dry-run", "Only show what would change.")
 
@@ -99,6 +100,8 @@ def set_(
     --allow for its keys.
     """
     _check_choice(names, all_shops)
+    if (count := max(len(rules), len(options["drop"]))) > RULES_MAX:
+        raise BadInput(f"got {count} rules, expected at most {RULES_MAX}")
     has_tls = bool(office_ca) or (bool(options["office"]) and _has_tls(client))
     fields: dict[str, Any] = {
         "add": rules,
@@ -117,7 +120,8 @@ def set_(
     for text in *rule_warnings(rules), *[_OWN_CA] * (may_mean_shops and has_tls):
         warn(text)
     change = LinkChange([*names], all_shops, options["dry_run"], **fields)
-    answer = _send(client, "set", change)
+    if not (answer := _send(client, "set", change))["links"]:
+        raise BadInput(f"{_NO_SHOPS}; run this at head office")
     closing = "To see which shops do not follow yet: kvs link ls --outdated"
     _show(answer, _DRY_RUN if change.dry_run else closing, as_json=as_json)
 
@@ -294,7 +298,7 @@ def _show(answer: Fields, closing: str, *, as_json: bool) -> None:
     if as_json:
         echo(json.dumps(answer))
     elif not links:
-        echo("no shop has connected to this cluster")
+        echo(_NO_SHOPS)
     else:
         changes = {one["name"]: one["changes"] or ["no change"] for one in links}
         echo("\n".join([*fleet_table.grouped(changes), closing]))
