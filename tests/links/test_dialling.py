@@ -385,7 +385,7 @@ class CertificateTests(DialCase):
     def test_another_ca(self) -> None:
         """The CA is named before a wrong name, as for a firewall's own certificate."""
         said = self.refusal(trustme.CA(), trustme.CA().issue_cert("firewall.example"))
-        self.assertIn("is not from the link's CA", said)
+        self.assertIn("is not from the CA of the link", said)
 
     def test_dates(self) -> None:
         """The shop's clock may be the cause."""

@@ -297,7 +297,7 @@ class CertificateTests(RouteCase):
     def test_early_ca(self) -> None:
         """The shop keeps the old CA until the certificates change, and no longer."""
         status = self.announce(ca=_pem(self.new_ca))
-        self.assertIn("is not from the link's CA", status.setup_reason)
+        self.assertIn("is not from the CA of the link", status.setup_reason)
         self.assert_order_arrives(OLD)
         self.certify(OLD, self.new_ca)
         self.assert_order_arrives(OLD)
@@ -325,7 +325,7 @@ class CertificateTests(RouteCase):
         """No request goes to an address whose certificate is from another CA."""
         self.wire.hosts[NEW] = self.office
         self.certify(NEW, self.new_ca)
-        self.assertIn("is not from the link's CA", self.announce(NEW).setup_reason)
+        self.assertIn("is not from the CA of the link", self.announce(NEW).setup_reason)
         self.assertEqual({one.host for one in self.wire.requests}, {OLD})
 
     def test_no_way_back_to_http(self) -> None:

@@ -136,7 +136,7 @@ def _of_chain(error: crypto.X509StoreContextError, *, has_ca: bool) -> str:
             f"{whose} has expired at {_minute(certificate.not_valid_after_utc)}; "
             "renew it, unless the shop's clock is wrong"
         )
-    trusted = "the link's CA" if has_ca else "a CA that this system trusts"
+    trusted = "the CA of the link" if has_ca else "a CA that this system trusts"
     issuer = certificate.issuer.rfc4514_string()
     return f"its certificate is not from {trusted} (issuer {issuer!a:.80}: {error})"
 
