@@ -9,6 +9,7 @@ from typing import Any, cast
 
 from click.testing import CliRunner
 from msgspec.structs import replace
+from twisted.internet.task import deferLater
 
 from tests.cli.machines import CommandsCase
 from tests.client.memory import MemoryClient, World
@@ -85,6 +86,17 @@ class SetTests(FleetCase):
         self.assertIn(f"{shops}: the shop's file does not allow 'push card:'", warning)
         added = "push card:", "receive {shop}:work as {shop}:work"
         self.assertEqual(changes, [f"{shops}: add {rule}" for rule in added])
+
+    def test_slow_head_office(self) -> None:
+        """The command waits for a change that takes seconds, as that of many shops."""
+        change = fleet_commands.FleetCommands.change
+
+        async def slow(*arguments: Any) -> Any:
+            await deferLater(self.network, 10)
+            return await change(*arguments)
+
+        self.patch(fleet_commands.FleetCommands, "change", slow)
+        self.assertIn("a, b: pause", self.printed("link set --all --pause"))
 
     def test_quota_and_pause(self) -> None:
         """Each stays until it is changed again."""

@@ -27,6 +27,10 @@ from twisted_kvs.core.errors import BadRequest, KVSError, NotFound
 from .sequences import ElementPages
 from .session import Actions, Call, Session, quote
 
+LINKS_S = 30.0
+"""The additional timeout of a request about links, which may concern a thousand shops.
+Head office does that work in small steps, between the requests of other clients."""
+
 
 def read(session: Session, key: Text) -> Actions[Found | None]:
     """Read a key; a large value takes several requests."""
@@ -176,7 +180,9 @@ def ask(
 ) -> Actions[dict[str, Value]]:
     """Send a request that is not about keys, and that may be repeated."""
     body = None if fields is None else encode_fields(fields)
-    return (yield from session.request(Call(method, path, body, plain=True))).fields
+    extra_s = LINKS_S if path.startswith("/kvs/links") else 0.0
+    call = Call(method, path, body, plain=True, extra_s=extra_s)
+    return (yield from session.request(call)).fields
 
 
 def _convert_types(session: Session, write: Write) -> Write:
