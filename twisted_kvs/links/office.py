@@ -310,8 +310,9 @@ class _FeedBody:
         if not (self._burst_bytes or (page.changes and self._call.rule.is_mirror)):
             bytes_max = 0  # A mere checkpoint always passes, or no stream would last.
         encoded = self._encoded.get(page)
-        if encoded := encoded or _encode(replace(page, read_at=now), bytes_max):
+        if not encoded and (encoded := _encode(replace(page, read_at=now), bytes_max)):
             self._encoded[page] = encoded
+        if encoded:
             self._burst_bytes += len(encoded)
             if not bytes_max or self._burst_bytes <= bytes_max:
                 return self._announce(encoded)
