@@ -84,12 +84,15 @@ class Chain:
         self.lines[shop] = Line(line, self.port("office", "node"))
         where = f"--office 127.0.0.1:{line} --dir ../{shop}"
         self.run("office", f"kvs link add {shop} {RULES} {where}")
-        secret = self.directory / shop / "secret"
-        secret.touch(mode=0o600)
-        secret.write_text(secrets.token_hex())
-        ports = f"--ipport 127.0.0.1:{node} --redis-listen {redis}"
-        files = f"--link {shop}.link --secret-file secret"
-        self.start(shop, "node", f"kvs serve {files} {ports}")
+        settings = self.directory / shop / "shop.env"
+        settings.touch(mode=0o600)
+        settings.write_text(
+            f"KVS_LINK={shop}.link\n"
+            f"KVS_SECRET={secrets.token_hex(32)}\n"
+            f"KVS_REDIS_LISTEN=127.0.0.1:{redis}\n"
+            f"IPPORT=127.0.0.1:{node}\n"
+        )
+        self.start(shop, "node", "kvs serve --env-file shop.env")
         self.environ[shop] |= {"SHOP": shop, "REDIS_URL": f"redis://127.0.0.1:{redis}"}
 
     def popen(self, place, command, **streams):
@@ -130,7 +133,7 @@ class Chain:
             time.sleep(0.1)
 
     def kill(self, place, kind):
-        process = self.processes.pop((place, kind))
+        process = self.processes[place, kind]
         with suppress(ProcessLookupError, PermissionError):
             os.killpg(process.pid, signal.SIGKILL)
         process.wait()

@@ -10,6 +10,7 @@ from django.shortcuts import redirect, render
 from django.urls import path
 from django.views.decorators.http import require_POST
 from kombu.exceptions import OperationalError
+from redis import ResponseError
 
 from . import tasks
 from .models import Booking, Order
@@ -24,11 +25,19 @@ class PriceForm(forms.Form):
     cents = forms.IntegerField(min_value=1, max_value=100_000, initial=120)
 
 
+def sold(shop, product):
+    """At head office: return a shop's sales.  A shop can write anything there."""
+    try:
+        return caches[shop].get(f"sale:{product}", 0)
+    except (ValueError, ResponseError):
+        return "unreadable"
+
+
 def show_office(request):
     """Show the prices, the sales of each shop, and the bookings."""
     rows = [
         [name, cache.get(f"price:{name}", "")]
-        + [caches[shop].get(f"sale:{name}", 0) for shop in settings.SHOPS]
+        + [sold(shop, name) for shop in settings.SHOPS]
         for name in PRODUCTS
     ]
     page = {"form": PriceForm(), "shops": settings.SHOPS, "rows": rows}

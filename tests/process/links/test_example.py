@@ -182,15 +182,7 @@ class ExampleTests(ProcessCase):
         made = self.directory / "made-by-a-pickle"
         with redis.Redis("127.0.0.1", self.port + 7) as shop1:
             shop1.set(":1:sale:tea", f"cos\nmkdir\n(V{made}\ntR.")
-
-        def is_read() -> bool:
-            try:
-                self.ask(OFFICE)
-            except OSError as error:
-                return "500" in str(error)
-            return made.exists()
-
-        until("head office reads the value", is_read)
+        until("it is read", lambda: "unreadable" in self.ask(OFFICE) or made.exists())
         self.assertFalse(made.exists())
 
     def test_lost_order(self) -> None:
