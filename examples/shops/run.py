@@ -47,6 +47,11 @@ class Chain:
         self.first_port = first_port
         self.environ = {place: dict(ENVIRON) for place in PLACES}
         self.commands, self.processes, self.lines = {}, {}, {}
+        self.is_stopped = False
+
+    def stop(self, *_):
+        """Only note a signal: an exception could lose a process that just starts."""
+        self.is_stopped = True
 
     def port(self, place, kind):
         kinds = ["web", "node", "redis", "line"]
@@ -109,11 +114,10 @@ class Chain:
     def run(self, place, command):
         """Run a command to its end, and return its output."""
         print(f"{place}$ {command}")
-        self.processes[place, "command"] = process = self.popen(
-            place, command, stdout=subprocess.PIPE, text=True
-        )
+        process = self.popen(place, command, stdout=subprocess.PIPE, text=True)
         output, _ = process.communicate()
-        del self.processes[place, "command"]
+        if self.is_stopped:
+            sys.exit()
         if process.returncode:
             sys.exit(f"{output}This command has failed: {command}")
         return output
@@ -127,7 +131,7 @@ class Chain:
             )
 
     def wait_for(self, place, kind):
-        while not listens(self.port(place, kind)):
+        while not (self.is_stopped or listens(self.port(place, kind))):
             if self.processes[place, kind].poll() is not None:
                 sys.exit((self.directory / place / f"{kind}.log").read_text())
             time.sleep(0.1)
@@ -177,7 +181,7 @@ def serve(chain):
         print(f"  {place:7} http://127.0.0.1:{chain.port(place, 'web')}/")
     print(HELP)
     keyboard = [sys.stdin.buffer.raw]
-    while True:
+    while not chain.is_stopped:
         if select.select(keyboard, [], [], 1)[0]:
             if typed := keyboard[0].readline():
                 chain.obey(typed.decode(errors="replace").split())
@@ -197,18 +201,14 @@ def main():
         except (OSError, OverflowError) as error:
             sys.exit(f"Cannot use port {port}; choose others with --port.  {error}")
     sys.stdout.reconfigure(line_buffering=True)
-    stops = signal.SIGINT, signal.SIGTERM, signal.SIGHUP
-    for stop in stops:
-        signal.signal(stop, signal.default_int_handler)
     with TemporaryDirectory(prefix="shops-") as directory:
         chain = Chain(Path(directory), first_port)
+        for number in signal.SIGINT, signal.SIGTERM, signal.SIGHUP:
+            signal.signal(number, chain.stop)
         try:
-            with suppress(KeyboardInterrupt):
-                serve(chain)
+            serve(chain)
         finally:
-            for stop in stops:
-                signal.signal(stop, signal.SIG_IGN)
-            for place, kind in list(chain.processes):
+            for place, kind in chain.processes:
                 chain.kill(place, kind)
 
 
