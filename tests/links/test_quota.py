@@ -314,6 +314,15 @@ class SizeTests(QuotaCase):
         self.sell(5)
         self.assertEqual(self.sales(), 3001)
 
+    def test_writes_during_a_scan_count_once(self) -> None:
+        """A scan reaches the keys that were added since it began."""
+        self.start_with(10**6, office=Settings(compact_pause_s=1))
+        self.fill(3000)
+        self.advance(5)
+        self.kept()
+        self.sell(5)
+        self.assertEqual(self.kept(), 3000 * 19 + 5000)
+
     def test_writes_do_not_measure(self) -> None:
         """Below the quota, head office reads the shop's keys once."""
         self.start_with(10**6)

@@ -71,6 +71,13 @@ class _Scan:
     urgency: _Urgency
     bytes: int = 0
     cost: int = 0
+    added: int = 0
+    """The growth since the scan began, of which it may have seen any part."""
+
+    def result(self) -> int:
+        """Return the count closest to the old one that agrees with this scan."""
+        most, count = self.bytes + self.added, self.count
+        return most if count.bytes is None else min(max(count.bytes, self.bytes), most)
 
 
 @define(eq=False, repr=False, slots=False)
@@ -121,8 +128,7 @@ class Quotas:
         if count.bytes is not None:
             count.bytes = max(count.bytes + growth, 0)
         if count.scan and count.scan.cost:
-            # The scan may be past a new key, and not yet at a deleted one.
-            count.scan.bytes += max(growth, 0)
+            count.scan.added += max(growth, 0)
 
     def room(self, quota: Quota) -> int:
         """Return how many bytes a shop may add, or raise ``NotReady``."""
@@ -218,7 +224,7 @@ class Quotas:
                 if scan.cost - before >= SLICE_COST:
                     break
             else:
-                count.bytes, count.cost = scan.bytes, scan.cost
+                count.bytes, count.cost = scan.result(), scan.cost
                 count.counted_at = self._runtime.now()
                 self._end_scan(count)
         except Exception:  # The store has failed, so the next request begins anew.

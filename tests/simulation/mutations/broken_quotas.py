@@ -96,6 +96,13 @@ MUTATIONS = (
     ),
     Mutation(
         "links",
+        "a key that a shop writes during a scan counts twice",
+        "min(max(count.bytes, self.bytes), most)",
+        "most",
+        f"{_SIZES}.test_writes_during_a_scan_count_once",
+    ),
+    Mutation(
+        "links",
         "the scans of shops have no budget",
         "(scan.cost or credit > 0)",
         "True",
