@@ -12,9 +12,11 @@ from twisted.internet.defer import ensureDeferred
 from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.errors import CapReached
 from twisted_kvs.core.keys.link_rules import LinkRules, Rule
+from twisted_kvs.core.messages.quotas import Quota
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.eviction import quotas
 from twisted_kvs.eviction.holdings import Holdings
+from twisted_kvs.eviction.quotas import Quotas
 from twisted_kvs.links import gzip_messages
 from twisted_kvs.links.calls.mirrors import Apply, Change, Progress, Stored, Update
 from twisted_kvs.links.calls.pieces import BeginUpload
@@ -127,6 +129,24 @@ class KeyTests(QuotaCase):
         self.assert_mirrored()
         self.sell(1, first=10)
         self.assertEqual(self.sales(), 11)
+
+    def test_a_flood_is_refused_cheaply(self) -> None:
+        """Head office does not try each new key; an overwrite among them passes."""
+        self.start_with()
+        self.sell(20)
+        tries, check = list[int](), Quotas.check
+
+        def counting(own: Quotas, quota: Quota, growth: int) -> None:
+            tries.append(growth)
+            check(own, quota, growth)
+
+        self.patch(Quotas, "check", counting)
+        keys = [f"sale:{n:03}" for n in range(19, 400)]
+        self.shop("MSET", *[word for key in keys for word in (key, "y" * 984)])
+        self.advance(5)
+        self.assertEqual(self.office("GET", "shop7:sale:019"), b"y" * 984)
+        self.assertEqual((self.sales(), self.chain.reach("behind").waiting), (20, 380))
+        self.assertLess(len(tries), 40)
 
     def test_deletes_free_room(self) -> None:
         """The keys that wait take the room of deleted ones."""
@@ -320,7 +340,7 @@ class SizeTests(QuotaCase):
         self.fill(3000)
         self.advance(5)
         self.kept()
-        self.sell(5)
+        self.sell(5, first=900)
         self.assertEqual(self.kept(), 3000 * 19 + 5000)
 
     def test_writes_do_not_measure(self) -> None:

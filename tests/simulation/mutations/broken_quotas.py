@@ -26,6 +26,13 @@ MUTATIONS = (
     ),
     Mutation(
         "links",
+        "an overwrite is refused with the new keys around it",
+        "self._names.keys() - present.keys()",
+        "set(self._names)",
+        f"{_KEYS}.test_a_flood_is_refused_cheaply",
+    ),
+    Mutation(
+        "links",
         "a full shop is not measured again",
         "0 if is_full else WRITTEN_AGE_MAX_S",
         "math.inf",

@@ -17,7 +17,13 @@ from msgspec.structs import replace
 from twisted_kvs.commands.list_chunks import chunk_of
 from twisted_kvs.commands.patches import ITEMS_MAX, NO_COLLECTION, Patch
 from twisted_kvs.core.crdt.draft import BYTES_MAX
-from twisted_kvs.core.errors import BadRequest, CapReached, StorageFull, TooLarge
+from twisted_kvs.core.errors import (
+    BadRequest,
+    CapReached,
+    NotServing,
+    StorageFull,
+    TooLarge,
+)
 from twisted_kvs.core.gc.usage import value_bytes
 from twisted_kvs.core.messages.requests import Write
 from twisted_kvs.core.pages.paths import spans_from
@@ -54,6 +60,8 @@ class _Updating:
         self._record = Record(end.record_key, call.stored.records, call.stored.etag)
         self._names: dict[str, str] = {}
         """The name of each written key."""
+        self._new_keys: set[str] | None = None
+        """Those that had no value; looked up only if room is lacking."""
         self._refused: dict[str, int] = {}
         self._unpatched: list[str] = []
         self._reason = ""
@@ -98,7 +106,10 @@ class _Updating:
         try:
             self._record = await self._end.write(self._record, unchanged, writes)
         except (*_NO_ROOM, *_INVALID) as error:
-            if len(writes) > 1:
+            if isinstance(error, _NO_ROOM) and await self._fits_none(writes):
+                for write in writes:
+                    self._refuse(self._names[write.key], error, _size(write))
+            elif len(writes) > 1:
                 await self._end.store.node.runtime.turn.wait_for_time()
                 await self._write_what_fits(writes[: len(writes) // 2])
                 await self._write_what_fits(writes[len(writes) // 2 :])
@@ -107,6 +118,30 @@ class _Updating:
                 self._refuse(self._names[key], error, await self._growth(key, value))
             else:
                 raise
+
+    async def _fits_none(self, writes: list[Write]) -> bool:
+        """
+        Whether these are several new keys, each larger than the room.  To find that out
+        by halves would cost a full target two writes for each key.
+        """
+        if len(writes) < 2 or not all(write.value for write in writes):
+            return False
+        if self._new_keys is None:
+            self._new_keys = await self._find_new_keys()
+        if not all(write.key in self._new_keys for write in writes):
+            return False
+        room = await self._end.store.least_room(for_mirror=True)
+        return min(map(_size, writes)) > room.bytes
+
+    async def _find_new_keys(self) -> set[str]:
+        store = self._end.store
+        with suppress(NotServing):
+            # This node may lack a key of the last update, whose overwrite must pass.
+            read = await store.read(self._end.record_key, asks_all=True)
+            if read.etag == self._record.etag:
+                present = await store.etags([*self._names], read.payload)
+                return self._names.keys() - present.keys()
+        return set()
 
     async def _growth(self, key: str, value: bytes) -> int:
         """Return by about how many bytes a value would grow the data; at least 1."""
@@ -152,6 +187,10 @@ class _Updating:
         record = await self._end.write(self._record, [progress], writes)
         stored = Stored(record.values, record.etag)
         return Updated(stored, self._refused, self._reason, self._unpatched)
+
+
+def _size(write: Write) -> int:
+    return value_bytes(write.key, len(write.value or b""))
 
 
 def _parse_patch(change: Change) -> Patch:
