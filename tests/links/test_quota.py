@@ -305,6 +305,12 @@ class SizeTests(QuotaCase):
             self.shop("MSET", *[word for pair in pairs for word in pair])
         self.chain.reach("live")
 
+    def metric(self, name: str) -> Any:
+        self.office.links().refresh_statuses()
+        self.advance(1)
+        values: Any = {one.name: one.value for one in self.office.links().metrics()}
+        return values[name]["shop7", "office"]
+
     def test_the_size_is_shown_at_once(self) -> None:
         """Also without a quota, with binary names, and with the rows of a list."""
         self.start(OWN_LIST)
@@ -320,11 +326,8 @@ class SizeTests(QuotaCase):
         """They have the size and the quota."""
         self.start_with()
         self.sell(2)
-        self.office.links().refresh_statuses()
-        self.advance(1)
-        values = {one.name: one.value for one in self.office.links().metrics()}
-        self.assertEqual(values["kvs_link_bytes"], {("shop7", "office"): 2000})
-        self.assertEqual(values["kvs_link_quota_bytes"], {("shop7", "office"): QUOTA})
+        self.assertEqual(self.metric("kvs_link_bytes"), 2000)
+        self.assertEqual(self.metric("kvs_link_quota_bytes"), QUOTA)
 
     def test_a_write_waits_for_the_first_count(self) -> None:
         """A large shop cannot write while head office does not know its size."""
@@ -336,12 +339,13 @@ class SizeTests(QuotaCase):
 
     def test_writes_during_a_scan_count_once(self) -> None:
         """A scan reaches the keys that were added since it began."""
-        self.start_with(10**6, office=Settings(compact_pause_s=1))
+        self.start_with(10**6, office=Settings(compact_pause_s=3))
         self.fill(3000)
+        self.advance(quotas.WRITTEN_AGE_MAX_S)
+        self.sell(1, first=900)  # Begins a scan.
+        self.sell(4, first=901)
         self.advance(5)
-        self.kept()
-        self.sell(5, first=900)
-        self.assertEqual(self.kept(), 3000 * 19 + 5000)
+        self.assertEqual(self.metric("kvs_link_bytes"), 3000 * 19 + 5000)
 
     def test_writes_do_not_measure(self) -> None:
         """Below the quota, head office reads the shop's keys once."""
