@@ -37,12 +37,11 @@ class Holdings:
 
     def scan(self, holding: Holding) -> Iterator[tuple[int, int]]:
         """Yield the bytes that each query finds, and its cost in versions."""
-        yield self._pending_bytes(holding), 0
         for found in self._queries(holding):
             yield self._stored_bytes(found), QUERY_COST + len(found)
 
-    def _pending_bytes(self, holding: Holding) -> int:
-        """Return the growth by writes that are not durable yet, which queries miss."""
+    def pending_bytes(self, holding: Holding) -> int:
+        """Return the growth by writes that are not durable, which a scan may miss."""
         antichains, wall_us = self._replica.antichains, self._runtime.wall_us()
         growths = [
             readable_bytes(antichains.outline(key), wall_us)

@@ -66,13 +66,14 @@ class _Count:
 
 @define(eq=False)
 class _Scan:
+    holding: Holding
     count: _Count
     queries: Iterator[tuple[int, int]]
     urgency: _Urgency
     bytes: int = 0
     cost: int = 0
     added: int = 0
-    """The growth since the scan began, of which it may have seen any part."""
+    """The growth that was not durable at the start; the scan may see any of it."""
 
     def result(self) -> int:
         """Return the count closest to the old one that agrees with this scan."""
@@ -127,7 +128,7 @@ class Quotas:
         count = self._count(quota.holdings[0], has_quota=True)
         if count.bytes is not None:
             count.bytes = max(count.bytes + growth, 0)
-        if count.scan and count.scan.cost:
+        if count.scan:
             count.scan.added += max(growth, 0)
 
     def room(self, quota: Quota) -> int:
@@ -184,7 +185,9 @@ class Quotas:
     # Scans.
 
     def _enqueue(self, holding: Holding, count: _Count, urgency: _Urgency) -> _Scan:
-        scan = count.scan or _Scan(count, self._holdings.scan(holding), urgency)
+        scan = count.scan or _Scan(
+            holding, count, self._holdings.scan(holding), urgency
+        )
         if urgency < scan.urgency:
             self._end_scan(count)
             scan.urgency = urgency
@@ -219,6 +222,8 @@ class Quotas:
         """Run one slice of a scan; return its cost."""
         count, queue, before = scan.count, self._queues[scan.urgency], scan.cost
         try:
+            if not scan.cost:
+                scan.added = self._holdings.pending_bytes(scan.holding)
             for size, cost in scan.queries:
                 scan.bytes, scan.cost = scan.bytes + size, scan.cost + cost
                 if scan.cost - before >= SLICE_COST:
