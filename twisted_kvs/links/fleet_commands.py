@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import partial
 
+from msgspec.structs import replace
+
 from twisted_kvs.core.errors import BadConfiguration, BadRequest
 from twisted_kvs.core.keys.databases import encoded_key
 from twisted_kvs.core.keys.link_rules import Rule
@@ -21,6 +23,7 @@ from twisted_kvs.core.messages.requests import Write
 from .calls.base import LINK_PROTOCOL
 from .calls.reports import Route
 from .ends.reports import LinkReports
+from .ends.store import record_key
 from .fleet import changes
 from .fleet.overlaps import Claim, claims_of, overlaps
 from .fleet.shops import Shop
@@ -90,7 +93,7 @@ class FleetCommands:
 
     async def _remove(self, removal: LinkRemoval, records: Records) -> ChangedLinks:
         shops = _chosen(records.shops, removal)
-        removed = {one.name: changes.retired(one, "removed") for one in shops}
+        removed = {one.name: await self._removed(one) for one in shops}
         owned = [
             Claim(shop.name, rule)
             for shop in removed.values()
@@ -116,6 +119,18 @@ class FleetCommands:
             deleted, has_more = await self._delete([c for c in owned if c not in taken])
         links = [*answers.values()]
         return ChangedLinks(links=links, deleted_keys=deleted, has_more=has_more)
+
+    async def _removed(self, shop: Shop) -> Shop:
+        """Return a shop's last record.  A push that has never run owns no keys."""
+        if shop.state == "removed":
+            return shop
+        store, shop = self.registry.store, changes.retired(shop, "removed")
+        await store.node.runtime.turn.wait_for_time()
+        pushes = [one for one in shop.former if one.kind == "push"]
+        keys = {one: record_key("mirror", shop.name, one) for one in pushes}
+        present = await store.etags([*keys.values()])
+        former = [one for one in shop.former if one not in keys or keys[one] in present]
+        return replace(shop, former=tuple(former))
 
     async def _delete(self, claims: list[Claim]) -> tuple[int, bool]:
         """Delete keys for a while; return their number, and whether more are left."""

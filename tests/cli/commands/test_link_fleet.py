@@ -264,8 +264,9 @@ class RemoveTests(FleetCase):
     """``kvs link rm``."""
 
     def fill(self, count: int) -> None:
-        """Restore some sales of the shop a, and a price."""
+        """Restore some sales of the shop a, the record of their mirror, and a price."""
         keys = [*(f"a:sale:{number}" for number in range(count)), "price:1"]
+        keys.append("~link:mirror:a:push sale:")
         lines = [json.dumps({"key": key, "value": "1"}) for key in keys]
         with MemoryClient(cast(World, self.network), self.office.name) as client:
             backup.load(client, [f"{line}\n".encode() for line in lines])
