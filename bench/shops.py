@@ -265,11 +265,14 @@ class _Office:
 class _Memory:
     """The memory of a shop that never restarts."""
 
-    async def load(self) -> None:
-        return None
+    file_id = ""
+    _learned: Learned | None = None
 
-    async def save(self, learned: Learned, dropped: list[Rule]) -> None:
-        pass
+    async def load(self) -> tuple[Learned | None, str]:
+        return self._learned, ""
+
+    async def save(self, learned: Learned, etag: str, mirrors: list[Rule]) -> None:
+        self._learned = learned
 
     async def recorded_rules(self) -> list[Rule]:
         return []

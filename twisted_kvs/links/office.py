@@ -43,7 +43,7 @@ from .calls.base import Call, RuleCall
 from .calls.ends import ANSWERS, AnswerTooLong
 from .calls.mirrors import Follow, Page
 from .calls.pieces import WINDOW_S, BeginUpload, FetchPiece, Piece, PutPiece, RunUpload
-from .calls.queues import Confirm, LastReceived
+from .calls.queues import Accept, Confirm, LastReceived
 from .calls.reports import Report, Reported, RulePause
 from .ends.feeds import Pages
 from .ends.local import LocalEnd
@@ -262,6 +262,8 @@ def _parse(text: bytes, shop: Shop) -> Call[Any]:
     settles = isinstance(call, LastReceived | Confirm) and not shop.is_paused
     if (refusal := shop.refusal(call.rule)) and not (settles and _is_valid(call.rule)):
         raise refusal
+    if isinstance(call, Accept) and shop.has_added_since(call.rule, call.added_by):
+        raise Forbidden(f"the rule '{call.rule}' was dropped, and added again")
     if call.rule.kind not in call.allowed:
         raise Forbidden(f"the rule '{call.rule}' does not allow this call")
     return call

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from typing import TypeVar
 
 import msgspec
+from msgspec.structs import replace
 from twisted.internet.defer import DeferredLock
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
@@ -27,7 +28,7 @@ from twisted_kvs.core.errors import (
     Unauthorized,
 )
 from twisted_kvs.core.keys.databases import encoded_key
-from twisted_kvs.core.keys.link_rules import LinkRules
+from twisted_kvs.core.keys.link_rules import LinkRules, Rule
 from twisted_kvs.core.messages.requests import Write
 from twisted_kvs.core.queries.linked_keys import SHOPS, SHOPS_VERSION
 
@@ -141,6 +142,9 @@ class Registry:
             new |= {one.name: one for one in changes.admitted(records.shops | new)}
         batch, writes = list[Shop](), list[Write]()
         for number, shop in enumerate(new.values(), 1):
+            if old := records.shops.get(shop.name):
+                now = self.store.node.runtime.wall_us()
+                shop = replace(shop, changed_at=max(now, old.changed_at + 1))
             batch.append(shop)
             writes += self._writes(records, shop)
             if len(writes) >= BATCH_WRITES or number == len(new):
@@ -151,10 +155,9 @@ class Registry:
         etag, old = records.etags.get(shop.name), records.shops.get(shop.name)
         expects = (etag,) if etag else None
         writes = [Write(SHOPS + shop.name, msgspec.json.encode(shop), expects)]
-        kept = [*shop.rules(), *(shop.former if shop.state == "revoked" else ())]
-        for rule in [*old.rules(), *old.former] if old else ():
-            if rule.kind == "push" and rule not in kept:
-                writes += forgetting(self.store, shop.name, rule)
+        # Forget a new mirror, too: an import may have brought its old record back.
+        for rule in sorted(_pushes(old) ^ _pushes(shop), key=str) if old else ():
+            writes += forgetting(self.store, shop.name, rule)
         if shop.state != "linked":
             writes.append(Write(record_key("report", shop.name)))
         return writes
@@ -176,7 +179,7 @@ class Registry:
 
     async def setup_for(self, shop: Shop, report: Report) -> Setup | None:
         """Return the setup of a shop, if it is to replace the one in the report."""
-        if shop.standing(report)[0] != "pending" or not report.can_check:
+        if shop.standing(report)[0] != "pending":
             return None
         ca = ""
         if shop.ca_id:
@@ -184,7 +187,13 @@ class Registry:
             if not (ca := decoded(value_of(read), str) or ""):
                 return None  # An import has not brought it back yet.
         rules = LinkRules.of(shop.name, shop.wanted())
-        return Setup(shop.setup_id, rules, Route(shop.office, ca))
+        return Setup(shop.setup_id, rules, Route(shop.office, ca), shop.added_by)
+
+
+def _pushes(shop: Shop) -> set[Rule]:
+    """Return the mirrors that keep their records at head office."""
+    rules = *shop.rules(), *(shop.former if shop.state == "revoked" else ())
+    return {one for one in rules if one.kind == "push"}
 
 
 def _is_known(shop: Shop, token: LinkToken) -> bool:

@@ -67,8 +67,11 @@ class Offer(RuleCall[Offered], frozen=True):
     is_repeatable = True
 
 
-class Confirm(RuleCall[None], frozen=True):
-    """Like ``Offer``, but offer nothing; for a dropped rule.  0.8.0 lacks the call."""
+class Confirm(RuleCall[Offered], frozen=True):
+    """
+    Like ``Offer``, but tell nothing of the list; for a dropped rule.  0.8.0 lacks the
+    call.
+    """
 
     received: Annotated[list[Batch], Meta(max_length=RECEIVED_MAX)]
     allowed = ("receive",)
@@ -77,6 +80,8 @@ class Confirm(RuleCall[None], frozen=True):
 class LastReceived(RuleCall[list[Batch]], frozen=True):
     """Return the last batch of a queue's target."""
 
+    needs_all: bool = False
+    """As in ``Accept``; 0.8.0 ignores it."""
     allowed = ("send",)
 
 
@@ -88,6 +93,8 @@ class Accept(RuleCall[list[Batch]], frozen=True):
     needs_all: bool = False
     """Whether the target refuses while any of its members is away, since that member
     may have accepted the batch."""
+    added_by: Text | None = None
+    """What has added the rule, as the shop knows; None if it cannot follow a setup."""
     allowed = ("send",)
 
 

@@ -134,6 +134,8 @@ class Setup(Message, frozen=True):
     """Names the last change."""
     rules: LinkRules
     route: Route = Route()
+    added_by: Annotated[dict[Text, Id], Meta(max_length=RULES_MAX)] = {}
+    """By ``Rule.id``: the change that has last added a rule, unless its file has."""
 
 
 class Reported(Message, frozen=True):

@@ -47,7 +47,7 @@ def answer(store: LinkStore, shop: str, call: RuleCall[Any]) -> Awaitable[object
         case queues.Confirm():
             return queue.confirm(call)
         case queues.LastReceived():
-            return queue.last_received()
+            return queue.last_received(call)
         case queues.Accept():
             return queue.accept(call)
         case queues.WouldAccept():

@@ -24,6 +24,7 @@ from twisted_kvs.links.calls.queues import (
     Accept,
     Batch,
     Confirm,
+    LastReceived,
     Offer,
     Offered,
     WouldAccept,
@@ -87,13 +88,15 @@ class QueueEnd:
                 digests = [*map(_digest, oldest)]
                 return Offered(waiting, conflict=replace(sent[0], digests=digests))
 
-    async def confirm(self, call: Confirm) -> None:
+    async def confirm(self, call: Confirm) -> Offered:
         record, ids = await self._load(), {one.id for one in _latest(call.received)}
-        [sent, *_] = _latest([one for one in record.values if not one.digests])
-        for batch in record.values:
-            if batch.number > sent.number and batch.id in ids:
-                return await self._remove(record, batch)
-        return None
+        sent = _latest([one for one in record.values if not one.digests])
+        unconfirmed = [one for one in record.values if one.number > sent[0].number]
+        if arrived := next((one for one in unconfirmed if one.id in ids), None):
+            await self._remove(record, arrived)
+            return Offered(0)
+        conflict = None if any(one.id in ids for one in sent) else sent[0]
+        return Offered(0, is_repeat=bool(unconfirmed), conflict=conflict)
 
     async def _remove(self, record: Record[Batch], arrived: Batch) -> None:
         """Remove the elements of a batch that the target has, and confirm it."""
@@ -165,8 +168,18 @@ class QueueEnd:
 
     # The target.
 
-    async def last_received(self) -> list[Batch]:
-        return _latest((await self._load()).values)
+    async def last_received(self, call: LastReceived) -> list[Batch]:
+        record = await self._load()
+        if call.needs_all:
+            self._check_complete(record)
+        return _latest(record.values)
+
+    def _check_complete(self, record: Record[Batch]) -> None:
+        if not record.is_complete:
+            raise NotServing(
+                f"a member of {ROLES[not self.shop]} is away, and may have got the "
+                "next elements already"
+            )
 
     async def would_accept(self, call: WouldAccept) -> None:
         await self.store.run(self._on_list(b"LLEN"))  # Fails for another type.
@@ -184,11 +197,8 @@ class QueueEnd:
         received = _latest(record.values)
         if all(one.id != batch.parent for one in received):
             return received
-        if call.needs_all and not record.is_complete:
-            raise NotServing(
-                f"a member of {ROLES[not self.shop]} is away, and may have got the "
-                "next elements already"
-            )
+        if call.needs_all:
+            self._check_complete(record)
         await self._save(record, [batch], self._on_list(b"LPUSH", *call.elements))
         return [batch]
 

@@ -20,6 +20,7 @@ from twisted_kvs.core.keys.link_rules import MIRRORS, QUEUES, Rule, rule_of_reco
 from twisted_kvs.core.keys.validation import stored_key
 from twisted_kvs.core.messages.requests import Write
 from twisted_kvs.core.queries.linked_keys import SHOPS, SHOPS_VERSION, StoredRules
+from twisted_kvs.links.calls.base import LINK_PROTOCOL
 from twisted_kvs.links.fleet.follower import Learned
 
 from .mirrors import MirrorEnd
@@ -33,20 +34,25 @@ class ShopMemory:
 
     store: LinkStore
 
-    async def load(self) -> Learned | None:
+    async def load(self) -> tuple[Learned | None, str]:
         read = await shielded(self.store.read(SHOPS, asks_all=True))
         learned = decoded(value_of(read), Learned)
-        is_of_file = learned and learned.file_id == self._file_id
-        return learned if is_of_file else None
+        is_of_file = learned and learned.file_id == self.file_id
+        return learned if is_of_file else None, read.etag
 
-    async def save(self, learned: Learned, dropped: list[Rule]) -> None:
-        value = msgspec.json.encode(replace(learned, file_id=self._file_id))
-        writes = [Write(SHOPS, value), Write(SHOPS_VERSION, b"0")]
-        for rule in dropped:
+    async def save(self, learned: Learned, etag: str, mirrors: list[Rule]) -> None:
+        value = msgspec.json.encode(replace(learned, file_id=self.file_id))
+        writes = [
+            Write(SHOPS, value, (etag,) if etag else ()),
+            Write(SHOPS_VERSION, b"0"),
+        ]
+        for rule in mirrors:
             writes += forgetting(self.store, "", rule)
         await shielded(self.store.write(*writes))
 
     async def recorded_rules(self) -> list[Rule]:
+        if self.store.node.protocol.version < LINK_PROTOCOL:
+            return []  # Then nothing is saved, which 0.8.0 would take for a shop.
         rules = []
         for prefix in MIRRORS, QUEUES:
             listing = self.store.entries(encoded_key(0, f"{prefix}:".encode()))
@@ -55,7 +61,7 @@ class ShopMemory:
         return [*filter(None, rules)]
 
     @property
-    def _file_id(self) -> str:
+    def file_id(self) -> str:
         return self.store.node.settings.link_file_id
 
 

@@ -92,7 +92,10 @@ def changed(
     if _setup(shop) == _setup(before):
         return shop
     file = before.file or LinkRules.of(shop.name, before.wanted())
-    return replace(shop.with_changes(new_id()), file=file)
+    shop = shop.with_changes(new_id())
+    added_by = {one.id: before.added_by.get(one.id, "") for one in before.wanted()}
+    added_by = {one.id: added_by.get(one.id, shop.setup_id) for one in rules}
+    return replace(shop, file=file, added_by={k: v for k, v in added_by.items() if v})
 
 
 def check_drops(shops: Collection[Shop], change: LinkChange) -> None:

@@ -9,6 +9,9 @@ holds.
 
 A new ``pull session:`` holds in the same way.  But its keys are none of head office's
 business, so only an operator in the shop can let it go on.
+
+Two nodes may run the link for a while.  The slower one would take the other's new
+mirror for an old one, and delete its record.  So each goes on from what is stored.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Protocol
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.core.keys.link_rules import LinkRules, Rule
@@ -25,7 +28,8 @@ from twisted_kvs.links.calls.reports import Route, Setup
 
 from .allowance import Allowance, is_under
 
-PULLED_MAX = 100
+DROPPED_MAX = 100
+"""How many dropped rules a shop remembers."""
 
 
 class Learned(StoredRules, frozen=True):
@@ -34,18 +38,27 @@ class Learned(StoredRules, frozen=True):
     setup_id: str = ""
     wanted: tuple[Rule, ...] = ()
     """All rules of the setup, also those that the shop's file does not allow."""
-    pulled: tuple[Rule, ...] = ()
-    """Dropped rules that have left keys of head office in the shop."""
+    added_by: dict[str, str] = {}
+    dropped: tuple[Rule, ...] = ()
+    """The pulls that have left keys of head office in the shop, and the queues that may
+    have left a batch at both ends."""
 
 
 class Memory(Protocol):
     """The store of a shop.  Its methods fail only with a ``KVSError``."""
 
-    async def load(self) -> Learned | None:
-        """Return what the shop has learned with its present file."""
+    @property
+    def file_id(self) -> str:
+        """The ``LinkFile.id`` with which the node runs."""
 
-    async def save(self, learned: Learned, dropped: list[Rule]) -> None:
-        """Store what it has learned, and delete the records of these mirrors."""
+    async def load(self) -> tuple[Learned | None, str]:
+        """Return what the shop has learned with its present file, and an ETag."""
+
+    async def save(self, learned: Learned, etag: str, mirrors: list[Rule]) -> None:
+        """
+        Store what it has learned, and delete the records of these mirrors, unless the
+        ETag has changed.
+        """
 
     async def recorded_rules(self) -> list[Rule]:
         """Return the rules that have a record in the shop, also dropped ones."""
@@ -73,9 +86,14 @@ class Follower:
     memory: Memory
 
     def __post_init__(self) -> None:
-        self.setup_id = ""
-        self.wanted = self.rules = self.allowance.in_file.rules()
-        self._pulled: tuple[Rule, ...] = ()
+        rules = self.allowance.in_file.rules()
+        self._of_file = Learned(**asdict(LinkRules.of("", rules)), wanted=tuple(rules))
+        self._etag = ""
+        self._use(self._of_file)
+
+    def _use(self, learned: Learned) -> None:
+        self._learned = learned
+        self.setup_id, self.rules = learned.setup_id, learned.rules()
 
     @property
     def name(self) -> str:
@@ -84,53 +102,73 @@ class Follower:
     @property
     def refused(self) -> dict[Rule, str]:
         """The rules that head office wants and the shop does not run, with reasons."""
-        refused = [one for one in self.wanted if one not in self.rules]
+        refused = [one for one in self._learned.wanted if one not in self.rules]
         return {one: self.allowance.refusal(one) for one in refused}
+
+    @property
+    def dropped_queues(self) -> list[Rule]:
+        return [one for one in self._learned.dropped if not one.is_mirror]
+
+    def added_by(self, rule: Rule) -> str:
+        """Return the id of the change or the file that has added a rule."""
+        return self._learned.added_by.get(rule.id, self.memory.file_id)
 
     def may_replace(self, rule: Rule) -> bool:
         """Whether head office may see and replace the keys that a new pull finds."""
-        return self.allowance.may_replace(rule) or is_under(rule, self._pulled)
+        pulled = [one for one in self._learned.dropped if one.is_mirror]
+        return self.allowance.may_replace(rule) or is_under(rule, pulled)
 
     async def load(self) -> None:
-        """Go on from the last setup, which needs no line."""
-        if learned := await self.memory.load():
+        """Go on from the stored setup, which needs no line."""
+        learned, self._etag = await self.memory.load()
+        if learned:
             self._use(learned)
-            if self._allowed(self.wanted) != self.rules:  # The file was edited.
-                await self._learn(learned.setup_id, self.wanted)
+            if self._allowed(learned) != self.rules:  # The file was edited.
+                await self._learn(learned)
+            return
+        self._use(self._of_file)
+        # A newer file drops the other rules of the file before it.
+        recorded = await self.memory.recorded_rules()
+        if dropped := [one for one in recorded if one not in self.rules]:
+            await self._learn(self._of_file, *dropped)
 
     async def follow(self, setup: Setup) -> None:
-        """Store a setup, and take its rules."""
+        """Store a setup, and take its rules; call ``load`` first."""
         try:
             setup.rules.check()
         except BadConfiguration:
             return  # No head office of this release sends such rules.
-        await self._learn(setup.id, setup.rules.rules())
+        wanted, added_by = tuple(setup.rules.rules()), setup.added_by
+        await self._learn(
+            replace(self._learned, setup_id=setup.id, wanted=wanted, added_by=added_by)
+        )
 
-    async def dropped_queues(self) -> list[Rule]:
-        recorded = await self.memory.recorded_rules()
-        return [one for one in recorded if not (one.is_mirror or one in self.rules)]
+    async def forget(self, queue: Rule) -> None:
+        """Compare the ends of a dropped queue no more, after an operator's choice."""
+        learned, etag = await self.memory.load()
+        if learned:
+            others = tuple(one for one in learned.dropped if one != queue)
+            await self.memory.save(replace(learned, dropped=others), etag, [])
 
-    def _allowed(self, rules: list[Rule]) -> list[Rule]:
-        return [one for one in rules if not self.allowance.refusal(one)]
+    def _allowed(self, learned: Learned) -> list[Rule]:
+        return [one for one in learned.wanted if not self.allowance.refusal(one)]
 
-    async def _learn(self, setup_id: str, wanted: list[Rule]) -> None:
-        rules = self._allowed(wanted)
-        # An earlier file may have left the record of a rule that is new now.
-        dropped = [
+    async def _learn(self, learned: Learned, *dropped: Rule) -> None:
+        rules = self._allowed(learned)
+        # A late call or an import may have left the record of a rule that is new now.
+        mirrors = [
             one
             for one in await self.memory.recorded_rules()
             if one.is_mirror and not (one in rules and one in self.rules)
         ]
-        pulled = dict.fromkeys([*self._pulled, *(one.in_shop for one in dropped)])
-        learned = Learned(
+        pulls = [one for one in mirrors if one.kind == "pull"]
+        queues = [one for one in (*dropped, *self.rules) if not one.is_mirror]
+        gone = dict.fromkeys([*learned.dropped, *pulls, *queues])
+        kept = [one for one in gone if one.is_mirror or one not in rules]
+        learned = replace(
+            learned,
             **asdict(LinkRules.of("", rules)),
-            setup_id=setup_id,
-            wanted=tuple(wanted),
-            pulled=tuple(one for one in pulled if one.kind == "pull")[-PULLED_MAX:],
+            dropped=tuple(kept[-DROPPED_MAX:]),
         )
-        await self.memory.save(learned, dropped)
+        await self.memory.save(learned, self._etag, mirrors)
         self._use(learned)
-
-    def _use(self, learned: Learned) -> None:
-        self.setup_id, self._pulled = learned.setup_id, learned.pulled
-        self.wanted, self.rules = [*learned.wanted], learned.rules()

@@ -45,6 +45,11 @@ class Shop(LinkRules, frozen=True):
     """When the shop's access token was issued; an older link file is refused."""
     changes: tuple[str, ...] = ()
     """The ids of the changes since that file has connected, the oldest first."""
+    added_by: dict[str, str] = {}
+    """By ``Rule.id``: which of these has added a rule."""
+    changed_at: int = 0
+    """The time of the last write, in microseconds; it only grows, and is 0 after the
+    first contact.  An import compares it."""
     file: LinkRules | None = None
     """After a change: the rules of the file, which the shop allows in any case."""
     refused: tuple[tuple[Rule, str], ...] = ()
@@ -84,6 +89,10 @@ class Shop(LinkRules, frozen=True):
             return None
         unknown = f"head office has no rule '{rule!s:.200}' for {self.name}"
         return Forbidden(dict(self.refused).get(rule, unknown))
+
+    def has_added_since(self, rule: Rule, added_by: str | None) -> bool:
+        """Whether a rule was dropped and added again after a shop has made a call."""
+        return added_by is not None and self.added_by.get(rule.id, added_by) != added_by
 
     def standing(self, report: Report) -> tuple[Standing, str]:
         """Return whether the shop of a report has this setup, and why not."""
