@@ -7,7 +7,10 @@ learns of a new shop only at its next beat, and a shop is restored without ``KVS
 
 from __future__ import annotations
 
-from twisted_kvs.core.keys.link_rules import MIRRORS, QUEUES, LinkRules
+from itertools import chain
+
+from twisted_kvs.core.keys.link_rules import MIRRORS, QUEUES, LinkRules, rule_of_record
+from twisted_kvs.core.keys.validation import stored_key
 from twisted_kvs.core.queries.linked_keys import (
     SHOPS,
     SHOPS_VERSION,
@@ -40,3 +43,16 @@ async def recorded_rules(target: NodeTarget) -> LinkRules | None:
     mirrors = await target.entries(f"{MIRRORS}:", values=False)
     queues = await target.entries(f"{QUEUES}:", values=False)
     return rules_of_records([one.key for one in mirrors + queues])
+
+
+async def dropped_queues(
+    target: NodeTarget, linked: LinkedKeys
+) -> dict[str, list[str]]:
+    """Return the keys of the records of head office's dropped queues, by their list."""
+    in_force, found = {*chain(*linked.queues.values())}, dict[str, list[str]]()
+    for entry in await target.entries(QUEUES, values=False):
+        shop, _, rule_id = entry.key.removeprefix(QUEUES).partition(":")
+        if entry.key not in in_force and (rule := rule_of_record(f"::{rule_id}")):
+            key = stored_key(rule.db, rule.name_at(shop))
+            found.setdefault(key, []).append(entry.key)
+    return found

@@ -33,9 +33,10 @@ from twisted_kvs.core.queries.linked_keys import SHOPS, SHOPS_VERSION, LinkedKey
 from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.web.messages.bodies import KeysLeftOut
 
-from .known_links import KnownLinks, recorded_rules
+from .known_links import KnownLinks, dropped_queues, recorded_rules
 from .lines import MOVED, BulkCheckpoint
 from .queue_records import QueueRecord
+from .shop_records import restored_record
 from .target import NodeTarget
 
 _RESTORED = QUEUES, MIRRORS, SHOPS, SHOPS_VERSION
@@ -70,6 +71,8 @@ class Restore:
         """The restores whose records fit the lists of this load."""
         self._cleared: set[str] = set()
         """The scopes of the lists whose queues have no other records than those."""
+        self._dropped: dict[str, list[str]] | None = None
+        """By a list: the records of its dropped queues, which a successor compares."""
         self.left_out: dict[str, KeysLeftOut] = {}
         """What ``only_new`` has left out, by the reason."""
 
@@ -112,13 +115,15 @@ class Restore:
         linked = await self._linked_keys()
         if not (linked.any or any(one.key.startswith(RECORDS) for one in writes)):
             return tuple(writes)
-        writes = [one for one in writes if _comes_back(one.key, linked)]
+        writes = [one for one in writes if not one.key.startswith(TRANSIENT)]
         if self.only_new:
             return tuple(one for one in writes if self._may_add(one.key, linked))
         if self.node.linked_keys.own and any(linked.refusal(x.key) for x in writes):
             return tuple(writes)  # The node refuses the whole batch.
+        writes = [*filter(None, [await self._unless_older(one) for one in writes])]
         if scopes := {self._scope(one.key, linked) for one in writes} - {""}:
             await self._pause(scopes)
+        if self.is_pausing:
             await self._clear_records(writes)
         return tuple([await self._signed(one) for one in writes])
 
@@ -159,6 +164,14 @@ class Restore:
         scope = linked.written_scope(key)
         # Any client may replace a list, so a line that is from no backup may, too.
         return scope if self._is_backup or scope not in linked.queues else ""
+
+    async def _unless_older(self, write: Write) -> Write | None:
+        """Return a write, unless it would replace a shop's record by an older one."""
+        if not write.key.startswith(SHOPS) or write.key == SHOPS:
+            return write
+        read = await self.target.read(write.key)
+        value = restored_record(_value(read), write.value)
+        return _replacement(write.key, read, value) if value else None
 
     # The pause.
 
@@ -208,8 +221,13 @@ class Restore:
         """Reset the records that would be wrong once these writes replace lists."""
         linked = await self._linked_keys()  # A shop may have come before the pause.
         scopes = {self._scope(one.key, linked) for one in writes} - self._cleared
+        keys = [*chain(*(linked.queues.get(one, ()) for one in sorted(scopes)))]
+        if self._is_backup:
+            if self._dropped is None:
+                self._dropped = await dropped_queues(self.target, linked)
+            keys += chain(*(self._dropped.get(one.key, ()) for one in writes))
         resets = []
-        for key in chain(*(linked.queues.get(one, ()) for one in sorted(scopes))):
+        for key in keys:
             await self.node.runtime.turn.wait_for_time()
             if not self._fits(_record(read := await self.target.read(key))):
                 # Do not delete it: then the queue's first batch could arrive again.
@@ -231,12 +249,6 @@ class Restore:
             # source, without a confirmation, sends again.
             record = record.in_doubt(self._new_id())
         return replace(write, value=record.signed(self._id))
-
-
-def _comes_back(key: str, linked: LinkedKeys) -> bool:
-    """Whether a load may write a key.  A shop keeps the rules of its newest file."""
-    is_known_shop = key.startswith(SHOPS) and key.removeprefix(SHOPS) in linked.shops
-    return not (is_known_shop or key.startswith(TRANSIENT))
 
 
 def _is_target(record_key: str) -> bool:

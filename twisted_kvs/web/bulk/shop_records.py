@@ -1,0 +1,49 @@
+"""
+Chooses between a shop's stored record and the one in a backup, without I/O.
+
+Head office is replaced, and a shop connects before the import begins.  Its record then
+has only the rules of its file.  If that record stayed, the rules, quota, pause and
+addresses of the backup would be lost.  If the backup always won, an import into a
+running head office would undo a removal, or let a stolen file in again.
+
+So the record of the newer file wins, and of two for one file, the one changed last.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import msgspec
+
+
+class _Record(msgspec.Struct):
+    """The fields of ``links.fleet.shops.Shop`` that a restore needs."""
+
+    issued: float = 0.0
+    changed_at: int = 0
+    quota: int = 0
+    is_paused: bool = False
+    state: str = "linked"
+
+
+def restored_record(stored: bytes | None, saved: bytes | None) -> bytes | None:
+    """Return the value that replaces the stored one; None if that stays."""
+    ours, theirs = _decoded(stored), _decoded(saved)
+    if not (stored and ours):
+        return saved
+    if not theirs or stored == saved:
+        return None
+    if (theirs.issued, theirs.changed_at) >= (ours.issued, ours.changed_at):
+        return saved
+    if ours.changed_at or theirs.state == "removed":
+        return None
+    # Only a newer file has written the record, and a file ends no quota and no pause.
+    kept = {"quota": theirs.quota, "is_paused": theirs.is_paused}
+    fields = msgspec.json.decode(stored) | {k: one for k, one in kept.items() if one}
+    return msgspec.json.encode(fields)
+
+
+def _decoded(value: bytes | None) -> _Record | None:
+    with suppress(msgspec.DecodeError):  # Without links, clients may write the key.
+        return msgspec.json.decode(value or b"", type=_Record)
+    return None
