@@ -1,0 +1,347 @@
+"""Head office keeps the rules of several shops apart."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+from msgspec import to_builtins
+from twisted.internet.defer import ensureDeferred
+
+from tests.groups.machines import MachinesCase, Reply
+from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
+from twisted_kvs.core.auth.link_tokens import LinkToken
+from twisted_kvs.core.errors import BadRequest
+from twisted_kvs.core.keys.link_rules import LinkRules, Rule
+from twisted_kvs.core.messages.link_changes import ChangedLinks, LinkChange, LinkRemoval
+from twisted_kvs.links.calls.mirrors import Load
+from twisted_kvs.links.calls.queues import Confirm
+from twisted_kvs.links.calls.reports import Report
+from twisted_kvs.links.ends.store import LinkStore
+from twisted_kvs.links.fleet.shops import Shop
+from twisted_kvs.links.fleet_commands import FleetCommands
+from twisted_kvs.links.registry import Registry
+from twisted_kvs.links.status import LinkStatus
+
+from .chain import RULES, Chain, ChainCase
+from .shops import NOW, SECRET, content, pass_wall_time, send, token_of
+
+OUTLET = LinkRules("outlet", push=("sale:",))
+"""At head office, its sales are under a prefix that other shops may want to pull."""
+PULL_OUTLET, SALES = Rule("pull", "outlet:"), Rule("push", "sale:")
+SET, REMOVE = "/kvs/links/set", "/kvs/links/remove"
+
+
+class ShopsCase(ChainCase):
+    """A chain whose head office knows more shops, which never call again."""
+
+    def wait(self, work: Any) -> Any:
+        return self.chain.machines.wait(ensureDeferred(work), limit_s=30)
+
+    def registry(self) -> Registry:
+        return Registry(LinkStore(self.office.nodes()[0]))
+
+    def introduce(self, rules: LinkRules, issued: float = 1.0) -> Shop:
+        token = LinkToken.issue(rules, days=90, now=issued)
+        shop: Shop = self.wait(self.registry().shop_of(token))
+        return shop
+
+    def change(self, *names: str, **fields: Any) -> ChangedLinks:
+        request = LinkChange([*names], **fields)
+        answer: ChangedLinks = self.wait(self.office.links().change(request))
+        return answer
+
+    def remove(self, name: str, **fields: Any) -> ChangedLinks:
+        request = LinkRemoval([name], **fields)
+        answer: ChangedLinks = self.wait(self.office.links().remove(request))
+        return answer
+
+    def revoke(self, name: str) -> None:
+        reports: Any = None
+        self.wait(FleetCommands(self.registry(), reports).forget([name]))
+
+    def links(self) -> dict[str, LinkStatus]:
+        found = self.wait(self.office.links().status(shows_keys=True))
+        return {one.name: one for one in found}
+
+    def start_after_outlet(self, **more: Any) -> None:
+        """Start a shop that pulls ``outlet:``, when the outlet is known already."""
+        rules = LinkRules.of(RULES.name, [*RULES.rules(), PULL_OUTLET])
+        self.chain = chain = Chain(rules, **more)
+        self.shop, self.office, self.advance = chain.shop, chain.office, chain.advance
+        self.addCleanup(chain.close)
+        chain.cut_line()
+        self.advance(3)
+        self.introduce(OUTLET)
+        self.office("SET", "outlet:hours", "9 to 5")
+        chain.heal()
+        self.advance(15)
+
+
+class OverlapTests(ShopsCase):
+    """A rule that reaches the keys of another shop does not run."""
+
+    def test_first_contact(self) -> None:
+        """Both ends name the other shop and its rule, and the other rules run."""
+        self.start_after_outlet()
+        self.assertIsNone(self.shop("GET", "outlet:hours"))
+        for link in self.chain.status(), self.links()["shop7"]:
+            assert link is not None
+            [late] = [one for one in link.rules if one.state != "live"]
+            self.assertEqual(late.rule, PULL_OUTLET)
+            self.assertIn("'push sale:' of outlet", late.reason)
+
+    def test_the_obstacle_is_dropped(self) -> None:
+        """The refused rule then starts by itself."""
+        self.start_after_outlet()
+        self.change("outlet", add=[Rule("send", "orders")], drop=[SALES])
+        self.chain.reach("live")
+        self.assertEqual(self.shop("GET", "outlet:hours"), b"9 to 5")
+
+    def test_another_change(self) -> None:
+        """It is not refused for the waiting rule, and does not let that one in."""
+        self.start_after_outlet()
+        [answer] = self.change("shop7", add=[Rule("pull", "offer:")]).links
+        self.assertIn("'push sale:' of outlet", answer.warnings[0])
+        self.advance(15)
+        self.assertIsNone(self.shop("GET", "outlet:hours"))
+
+    def test_set(self) -> None:
+        """The request names the other shop, and changes no shop at all."""
+        self.start()
+        self.introduce(OUTLET)
+        self.introduce(LinkRules("shop8", send=("orders",)))
+        before = self.wait(self.registry().read()).shops
+        error = self.assertRaises(
+            BadRequest, self.change, "shop7", "shop8", add=[PULL_OUTLET], quota=5
+        )
+        self.assertIn("'push sale:' of outlet", str(error))
+        self.assertEqual(self.wait(self.registry().read()).shops, before)
+
+    def test_one_name_for_all_shops(self) -> None:
+        """Two shops cannot get one list in the same request."""
+        self.start()
+        self.introduce(OUTLET)
+        rule = Rule("receive", "tasks", at_office="tasks")
+        self.assertRaises(BadRequest, self.chain.set, add=[rule])
+
+    def test_rules_that_0_8_0_has_registered(self) -> None:
+        """They stay in force after the update, and both shops get a warning."""
+        self.start_after_outlet(older="office")
+        self.chain.machines.speaks.clear()
+        self.office.kill()
+        self.office.start()
+        self.advance(15)
+        self.chain.set(add=[Rule("pull", "offer:")])
+        self.office("SET", "outlet:hours", "9 to 6")
+        self.advance(10)
+        self.assertEqual(self.shop("GET", "outlet:hours"), b"9 to 6")
+        self.assertEqual([len(one.warnings) for one in self.links().values()], [1, 1])
+
+    def test_a_member_of_0_8_0(self) -> None:
+        """It would not keep to a change, so head office takes none."""
+        self.start(older="office")
+        self.assertRaises(BadRequest, self.chain.set, quota=5)
+        self.assertRaises(BadRequest, self.remove, "shop7")
+
+    def test_two_operators(self) -> None:
+        """Of two rules that overlap only with each other, one is refused."""
+        self.start(office_nodes=2)
+        self.introduce(OUTLET)
+        self.advance(1)
+        rule, results = Rule("receive", "tasks", at_office="tasks"), list[object]()
+        for node, name in zip(self.office.nodes(), ("outlet", "shop7"), strict=True):
+            changing = self.office.links(node).change(LinkChange([name], add=[rule]))
+            ensureDeferred(changing).addCallbacks(
+                lambda _: results.append("done"), lambda one: results.append(one.type)
+            )
+        self.advance(5)
+        self.assertCountEqual(results, ["done", BadRequest])
+
+
+class RevocationTests(ShopsCase):
+    """The auth file revokes a name, and later lets it in again."""
+
+    def test_the_setup_is_back(self) -> None:
+        """The shop has its last rules, not those of its file, and no mirror holds."""
+        self.start()
+        self.shop("SET", "sale:1", "a")
+        self.change("shop7", add=[Rule("pull", "offer:")])
+        self.advance(10)
+        before = self.links()["shop7"]
+        self.chain.cut_line()
+        self.revoke("shop7")
+        self.assertEqual(self.links(), {})
+        self.chain.heal()
+        self.advance(10)
+        after = self.chain.reach("live", end=self.office)
+        self.assertEqual(
+            [one.rule for one in after.rules], [one.rule for one in before.rules]
+        )
+
+    def test_its_keys_were_given_away(self) -> None:
+        """The rule that now overlaps is refused."""
+        self.start()
+        self.introduce(OUTLET)
+        self.revoke("outlet")
+        self.change("shop7", add=[PULL_OUTLET])
+        self.assertEqual([rule for rule, _ in self.introduce(OUTLET).refused], [SALES])
+
+    def test_a_newer_file(self) -> None:
+        """It replaces the rules, but ends neither a quota nor a pause."""
+        self.start()
+        self.introduce(OUTLET)
+        self.change("outlet", add=[Rule("pull", "offer:")], quota=5, paused=True)
+        shop = self.introduce(OUTLET, issued=2.0)
+        self.assertEqual((shop.rules(), shop.quota, shop.is_paused), ([SALES], 5, True))
+
+
+class RemovalTests(ShopsCase):
+    """``--delete-keys`` deletes only what belongs to the removed shop."""
+
+    def test_keys_of_others(self) -> None:
+        """Pulled keys, shared lists, and keys with a similar name stay."""
+        self.start()
+        self.introduce(LinkRules.of("shop", RULES.rules()))
+        self.shop("SET", "sale:1", "a")
+        self.office("MSET", "price:1", 1, "shop:sales", 1, "shop:jobs:done", 1)
+        self.office("LPUSH", "orders", "one")
+        self.advance(2)
+        before = self.office("KEYS", "[^~]*")
+        self.office("LPUSH", "shop:jobs", "job")
+        self.assertEqual(self.remove("shop", delete_keys=True).deleted_keys, 1)
+        self.assertEqual(self.office("KEYS", "[^~]*"), before)
+
+    def test_keys_of_a_single_shop(self) -> None:
+        """Its prices and its orders stay, although no other shop has these rules."""
+        self.start()
+        self.office("SET", "price:1", "a")
+        self.office("LPUSH", "orders", "one")
+        self.assertEqual(self.remove("shop7", delete_keys=True).deleted_keys, 0)
+
+    def test_keys_that_another_shop_has_got(self) -> None:
+        """They stay, and the answer says whose they are."""
+        self.start()
+        self.introduce(LinkRules("outlet", receive=("sale:1",)))
+        self.remove("outlet")
+        self.change("shop7", add=[Rule("push", "sale:", at_office="outlet:sale:")])
+        self.shop("SET", "sale:1", "a")
+        self.advance(10)
+        [answer] = self.remove("outlet", delete_keys=True).links
+        self.assertIn("of shop7", answer.warnings[0])
+        self.assertEqual(self.office("GET", "outlet:sale:1"), b"a")
+
+    def test_a_refused_rule(self) -> None:
+        """It has never had the keys, so they stay."""
+        self.start()
+        self.office("SET", "price:sale:1", "head office's")
+        self.introduce(LinkRules("price", push=("sale:",)))
+        self.remove("price", delete_keys=True)
+        self.assertEqual(self.office("EXISTS", "price:sale:1"), 1)
+
+    def test_a_push_that_has_never_run(self) -> None:
+        """The keys that have made it hold are head office's, so they stay."""
+        self.start(allow=("stock:",))
+        self.office("SET", "books:1", "head office's")
+        self.change("shop7", add=[Rule("push", "stock:", at_office="books:")])
+        self.chain.reach("held")
+        [answer] = self.remove("shop7", delete_keys=True).links
+        self.assertEqual(self.office("EXISTS", "books:1"), 1)
+        self.assertNotIn("delete books:*", answer.changes)
+
+    def test_dry_run(self) -> None:
+        """It names the keys, and neither deletes them nor removes the shop."""
+        self.start()
+        self.shop("SET", "sale:1", "a")
+        self.advance(2)
+        [answer] = self.remove("shop7", delete_keys=True, dry_run=True).links
+        self.assertIn("delete shop7:sale:*", answer.changes)
+        self.assertEqual(self.office("EXISTS", "shop7:sale:1"), 1)
+        self.assertIn("shop7", self.links())
+
+
+class RequestTests(MachinesCase):
+    """What the HTTP port of a head office with an auth file refuses."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        pass_wall_time(self)
+        (auth := Path(self.mktemp())).write_bytes(SECRET + b"\n")
+        self.office = self.machine(1, KVS_AUTH_FILE=str(auth))
+        self.network.advance(1)
+        content(send(self.office, Report("0.9.0", 30, 0, [])).reply)
+
+    def post(
+        self,
+        path: str,
+        body: object,
+        rights: str = "admin read write",
+        prefix: str = "",
+    ) -> Reply:
+        token = AccessToken("ann", frozenset(rights.split()), prefix, NOW + 1e6)
+        header = f"Bearer {encode_token(token, SECRET)}"
+        return self.office.ask("POST", path, body, Authorization=header)
+
+    def test_rights(self) -> None:
+        """A change needs all rights for all keys; a removal reads no key."""
+        body = {"all": True, "dry_run": True}
+        for rights, prefix, statuses in (
+            ("admin read write", "", [200, 200]),
+            ("admin write", "", [403, 200]),
+            ("admin read", "", [403, 403]),
+            ("read write", "", [403, 403]),
+            ("admin read write", "price:", [403, 403]),
+        ):
+            found = [self.post(p, body, rights, prefix).status for p in (SET, REMOVE)]
+            self.assertEqual(found, statuses, (rights, prefix))
+
+    def test_a_shops_token(self) -> None:
+        """It cannot change or remove a shop, not even its own."""
+        for path in SET, REMOVE:
+            header = f"Bearer {token_of()}"
+            reply = self.office.ask("POST", path, {"all": True}, Authorization=header)
+            self.assertIn(reply.status, (401, 403))
+
+    def test_bad_bodies(self) -> None:
+        """Each gets 400 with its cause."""
+        many = [{"kind": "pull", "name": f"{n}:"} for n in range(30)]
+        changes: list[tuple[dict[str, object], str]] = [
+            ({"quota": -1}, "quota"),
+            ({"pause": True}, "pause"),
+            ({"keep": "both"}, "keep"),
+            ({"ca": "no PEM"}, "PEM"),
+            ({"office": ["office:8080"]}, "https://"),
+            ({"add": [{"kind": "pull", "name": ""}]}, "printable"),
+            ({"add": [{"kind": "pull", "name": "a", "db": 99}]}, "database"),
+            ({"add": [{"kind": "pull", "name": "a", "at_office": "~"}]}, "~link:"),
+            ({"add": [{"kind": "pull", "name": "a\xa0as\xa0b"}]}, "printable"),
+            ({"add": many}, "34 rules"),
+            ({"drop": to_builtins(RULES.rules())}, "0 rules"),
+        ]
+        cases: list[tuple[str, object, str]] = [
+            (SET, {"all": True, **fields}, cause) for fields, cause in changes
+        ]
+        for path in SET, REMOVE:
+            cases += [
+                (path, b"\xff", "expected JSON"),
+                (path, {}, "or all"),
+                (path, {"all": True, "links": ["shop7"]}, "or all"),
+                (path, {"links": ["shop7", "shop8"]}, "no shop 'shop8'"),
+            ]
+        for path, body, cause in cases:
+            reply = self.post(path, body)
+            self.assertEqual(reply.status, 400, body)
+            self.assertIn(cause, reply.fields["msg"])
+
+    def test_a_dropped_rule(self) -> None:
+        """The shop's token still has the rule, and can use it no more."""
+        content(send(self.office, Load(SALES)).reply)
+        self.post(SET, {"all": True, "drop": [to_builtins(SALES)]})
+        self.assertEqual(send(self.office, Load(SALES)).reply.status, 403)
+
+    def test_settling_tells_nothing(self) -> None:
+        """A shop may settle any valid queue, and learns nothing about its list."""
+        call = Confirm(Rule("receive", "any", at_office="orders"), [])
+        self.assertEqual(content(send(self.office, call).reply), {"waiting": 0})
+        invalid = Confirm(Rule("receive", "any", db=99), [])
+        self.assertEqual(send(self.office, invalid).reply.status, 403)
