@@ -68,9 +68,11 @@ class _Backup(NamedTuple):
 class HarshPlay(Play):
     """Runs a history on a line with a speed, and checks the status meanwhile."""
 
-    def __init__(self, shops: int, offices: int, seed: int, directory: Path) -> None:
+    def __init__(
+        self, shops: int, offices: int, seed: int, directory: Path, **more: Any
+    ) -> None:
         """:param directory: for backups."""
-        super().__init__(shops, offices, seed, wire=Wire())
+        super().__init__(shops, offices, seed, wire=Wire(), **more)
         self.chain.reach("live", end=self.chain.office)
         self._directory, self._rng = directory, Random(seed)
         self._statuses = StatusCheck(self.chain, self._flows.values())

@@ -9,12 +9,14 @@ from .strategies import END, KEY, NODE, WRITES, operation
 LARGE_KEY, PAGED = "g g g h", "hash hash set zset"
 
 
-def _joined(*parts: st.SearchStrategy[str] | str) -> st.SearchStrategy[str]:
+def joined(*parts: st.SearchStrategy[str] | str) -> st.SearchStrategy[str]:
+    """Draw these parts of a history, one after the other."""
     drawn = [st.just(one) if isinstance(one, str) else one for one in parts]
     return st.tuples(*drawn).map(lambda texts: "; ".join(filter(None, texts)))
 
 
-def _maybe(part: st.SearchStrategy[str]) -> st.SearchStrategy[str]:
+def maybe(part: st.SearchStrategy[str]) -> st.SearchStrategy[str]:
+    """Draw a part of a history, or nothing."""
     return st.one_of(st.just(""), part)
 
 
@@ -60,8 +62,8 @@ HUGE = st.one_of(
     operation("flood", end="HERE", keys="1 3", kb="600 600 1200"),
     operation("push_large", end="HERE", kb="400 1200"),
 )
-TRADE = st.lists(_joined(WRITES, WAITS), min_size=1, max_size=3).map("; ".join)
-TROUBLE = _maybe(_joined(FAULTS, WAITS))
+TRADE = st.lists(joined(WRITES, WAITS), min_size=1, max_size=3).map("; ".join)
+TROUBLE = maybe(joined(FAULTS, WAITS))
 FAST, SLOW = "1000 100000", "16 16 64 128"
 PROXY = "none tunnel nginx strict"
 ANY_LINE = operation("line", kbit=f"64 {FAST}", proxy=PROXY)
@@ -70,53 +72,53 @@ ANY_LINE = operation("line", kbit=f"64 {FAST}", proxy=PROXY)
 def _rounds(
     *parts: st.SearchStrategy[str] | str, least: int = 1, most: int = 3
 ) -> st.SearchStrategy[str]:
-    one_round = _at_an_end(_joined(*parts))
+    one_round = _at_an_end(joined(*parts))
     return st.lists(one_round, min_size=least, max_size=most).map("; ".join)
 
 
-_ORDER = _maybe(operation("prompt_order"))
+_ORDER = maybe(operation("prompt_order"))
 LINES = st.one_of(
-    _joined(
+    joined(
         operation("line", kbit=SLOW, proxy=PROXY),
-        _maybe(operation("flap", up_s="15 40 90")),
+        maybe(operation("flap", up_s="15 40 90")),
         _rounds(TROUBLE, BULKS, TRADE, _ORDER, most=2),
     ),
-    _joined(
+    joined(
         operation("line", kbit=FAST, proxy=PROXY),
         _rounds(TROUBLE, HUGE, TRADE, _ORDER, most=2),
     ),
 )
 _REFUSED = st.one_of(
-    _joined(
+    joined(
         operation("cap", end="THERE", kb="300"),
         operation("flood", end="HERE", keys="30 100", kb="4 15"),
     ),
-    _joined(
+    joined(
         operation("limit", end="THERE", kb="100"),
         operation("push_large", end="HERE", kb="150")
         | operation("flood", end="HERE", keys="1", kb="150"),
     ),
-    _joined(operation("cap", end="THERE", kb="100"), FILLS, BULKS),
+    joined(operation("cap", end="THERE", kb="100"), FILLS, BULKS),
 )
 CAPS = _at_an_end(
-    _joined(
+    joined(
         operation("line", kbit=f"128 {FAST}", proxy=PROXY),
-        _maybe(operation("cap", end="HERE", kb="3000")),
+        maybe(operation("cap", end="HERE", kb="3000")),
         _REFUSED,
         WAITS,
         _rounds(TRADE, TROUBLE, _ORDER, most=2),
-        _maybe(operation("quiet")),
-        _maybe(operation("flood", end="HERE", keys="30 520", kb="0.01")),
+        maybe(operation("quiet")),
+        maybe(operation("flood", end="HERE", keys="30 520", kb="0.01")),
     )
 )
 COLLECTIONS = _at_an_end(
-    _joined(
+    joined(
         ANY_LINE,
-        _maybe(operation("pages", end=END, items="8 64")),
+        maybe(operation("pages", end=END, items="8 64")),
         FILLS,
         WAITS,
         st.lists(
-            _joined(
+            joined(
                 st.one_of(
                     EDITS,
                     EDITS,
@@ -128,7 +130,7 @@ COLLECTIONS = _at_an_end(
             ),
             max_size=8,
         ).map("; ".join),
-        _maybe(operation("cheap_edit", end="HERE", key=LARGE_KEY, how="set remove")),
+        maybe(operation("cheap_edit", end="HERE", key=LARGE_KEY, how="set remove")),
     )
 )
 _SPLITS = st.one_of(
@@ -140,13 +142,13 @@ _SPLITS = st.one_of(
     operation("restore", end=END, what="snapshot", choice="continue fill"),
 )
 REPLICAS = _at_an_end(
-    _joined(
+    joined(
         operation("line", kbit=f"128 {FAST}", proxy=PROXY),
         operation("pages", end=END, items="8 64"),
         operation("fill", end="HERE", key="g", kind=PAGED, items="600"),
         WAITS,
         st.lists(
-            _joined(EDITS, _SPLITS | FAULTS, EDITS | FILLS | WRITES, WAITS),
+            joined(EDITS, _SPLITS | FAULTS, EDITS | FILLS | WRITES, WAITS),
             min_size=2,
             max_size=6,
         ).map("; ".join),
@@ -157,24 +159,24 @@ _BROKEN_LOAD = operation(
     "load", end="HERE", how="plain keep", line_s="0 0.5", lines="-1 2 5 9 14 18"
 )
 IMPORTS = _at_an_end(
-    _joined(
+    joined(
         ANY_LINE,
         "write_all end=shop; write_all end=office",
-        _maybe(FILLS),
+        maybe(FILLS),
         operation("push", end="THERE", elements="2 50 50"),
         TRADE,
         operation("wait", seconds="0.1 5 5"),
-        _maybe(_joined("cut_line", operation("push", end="HERE", elements="2 50"))),
+        maybe(joined("cut_line", operation("push", end="HERE", elements="2 50"))),
         "backup end=HERE; heal_line",
-        _maybe(operation("delete", end="THERE", key=KEY)),
-        _maybe(TRADE),
+        maybe(operation("delete", end="THERE", key=KEY)),
+        maybe(TRADE),
         operation("wait", seconds="0.1 5 20"),
         TROUBLE,
-        _maybe(_joined("wipe end=HERE", TRADE, WAITS)),
+        maybe(joined("wipe end=HERE", TRADE, WAITS)),
         st.one_of(
             _LOAD,
             _BROKEN_LOAD,
-            _joined(_BROKEN_LOAD, TRADE, _LOAD | operation("unpause", end="HERE")),
+            joined(_BROKEN_LOAD, TRADE, _LOAD | operation("unpause", end="HERE")),
         ),
         TRADE,
         TROUBLE,
@@ -183,33 +185,33 @@ IMPORTS = _at_an_end(
 )
 _MISTAKE = st.one_of(
     operation("unlinked", key=KEY, how="set delete"),
-    _joined(
+    joined(
         operation("clock", end=END, ahead_s="3600 -3600"),
         operation("expire", end=END, key=KEY, after_ms="900000"),
     ),
-    _joined(operation("cut_line"), BULKS, "wait seconds=30"),
+    joined(operation("cut_line"), BULKS, "wait seconds=30"),
     operation("twin"),
 )
-MISTAKES = _joined(
+MISTAKES = joined(
     ANY_LINE,
     "write_all end=shop; write_all end=office",
     _rounds(TRADE, _MISTAKE, WAITS, TROUBLE, most=2),
 )
-_WORK = st.one_of(BULKS, BULKS, _joined(FILLS, WAITS, EDITS), EDITS, TRADE)
+_WORK = st.one_of(BULKS, BULKS, joined(FILLS, WAITS, EDITS), EDITS, TRADE)
 _LINE_CHANGES = st.one_of(
     operation("line", kbit=f"32 128 {FAST}", proxy=PROXY),
     operation("flap", up_s="15 40"),
 )
 _RESTORES = st.one_of(
     operation("backup", end=END),
-    _joined("wipe end=HERE", WAITS, _LOAD),
+    joined("wipe end=HERE", WAITS, _LOAD),
     _LOAD,
-    _joined(_BROKEN_LOAD, _maybe(operation("unpause", end="HERE"))),
+    joined(_BROKEN_LOAD, maybe(operation("unpause", end="HERE"))),
 )
-EVERYTHING = _joined(
+EVERYTHING = joined(
     operation("line", kbit=f"128 {FAST}", proxy=PROXY),
-    _maybe(operation("cap", end=END, kb="200 600")),
-    _maybe(operation("limit", end=END, kb="100")),
+    maybe(operation("cap", end=END, kb="200 600")),
+    maybe(operation("limit", end=END, kb="100")),
     _rounds(
         _WORK,
         WAITS,

@@ -10,7 +10,7 @@ from typing import Any
 from twisted.internet.defer import ensureDeferred
 from twisted.trial.unittest import FailTest
 
-from tests.links.chain import Chain, Cluster
+from tests.links.chain import RULES, Chain, Cluster
 from twisted_kvs.core.errors import ConditionFailed
 from twisted_kvs.core.settings import PageSize, Settings
 from twisted_kvs.links import queues
@@ -73,6 +73,10 @@ class Play:
                 if self._checked_vv.get(node) != (vv := node.replica.durable.vv):
                     self._checked_vv[node] = vv
                     flow.check_node(node)
+                    self._check_node(node)
+
+    def _check_node(self, node: Node) -> None:
+        """Check more of a node that has stored a write."""
 
     def _run(self, end: str, *commands: tuple[Any, ...]) -> bool:
         """Run a transaction, at each primary in turn; return whether it succeeded."""
@@ -283,9 +287,8 @@ class Play:
 
     def _choose(self) -> bool:
         status = self.chain.status()
-        holds = {
-            r.rule.kind: r.hold for r in (status.rules if status else ()) if r.hold
-        }
+        rules = [r for r in (status.rules if status else ()) if r.rule in RULES.rules()]
+        holds = {one.rule.kind: one.hold for one in rules if one.hold}
         if not (holds and self._choice):
             return False
         for flow in self._flows.values():
@@ -299,18 +302,25 @@ class Play:
     def _settle_s(self) -> float:
         return SETTLE_S
 
+    def _prepare_settling(self) -> None:
+        """Do what else an operator must do, so that the link can become live."""
+
+    def _lacking(self) -> str:
+        return "".join(map(Flow.lacking, self._flows.values()))
+
     def settle(self) -> None:
         """End all faults, choose for a restore's holds, and wait for all data."""
         self._end_faults()
         chain, flows, lacking = self.chain, self._flows.values(), ""
         for _ in range(limit_s := int(self._settle_s())):
             self.wait(1)
+            self._prepare_settling()
             self._choose()
             status = chain.status()
             if status is None or status.state != "live" or chain.late:
                 rules = status.rules if status else ()
                 lacking = f"not live: {[one for one in rules if one.state != 'live']}"
-            elif not (lacking := "".join(map(Flow.lacking, flows))):
+            elif not (lacking := self._lacking()):
                 break
         assert not lacking, f"no progress in {limit_s} s: {lacking}"
         for flow in flows:

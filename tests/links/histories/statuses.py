@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from tests.links.chain import Chain, Cluster
+from tests.links.chain import RULES, Chain, Cluster
 from twisted_kvs.links.calls.reports import RuleStatus
 
 from .flows import Flow
@@ -45,7 +45,7 @@ class StatusCheck:
             missing = dict(zip(flow.kinds, overdue, strict=True))
             for end, status in statuses.items():
                 for rule in status.rules if status else ():
-                    if rule.rule.kind in missing:
+                    if rule.rule.kind in missing and rule.rule in RULES.rules():
                         self._check(flow, end, rule, missing[rule.rule.kind])
 
     def _check(
