@@ -33,7 +33,7 @@ const WORST_FIRST = [LINK_COLUMNS.State.compare, LINK_COLUMNS.Setup.compare,
 
 // It has its own pace, so that a slow answer does not delay the rest of the page.
 async function loadLinks() {
-  // A list that was pressed has not been drawn.
+  // Draw again, since `show` leaves a list as it is while it is pressed.
   if (linked.node === viewed() && performance.now() < linked.dueAt) return drawLinks();
   Object.assign(linked, { node: viewed(), dueAt: Infinity });
   await run("links", async () => {
@@ -114,7 +114,7 @@ function linkAge(time) {
 function linkSize(bytes) {
   if (typeof bytes !== "number") return "";
   const power = Math.min(Math.floor(Math.log2(bytes || 1) / 10), 4);
-  return `${(bytes / 1024 ** power).toLocaleString("en", { maximumFractionDigits: 1 })}\u00a0${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
+  return `${(bytes / 1024 ** power).toLocaleString("en", { maximumFractionDigits: 1 })}\u00a0${["bytes", "KiB", "MiB", "GiB", "TiB"][power]}`;
 }
 
 const linkTitle = ({ name, end }) => (end === "shop" ? `Head office, as ${name}` : name);
