@@ -85,21 +85,23 @@ class LinkedKeys:
         its keys; empty if they may."""
         self.queues: dict[str, list[str]] = {}
         """For the scope of each list, the keys of the records of its queues."""
-        self.shops: set[str] = set()
         self.own = self.in_file
         """The rules of this cluster's link, if it is a shop."""
+        has_shops = False
         for value in stored:
             with suppress(msgspec.DecodeError):  # Skip a client's old value.
                 rules = _decode(value or b"")
                 if rules.name and (listed := rules.rules()):  # A removed shop has none.
                     self._add(listed, rules.name)
-                    self.shops.add(rules.name)
-                elif self.own and not rules.name and rules.file_id == self.file_id:
+                    has_shops = True
+                elif rules.name:
+                    # If its record were evicted or flushed, its file would work again.
+                    self._add_prefix(0, RECORDS.encode(), "")
+                elif self.own and rules.file_id == self.file_id:
                     self.own = LinkRules.of(self.own.name, rules.rules())
-        self.has_shops = bool(self.shops)
         if self.own is not None:
             self._add(self.own.rules(), "")
-        self.any = self.has_shops or self.own is not None
+        self.any = has_shops or self.own is not None
         """Whether the cluster has links."""
         for db in range(DATABASES if self.any else 0):
             self._add_prefix(db, RECORDS.encode(), "holds the state of a link")
@@ -127,7 +129,7 @@ class LinkedKeys:
         return [reason for reason in hits if reason is not None]
 
     def __contains__(self, key: str) -> bool:
-        if not self.any:
+        if not self._prefixes:
             return False
         db_and_name = database_and_name(key)
         return db_and_name in self._lists or bool(self._reasons(*db_and_name))
