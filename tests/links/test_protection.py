@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from .test_registry import ShopsCase
+from twisted_kvs.simulation.world.redis_client import RefusedCommand
+
+from .test_fleet import OFFERS
+from .test_registry import OUTLET, ShopsCase
 
 
 class RemovalTests(ShopsCase):
@@ -19,3 +22,26 @@ class RemovalTests(ShopsCase):
         self.advance(30)
         self.assertEqual((self.links(), self.office("KEYS", "[^~]*")), ({}, []))
         self.assertEqual(self.office("DEL", "~link:shop:shop7"), 1)
+
+
+class NewRuleTests(ShopsCase):
+    """A rule has only just been stored."""
+
+    def test_in_a_shop(self) -> None:
+        """No client can change or flush the first pulled key, at any node."""
+        self.start(shop_nodes=2)
+        self.office("SET", "offer:1", "a")
+        self.chain.set(add=[OFFERS])
+        while not self.shop("GET", "offer:1"):
+            self.advance(0.01)
+        self.assertRaises(RefusedCommand, self.shop, "SET", "offer:1", "b")
+        self.shop("FLUSHALL", at=self.shop.nodes()[1])
+        self.assertEqual(self.shop("GET", "offer:1"), b"a")
+
+    def test_at_head_office(self) -> None:
+        """``FLUSHALL`` spares the keys of a shop from its first contact on."""
+        self.start()
+        self.office("SET", "outlet:sale:1", "a")
+        self.introduce(OUTLET)
+        self.office("FLUSHALL")
+        self.assertEqual(self.office("GET", "outlet:sale:1"), b"a")
