@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted_kvs.simulation.world.redis_client import RefusedCommand
 
-from .test_fleet import OFFERS
+from .test_fleet import OFFERS, ORDERS, PRICES
 from .test_registry import OUTLET, ShopsCase
 
 
@@ -45,3 +45,17 @@ class NewRuleTests(ShopsCase):
         self.introduce(OUTLET)
         self.office("FLUSHALL")
         self.assertEqual(self.office("GET", "outlet:sale:1"), b"a")
+
+
+class ProxyTests(ShopsCase):
+    """A node of the shop stores no keys, so its settings have only the file's rules."""
+
+    def test_status(self) -> None:
+        """It shows the rules that head office has changed, as the replicas do."""
+        self.start(shop_nodes=3, k=2)
+        self.chain.set(add=[OFFERS], drop=[PRICES, ORDERS])
+        self.advance(20)
+        [proxy] = [one for one in self.shop.nodes() if not one.members.is_replica]
+        [link] = self.wait(self.shop.links(proxy).status(shows_keys=True))
+        self.assertEqual(link.state, "live")
+        self.assertNotIn(PRICES, [one.rule for one in link.rules])

@@ -67,6 +67,12 @@ class LinkedKeys:
         self._version: list[Dot] = []
         self.set_shops(())
 
+    def with_shops(self, stored: Iterable[bytes | None]) -> LinkedKeys:
+        """Return a copy for these values under ``SHOPS``, which a proxy must read."""
+        linked = LinkedKeys(self.in_file, self.file_id)
+        linked.set_shops(stored)
+        return linked
+
     def refresh(self, antichains: PendingSiblings) -> None:
         """Read the rules of the shops from a replica's store, if they have changed."""
         version = [entry.dot for entry in antichains.durable(SHOPS_VERSION)]

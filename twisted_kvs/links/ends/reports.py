@@ -189,8 +189,8 @@ class LinkReports:
 
     async def survey(self, shops: Collection[Shop]) -> list[LinkStatus]:
         """Return this cluster's own link, if it is a shop, and these shops' links."""
-        links = dict[str, LinkRules]()
-        if own := self.store.node.linked_keys.own:
+        links, linked = dict[str, LinkRules](), self.store.node.linked_keys
+        if own := linked.in_file and linked.with_shops([await self._bytes(SHOPS)]).own:
             links[""] = own
         links |= {one.name: one for one in shops}
         self._backlogs.drop_unused()
