@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from tests.web.bulk.bulk_case import PATH, TYPE, put, text
+from tests.web.fakes import RawClient
+from twisted_kvs.core.keys.link_rules import Rule
+from twisted_kvs.core.settings import Settings
 from twisted_kvs.simulation.world.redis_client import RefusedCommand
 
 from .test_fleet import OFFERS, ORDERS, PRICES
@@ -59,3 +63,14 @@ class ProxyTests(ShopsCase):
         [link] = self.wait(self.shop.links(proxy).status(shows_keys=True))
         self.assertEqual(link.state, "live")
         self.assertNotIn(PRICES, [one.rule for one in link.rules])
+
+    def test_import(self) -> None:
+        """``kvs import --keep`` leaves out the list of a queue that was added."""
+        self.start(shop_nodes=2, k=1, shop=Settings(link_file_id="first"))
+        self.chain.set(add=[Rule("receive", "labels")])
+        self.advance(20)
+        client = RawClient.of(self.shop.http_port(self.shop.nodes()[1]))
+        body = text(put("labels"), put("other"))
+        client.send(b"POST", PATH, body, content_type=TYPE, if_none_match="*")
+        self.advance(5)
+        self.assertEqual(self.shop("KEYS", "[lo]*"), [b"other"])

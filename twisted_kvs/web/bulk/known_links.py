@@ -27,11 +27,13 @@ class KnownLinks:
     def __init__(self) -> None:
         self._keys, self._etag = LinkedKeys(None), ""
 
-    async def current(self, target: NodeTarget, own: LinkRules | None) -> LinkedKeys:
-        """:param own: the rules of this cluster's link, if it is a shop."""
+    async def current(
+        self, target: NodeTarget, own: LinkRules | None, file_id: str
+    ) -> LinkedKeys:
+        """:param own: the rules of this cluster's file, if it is a shop."""
         etag = (await target.read(SHOPS_VERSION)).etag
         if (etag, own) != (self._etag, self._keys.in_file):
-            keys = LinkedKeys(own)
+            keys = LinkedKeys(own, file_id)
             shops = await target.entries(SHOPS, values=True) if etag else []
             keys.set_shops([one.value for one in shops])
             self._keys, self._etag = keys, etag

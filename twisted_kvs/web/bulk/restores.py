@@ -61,7 +61,7 @@ class Restore:
     def __post_init__(self) -> None:
         self._id = self.import_id
         self._linked = self.node.linked_keys
-        self._own, self._has_read_own = self.node.linked_keys.own, False
+        self._own, self._has_read_own = self.node.linked_keys.in_file, False
         self._is_backup = self._is_increment = self._is_at_end = False
         self.is_whole = False
         """Whether the load has lines, and they are no backup that must go on."""
@@ -149,7 +149,8 @@ class Restore:
     async def _linked_keys(self) -> LinkedKeys:
         if self._is_backup and not (self._own or self._has_read_own):
             self._own, self._has_read_own = await recorded_rules(self.target), True
-        self._linked = await self.known.current(self.target, self._own)
+        file_id = self.node.linked_keys.file_id
+        self._linked = await self.known.current(self.target, self._own, file_id)
         return self._linked
 
     def _may_add(self, key: str, linked: LinkedKeys) -> bool:
