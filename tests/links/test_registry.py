@@ -118,6 +118,12 @@ class OverlapTests(ShopsCase):
         self.assertIn("'push sale:' of outlet", str(error))
         self.assertEqual(self.wait(self.registry().read()).shops, before)
 
+    def test_the_records_of_links(self) -> None:
+        """The name of a shop cannot lead a rule to them."""
+        self.start(LinkRules("link", pull=("price:",)))
+        with self.assertRaisesRegex(BadRequest, "names ~link: at head office"):
+            self.change("link", add=[Rule("pull", "x:", at_office="~{shop}:")])
+
     def test_one_name_for_all_shops(self) -> None:
         """Two shops cannot get one list in the same request."""
         self.start()

@@ -40,6 +40,7 @@ SHOP = "{shop}"
 _SEPARATOR = "\N{NO-BREAK SPACE}as\N{NO-BREAK SPACE}"
 """Separates the two names of a rule in files and keys.  A name may have an ordinary
 space, but not this one.  So 0.8.0 refuses such a rule, and does not misread it."""
+_OTHER_KEYS = f"other keys than those of the links, {RECORDS}"
 _DATABASE = re.compile(r"([0-9]{1,2})/(.*)", re.DOTALL)
 
 
@@ -156,6 +157,10 @@ class LinkRules(msgspec.Struct, frozen=True, omit_defaults=True):
             )
         for rule in rules:
             rule.check()
+            if _reaches_records(name := rule.name_at(self.name).decode()):
+                raise BadConfiguration(
+                    f"'{rule}' names {name} at head office; expected {_OTHER_KEYS}"
+                )
         for first, other in combinations(rules, 2):
             for shop, where in ("", "in the shop"), (self.name, "at head office"):
                 if _includes(first, other, shop) or _includes(other, first, shop):
@@ -193,10 +198,13 @@ def _fault(name: str) -> str:
             name.isprintable() and 0 < len(name) <= NAME_CHARACTERS_MAX
         ),
         "a prefix or list, not a pattern: leave out the *": name.endswith("*"),
-        f"other keys than those of the links, {RECORDS}": name.startswith(RECORDS)
-        or RECORDS.startswith(name),
+        _OTHER_KEYS: _reaches_records(name),
     }
     return next((expected for expected, applies in faults.items() if applies), "")
+
+
+def _reaches_records(name: str) -> bool:
+    return name.startswith(RECORDS) or RECORDS.startswith(name)
 
 
 def _includes(rule: Rule, other: Rule, shop: str) -> bool:
