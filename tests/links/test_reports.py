@@ -76,6 +76,12 @@ class LimitTests(ReportCase):
         ):
             self.assertEqual(self.call(good | fields).status, 400, f"{fields!r:.99}")
 
+    def test_long_prefixes_are_shortened(self) -> None:
+        """A shop cannot make head office store more with the field ``allow``."""
+        long = Report("0.9.0", 30, 0, [], allow=("x" * 1000,) * 32)
+        short = msgspec.json.encode(long.shortened(REPORT_BYTES_MAX))
+        self.assertLess(len(short), REPORT_BYTES_MAX)
+
     def test_the_longest_report_is_shortened(self) -> None:
         """It keeps the states and the holds."""
         text = "x" * TEXT_MAX

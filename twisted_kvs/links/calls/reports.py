@@ -30,6 +30,7 @@ REPORT_BYTES_MAX = 12 * 1024
 a line of 16 kbit/s carries this in 6 s."""
 TEXT_MAX = 1000
 """The length of a ``Text``."""
+_PREFIX_MAX = len("15/") + NAME_CHARACTERS_MAX
 State: TypeAlias = Literal["live", "behind", "cut", "held"]
 """The state of a link or rule, from the best to the worst: up to date, behind, cut off
 from head office, or waiting for an operator."""
@@ -254,7 +255,12 @@ class Report(Call[Reported], frozen=True):
                 for one in self.rules
             ]
             positions = self.positions if has_positions else []
-            yield replace(self, rules=rules, positions=positions)
+            yield replace(
+                self,
+                rules=rules,
+                positions=positions,
+                allow=self.allow and tuple(one[:_PREFIX_MAX] for one in self.allow),
+            )
 
 
 CALLS = (Report,)
