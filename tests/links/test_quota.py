@@ -13,6 +13,7 @@ from twisted_kvs.core.auth.link_tokens import LinkToken
 from twisted_kvs.core.errors import CapReached
 from twisted_kvs.core.keys.link_rules import LinkRules, Rule
 from twisted_kvs.core.messages.quotas import Quota
+from twisted_kvs.core.messages.requests import Write
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.eviction import quotas
 from twisted_kvs.eviction.holdings import Holdings
@@ -21,6 +22,7 @@ from twisted_kvs.links import gzip_messages
 from twisted_kvs.links.calls.mirrors import Apply, Change, Progress, Stored, Update
 from twisted_kvs.links.calls.pieces import BeginUpload
 from twisted_kvs.links.calls.queues import Accept
+from twisted_kvs.links.ends.store import LinkStore
 from twisted_kvs.links.status import LinkStatus
 
 from .chain import RULES, ChainCase
@@ -258,6 +260,16 @@ class ListTests(QuotaCase):
 
 class ClusterTests(QuotaCase):
     """A head office of several nodes."""
+
+    def test_a_member_of_0_8_0(self) -> None:
+        """It would refuse each write with a quota, so an imported one rests."""
+        self.start_with()
+        record = Write("~link:shop:shop7", self.office("GET", "~link:shop:shop7"))
+        self.start(OWN_LIST, older="office")
+        writing = LinkStore(self.office.nodes()[0]).write(record)
+        self.chain.machines.wait(ensureDeferred(writing), limit_s=5)
+        self.sell(30)
+        self.assertEqual(self.sales(), 30)
 
     def test_all_nodes_share_it(self) -> None:
         """The shop gains nothing by dialling other nodes, also a proxy."""

@@ -42,6 +42,8 @@ def store_for(store: LinkStore, shop: Shop, call: Call[Any]) -> LinkStore:
     """Return the store for one call of a shop, which enforces the shop's quota."""
     if not (shop.quota and isinstance(call, RuleCall) and _is_own(call.rule)):
         return store
+    if store.node.protocol.version < LINK_PROTOCOL:
+        return store  # An import has brought the quota; 0.8.0 would refuse the write.
     rules = dict.fromkeys([call.rule, *filter(_is_own, shop.rules())])
     holdings = tuple(_holding(store, shop.name, rule) for rule in rules)
     end, replaces = MirrorEnd(store, shop.name, call.rule), None
