@@ -41,6 +41,21 @@ class LinkGuardTests(SynchronousTestCase):
         """The records are not sent if a list may be incomplete."""
         self.assertEqual(self.convert(None, RECORD, put("a")), [put("a")])
 
+    def test_setups(self) -> None:
+        """Each shop is back at the rules of its file, and the operator is told so."""
+        file = {"name": "shop7", "pull": ["price:"]}
+        plain = put("~link:shop:shop7") | {"value": file | {"issued": 1.5}}
+        setup = {"pull": ["offer:"], "changes": ["a"], "file": file, "quota": 9}
+        changed = plain | {"value": file | {"issued": 1.5} | setup}
+        removed = put("~link:shop:b") | {"value": {"name": "b", "state": "removed"}}
+        learned = put("~link:shop:") | {"value": {"name": "", "wanted": []}}
+        self.assertEqual((self.convert(None, plain), self.said), ([plain], []))
+        self.assertEqual(
+            self.convert(None, changed, removed, learned), [plain, SKIPPED, SKIPPED]
+        )
+        [warning] = self.said
+        self.assertIn("the rules of its file", warning)
+
     def test_keep_at_head_office(self) -> None:
         """Only the keys that links write are left out."""
         rules = LinkRules("shop7", ("price:",), ("sale:",), (), ("3/jobs",))

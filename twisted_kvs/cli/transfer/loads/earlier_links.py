@@ -5,6 +5,10 @@ Such a cluster cannot pause its links, and writes every line.  ``kvs import --ke
 would put jobs back into a list from which they were delivered, so these lines are left
 out.  A restore writes the records of links last: they end the holds of an empty head
 office, and orders would then arrive in a list that the import has yet to replace.
+
+0.8.0 runs only the rules of a link's file.  It would take a shop's stored setup for a
+link without a name, and keep the keys of its pulls read-only for ever.  So setups are
+left out, and head office gets the rules of each file.
 """
 
 from __future__ import annotations
@@ -18,7 +22,7 @@ from twisted_kvs.client import Client
 from twisted_kvs.core.errors import Forbidden
 from twisted_kvs.core.keys.databases import encoded_key
 from twisted_kvs.core.keys.link_pause import TRANSIENT
-from twisted_kvs.core.keys.link_rules import MIRRORS, QUEUES, RECORDS
+from twisted_kvs.core.keys.link_rules import KINDS, MIRRORS, QUEUES, RECORDS
 from twisted_kvs.core.queries.linked_keys import SHOPS, LinkedKeys, rules_of_records
 from twisted_kvs.web.bulk.lines import LINE_BYTES_MAX, LineSplitter
 
@@ -27,6 +31,11 @@ _UNPAUSED = (
     "a member runs a release that cannot pause links, so elements that shops send "
     "during the import may be lost; keep the shops away until it has ended"
 )
+_NO_SETUPS = (
+    "0.8.0 cannot hold what kvs link set and kvs link rm have changed: each shop runs "
+    "the rules of its file again, and a removed one must be revoked"
+)
+_SETUP_FIELDS = {"changes", "quota", "is_paused", "state", "wanted"}
 
 
 class _KeyOrCheckpoint(msgspec.Struct, gc=False):
@@ -93,10 +102,26 @@ class LinkGuard:
             self._warn_once(_UNPAUSED)
             self._records.append(text)
             return b""
+        elif name.startswith(SHOPS):
+            return self._without_setup(text)
         elif line.live and self._end in ("", line.checkpoint):
             records, self._records = self._records, []
             return b"\n".join([*records, text, b""])
         return text + b"\n"
+
+    def _without_setup(self, text: bytes) -> bytes:
+        """Return the line of a shop's record as 0.8.0 would have stored it."""
+        line = msgspec.json.decode(text)
+        record = line.get("value")
+        if not isinstance(record, dict) or _SETUP_FIELDS.isdisjoint(record):
+            return text + b"\n"
+        self._warn_once(_NO_SETUPS)
+        if "state" in record or not record.get("name"):
+            return _SKIPPED
+        rules = file if isinstance(file := record.get("file"), dict) else record
+        kept = {one: rules[one] for one in ("name", *KINDS) if one in rules}
+        line["value"] = kept | {"issued": record.get("issued", 0)}
+        return msgspec.json.encode(line) + b"\n"
 
     def _warn_once(self, text: str) -> None:
         if text not in self._warnings:
