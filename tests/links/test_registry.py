@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +17,7 @@ from twisted_kvs.core.keys.link_rules import LinkRules, Rule
 from twisted_kvs.core.messages.link_changes import ChangedLinks, LinkChange, LinkRemoval
 from twisted_kvs.links.calls.mirrors import Load
 from twisted_kvs.links.calls.queues import Confirm
-from twisted_kvs.links.calls.reports import Report
+from twisted_kvs.links.calls.reports import Report, RuleStatus
 from twisted_kvs.links.ends.store import LinkStore
 from twisted_kvs.links.fleet.shops import Shop
 from twisted_kvs.links.fleet_commands import FleetCommands
@@ -57,8 +58,8 @@ class ShopsCase(ChainCase):
         return answer
 
     def revoke(self, name: str) -> None:
-        reports: Any = None
-        self.wait(FleetCommands(self.registry(), reports).forget([name]))
+        unused: Any = None
+        self.wait(FleetCommands(self.registry(), unused, unused).forget([name]))
 
     def links(self) -> dict[str, LinkStatus]:
         found = self.wait(self.office.links().status(shows_keys=True))
@@ -273,7 +274,8 @@ class RequestTests(MachinesCase):
         super().setUp()
         pass_wall_time(self)
         (auth := Path(self.mktemp())).write_bytes(SECRET + b"\n")
-        self.office = self.machine(1, KVS_AUTH_FILE=str(auth))
+        self.auth = str(auth)
+        self.office = self.machine(1, KVS_AUTH_FILE=self.auth)
         self.network.advance(1)
         content(send(self.office, Report("0.9.0", 30, 0, [])).reply)
 
@@ -344,6 +346,23 @@ class RequestTests(MachinesCase):
         content(send(self.office, Load(SALES)).reply)
         self.post(SET, {"all": True, "drop": [to_builtins(SALES)]})
         self.assertEqual(send(self.office, Load(SALES)).reply.status, 403)
+
+    def test_keeping_the_setup_of_a_shop(self) -> None:
+        """A restored head office takes the rules that it has given, and no others."""
+        self.post(SET, {"all": True, "add": [to_builtins(PULL_OUTLET)]})
+        setup = content(send(self.office, Report("", 30, 0, [])).reply)["setup"]
+        self.office = self.machine(2, KVS_AUTH_FILE=self.auth)
+        self.network.advance(1)
+        answers = []
+        for rule in Rule("pull", "session:"), PULL_OUTLET:
+            rules = [RuleStatus(one, "live") for one in (*RULES.rules(), rule)]
+            send(self.office, Report("", 30, 0, rules, setup_id=setup["id"]))
+            reply = self.post(SET, {"all": True, "keep": "shop"})
+            answers += json.loads(reply.body)["links"]
+        forged, given = answers
+        self.assertEqual(forged["changes"], [])
+        self.assertIn("--keep office", forged["warnings"][0])
+        self.assertEqual(given["changes"], ["add pull outlet:", "end the difference"])
 
     def test_settling_tells_nothing(self) -> None:
         """A shop may settle any valid queue, and learns nothing about its list."""

@@ -26,6 +26,7 @@ from .ends.reports import LinkReports
 from .ends.store import record_key
 from .fleet import changes
 from .fleet.overlaps import Claim, claims_of, overlaps
+from .fleet.setup_ids import SetupIds
 from .fleet.shops import Shop
 from .link_file import check_route
 from .registry import BATCH_WRITES, Records, Registry
@@ -40,6 +41,7 @@ class FleetCommands:
 
     registry: Registry
     reports: LinkReports
+    ids: SetupIds
 
     async def change(self, change: LinkChange) -> ChangedLinks:
         self._check_protocol()
@@ -60,17 +62,14 @@ class FleetCommands:
         for old in shops:
             await runtime.turn.wait_for_time()
             report = reports.get(old.name)
-            updated.append(new := changes.changed(old, change, report, self._new_id))
-            answers.append(changes.described(old, new, report))
+            updated.append(new := changes.changed(old, change, report, self.ids))
+            answers.append(changes.described(old, new, change, report))
         changes.check_overlaps(records.shops, updated)
         if not change.dry_run:
             if change.ca:
                 await self.registry.store_ca(change.ca)
             await self.registry.write(records, updated)
         return ChangedLinks(links=answers)
-
-    def _new_id(self) -> str:
-        return f"{self.registry.store.node.runtime.rng.getrandbits(32):08x}"
 
     def _check_protocol(self) -> None:
         if self.registry.store.node.protocol.version < LINK_PROTOCOL:

@@ -241,6 +241,13 @@ MUTATIONS = (
     ),
     Mutation(
         "links",
+        "keeping the shop's setup takes any rule that it names",
+        "ids.proves(shop, report) if",
+        "True if",
+        "tests.links.test_registry.RequestTests.test_keeping_the_setup_of_a_shop",
+    ),
+    Mutation(
+        "links",
         "keeping the shop's setup keeps head office's rules",
         "rules = [one.rule for one in report.rules]",
         "pass",

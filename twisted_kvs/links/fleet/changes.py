@@ -12,7 +12,7 @@ Overlaps that are in force already stay so: 0.8.0 did not compare the shops.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Collection, Mapping
 from typing import Literal
 
 from msgspec.structs import replace
@@ -24,6 +24,7 @@ from twisted_kvs.links.calls.reports import Report
 
 from .allowance import Allowance
 from .overlaps import Claim, claims_of, overlaps
+from .setup_ids import UNPROVEN, SetupIds
 from .shops import TOO_OLD, Shop
 
 Shops = Mapping[str, Shop]
@@ -62,11 +63,11 @@ def retired(shop: Shop, state: Literal["revoked", "removed"]) -> Shop:
 
 
 def changed(
-    shop: Shop, change: LinkChange, report: Report | None, new_id: Callable[[], str]
+    shop: Shop, change: LinkChange, report: Report | None, ids: SetupIds
 ) -> Shop:
     """Return the record of a shop after a change; ``check_overlaps`` must follow."""
     before, rules = shop, shop.wanted()
-    if change.keep and report and _differs(shop, report):
+    if report and _differs(shop, report) and _may_keep(change, shop, report, ids):
         shop = shop.with_changes(report.setup_id)
         if change.keep == "shop":  # The shop keeps its addresses if it is told none.
             rules = [one.rule for one in report.rules]
@@ -92,10 +93,14 @@ def changed(
     if _setup(shop) == _setup(before):
         return shop
     file = before.file or LinkRules.of(shop.name, before.wanted())
-    shop = shop.with_changes(new_id())
+    shop = shop.with_changes(ids.new(shop))
     added_by = {one.id: before.added_by.get(one.id, "") for one in before.wanted()}
     added_by = {one.id: added_by.get(one.id, shop.setup_id) for one in rules}
     return replace(shop, file=file, added_by={k: v for k, v in added_by.items() if v})
+
+
+def _may_keep(change: LinkChange, shop: Shop, report: Report, ids: SetupIds) -> bool:
+    return ids.proves(shop, report) if change.keep == "shop" else bool(change.keep)
 
 
 def check_drops(shops: Collection[Shop], change: LinkChange) -> None:
@@ -127,7 +132,9 @@ def admitted(shops: Shops) -> list[Shop]:
     return records
 
 
-def described(old: Shop, new: Shop, report: Report | None) -> ChangedLink:
+def described(
+    old: Shop, new: Shop, change: LinkChange, report: Report | None
+) -> ChangedLink:
     """Return what has changed, and why the shop will not follow it."""
     had, has = old.wanted(), new.wanted()
     lines = [f"drop {one}" for one in had if one not in has]
@@ -142,6 +149,8 @@ def described(old: Shop, new: Shop, report: Report | None) -> ChangedLink:
         "end the difference": _differs(old, report) and not _differs(new, report),
     }
     lines += [line for line, applies in facts.items() if applies]
+    if change.keep and _differs(new, report):
+        return ChangedLink(new.name, lines, [UNPROVEN.replace("NAME", new.name)])
     return ChangedLink(new.name, lines, _warnings(new, report))
 
 

@@ -1,0 +1,54 @@
+"""
+Makes the ids of setups, and checks those that shops report, without I/O.
+
+Head office is restored, and the operator runs ``kvs link set --all --keep shop``.  A
+stolen shop has reported an unknown setup with the rule ``pull session:``.  If head
+office took its word, the thief would get those keys.
+
+So the id of a setup ends with a signature of its rules.  The auth file signs it: shops
+reach a restored head office only if that still has the file's secrets.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from random import Random
+from typing import NamedTuple
+
+import msgspec
+
+from twisted_kvs.core.keys.link_rules import Rule
+from twisted_kvs.links.calls.reports import Report
+
+from .shops import Shop
+
+UNPROVEN = (
+    "the shop keeps differing, because no secret of the auth file has signed the rules "
+    "that it names; give it its rules with: kvs link set NAME --keep office"
+)
+_RANDOM_DIGITS = 8
+
+
+class SetupIds(NamedTuple):
+    """The ids of one head office."""
+
+    rng: Random
+    signatures: Callable[[bytes], list[str]]
+    """Signs a text with each secret, first with the one for new tokens.  Without any
+    secret, the only signature is empty."""
+
+    def new(self, shop: Shop) -> str:
+        """Return an id for the rules that a shop is to run."""
+        random = f"{self.rng.getrandbits(4 * _RANDOM_DIGITS):0{_RANDOM_DIGITS}x}"
+        return random + self._sign(random, shop, shop.wanted())[0]
+
+    def proves(self, shop: Shop, report: Report) -> bool:
+        """Whether head office has given a shop the rules that it reports."""
+        random, rules = report.setup_id[:_RANDOM_DIGITS], [r.rule for r in report.rules]
+        return report.setup_id.endswith(tuple(self._sign(random, shop, rules)))
+
+    def _sign(self, random: str, shop: Shop, rules: Iterable[Rule]) -> list[str]:
+        ids = sorted(one.id for one in rules)
+        return self.signatures(
+            msgspec.json.encode([random, shop.name, shop.issued, ids])
+        )
