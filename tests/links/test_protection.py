@@ -8,8 +8,10 @@ from twisted_kvs.core.keys.link_rules import Rule
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.simulation.world.redis_client import RefusedCommand
 
-from .test_fleet import OFFERS, ORDERS, PRICES
-from .test_registry import OUTLET, ShopsCase
+from .several_shops import OUTLET, ShopsCase
+
+OFFERS, PRICES = Rule("pull", "offer:"), Rule("pull", "price:")
+ORDERS = Rule("send", "orders")
 
 
 class RemovalTests(ShopsCase):
@@ -70,7 +72,7 @@ class ProxyTests(ShopsCase):
         self.chain.set(add=[Rule("receive", "labels")])
         self.advance(20)
         client = RawClient.of(self.shop.http_port(self.shop.nodes()[1]))
-        body = text(put("labels"), put("other"))
+        body = text(put("labels") | {"etag": "1"}, put("other"))
         client.send(b"POST", PATH, body, content_type=TYPE, if_none_match="*")
         self.advance(5)
         self.assertEqual(self.shop("KEYS", "[lo]*"), [b"other"])
