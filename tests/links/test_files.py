@@ -79,6 +79,8 @@ class FileTests(SynchronousTestCase):
             ("token", self.changed(token=f"{self.file.token}\n")),
             ("report_s", self.changed(report_s=0)),
             ("valid certificate", self.changed(ca=self.file.ca[:-100])),
+            ("allow: got '', expected", self.changed(allow=[""])),
+            ("allow: got 'stock:*', expected", self.changed(allow=["stock:*"])),
             ("0 rules", self.changed(rules={"name": "shop7"})),
         ):
             self.assertIn(words, self.refusal(text))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+from collections.abc import Iterable
 from typing import Annotated
 from urllib.parse import urlsplit
 
@@ -11,7 +12,7 @@ import msgspec
 from twisted.internet.ssl import Certificate
 
 from twisted_kvs.core.errors import BadConfiguration
-from twisted_kvs.core.keys.link_rules import RULES_MAX, LinkRules
+from twisted_kvs.core.keys.link_rules import RULES_MAX, LinkRules, Rule
 from twisted_kvs.service.configuration.text_files import read_text
 
 from .calls.reports import Route
@@ -96,6 +97,16 @@ def check_route(route: Route) -> None:
     parse_certificates(route.ca)
 
 
+def check_allowed(prefixes: Iterable[str], field: str) -> None:
+    """Raise ``BadConfiguration`` unless a rule could have each of these prefixes."""
+    try:
+        for prefix in prefixes:
+            Rule.parse("push", prefix).check()
+    except BadConfiguration as error:
+        reason = str(error).replace("push ", "", 1)
+        raise BadConfiguration(f"{field}: {reason}") from None
+
+
 def parse_link_file(text: str) -> LinkFile:
     """Return the content of a file, or raise ``BadConfiguration``."""
     try:
@@ -106,6 +117,7 @@ def parse_link_file(text: str) -> LinkFile:
             f"got an invalid file ({reason}), expected the output of kvs link add"
         ) from None
     file.rules.check()
+    check_allowed(file.allow or (), "allow")
     file.certificates()
     return file
 

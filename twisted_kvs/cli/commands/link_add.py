@@ -146,18 +146,15 @@ def _shops(names: Iterable[str], rules: Sequence[Rule]) -> list[LinkRules]:
 
 
 def _allowed(prefixes: Sequence[str], shop: str) -> tuple[str, ...]:
+    from twisted_kvs.links.link_file import check_allowed
+
     if len(prefixes) > RULES_MAX:
         raise BadConfiguration(
             f"--allow: got {len(prefixes)} prefixes, expected at most {RULES_MAX}"
         )
-    rules = [Rule.parse("push", one.replace(SHOP, shop)) for one in prefixes]
-    try:
-        for rule in rules:
-            rule.check()
-    except BadConfiguration as error:
-        reason = str(error).replace("push ", "", 1)
-        raise BadConfiguration(f"--allow: {reason}") from None
-    return tuple(one.text for one in rules)
+    allowed = tuple(one.replace(SHOP, shop) for one in prefixes)
+    check_allowed(allowed, "--allow")
+    return allowed
 
 
 def _write(files: Mapping[str, str], directory: Path) -> None:
