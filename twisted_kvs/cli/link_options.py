@@ -91,6 +91,9 @@ def rule_warnings(rules: Iterable[Rule]) -> Iterator[str]:
                 f"{option} is taken literally; {SHOP} stands for the shop's name only "
                 "in a rule with --as"
             )
+        for word in re.findall(r"\{\w*\}", rule.at_office):
+            if word != SHOP and word not in rule.name:
+                yield f"--as: {word} is taken literally; only {SHOP} is a placeholder"
 
 
 def parse_office(values: Sequence[str], *, tls: bool | None) -> dict[str, NodeAddress]:

@@ -117,6 +117,13 @@ class AddTests(SynchronousTestCase):
         added = self.add("--send orders,returns")
         self.assertEqual(parse_link_file(added.stdout).rules.send, ("orders,returns",))
         self.assertIn("--send orders,returns is one rule", added.stderr)
+        self.assertIn("repeat --allow", self.add("--pull a --allow b:,c:").stderr)
+
+    def test_mistyped_placeholder(self) -> None:
+        """A warning says so, because all shops would share one list."""
+        added = self.add("--send a --as {Shop}:a")
+        self.assertIn("{Shop} is taken literally", added.stderr)
+        self.assertEqual(self.add("--send {a}b --as {shop}:{a}b").stderr, "")
 
     def test_name_that_the_certificates_lack(self) -> None:
         """There is no warning if they have the name, or if they are not used."""

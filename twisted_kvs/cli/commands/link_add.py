@@ -121,6 +121,11 @@ def add(
         parse_link_file(files[names[0]])
         for text in (
             *rule_warnings(rules),
+            *(
+                f"--allow {one} is one prefix with a comma; for several, repeat --allow"
+                for one in allow
+                if "," in one
+            ),
             *_missing_names(addresses.values(), certificates),
         ):
             warn(text)
