@@ -236,6 +236,9 @@ class WebServerTests(DialCase):
         )
         self.send(answer(404, body, "Content-Type: application/json"))
         self.assertIn("must remove that", self.reason(asking))
+        asking, body = self.ask(), b'{"result":"error","msg":"a token is needed"}'
+        self.send(answer(401, body, "Content-Type: application/json"))
+        self.assertIn("must remove that", self.reason(asking))
 
     def test_a_closed_idle_connection(self) -> None:
         """A close that crosses a request is no cut, unless it happens each time."""
@@ -350,7 +353,8 @@ class ProbeTests(DialCase):
     def test_refused_token(self) -> None:
         """A node with another auth file fails the proof, with its own words."""
         probing = self.start(self.office.try_token)
-        self.send(answer(401, b'{"result": "error", "msg": "wrong signature"}', JSON))
+        body = b'{"result": "error", "msg": "wrong signature", "code": "unauthorized"}'
+        self.send(answer(401, body, JSON))
         self.assertIn("401: wrong signature", self.reason(probing))
 
     def test_beside_failing_calls(self) -> None:

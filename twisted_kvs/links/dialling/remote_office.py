@@ -373,7 +373,12 @@ def _explain(connection: OfficeConnection, response: Any, text: bytes) -> str:
         message = gzip_messages.decode(text, Error).msg
     except BadRequest:
         return reasons.of_page(response.code, _header(response, "location"))
-    if response.code == 404 and connection.way.url.count("/") > 2:
+    # With an auth file, a node answers an unknown path with 401.  Only a refusal of
+    # the link's own path has a code.
+    is_unknown = response.code == 404 or (
+        response.code == 401 and b'"code"' not in text
+    )
+    if is_unknown and connection.way.url.count("/") > 2:
         return "a node has got the URL's path; a web server before it must remove that"
     return f"it answers with {response.code}: {message}"
 
