@@ -59,6 +59,15 @@ class OfficeTests(CommandsCase):
             ],
         )
 
+    def test_paused_link(self) -> None:
+        """The command does not wait for it, and says why."""
+        self.report(self.report())
+        self.printed("link set shop7 --pause")
+        self.assertEqual(
+            self.printed("link check shop7 --wait 5", 1),
+            "shop7: checks when it is no longer paused\n",
+        )
+
     def test_bad_input(self) -> None:
         """The error says what the command expects."""
         self.assertIn("no links", self.printed("link check", 2))
