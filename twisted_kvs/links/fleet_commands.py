@@ -168,6 +168,6 @@ def _chosen(shops: Mapping[str, Shop], asked: LinkChange | LinkRemoval) -> list[
     if unknown := {*asked.links} - shops.keys():
         raise BadRequest(
             f"there is no shop {min(unknown)!r:.100}; head office knows a shop from "
-            "its first contact on"
+            "its first contact until it is removed or revoked"
         )
     return [shops[name] for name in sorted({*asked.links} or shops)]

@@ -283,6 +283,7 @@ class RemoveTests(FleetCase):
         self.network.advance(1)
         self.printed("delete a:sale:0")
         self.assertEqual([*self.listed()], ["b"])
+        self.assertIn("until it is removed", self.printed("link set a --pause", 2))
 
     def test_many_keys(self) -> None:
         """The command goes on until all keys of the shop are gone, and no others."""
