@@ -57,10 +57,7 @@ def resend():
         send(order)
 
 
-@shared_task(bind=True, max_retries=None)
-def print_label(self, product):
-    """In a shop: print a price label.  A job can arrive before the price does."""
-    cents = cache.get(f"price:{product}")
-    if cents is None:
-        raise self.retry(countdown=2)
+@shared_task
+def print_label(product, cents):
+    """In a shop: print a label.  After a cut, the cache may still have an old price."""
     cache.set("label", f"{product}: {cents} cents")

@@ -51,10 +51,12 @@ def set_price(request):
     form = PriceForm(request.POST)
     if not form.is_valid():
         return HttpResponseBadRequest(form.errors.as_ul())
-    product = form.cleaned_data["product"]
-    cache.set(f"price:{product}", form.cleaned_data["cents"])
+    product, cents = form.cleaned_data["product"], form.cleaned_data["cents"]
+    cache.set(f"price:{product}", cents)
     for shop in settings.SHOPS:
-        tasks.print_label.apply_async([product], queue=f"{shop}:jobs", countdown=2)
+        tasks.print_label.apply_async(
+            [product, cents], queue=f"{shop}:jobs", countdown=2
+        )
     return redirect("/")
 
 

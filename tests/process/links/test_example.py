@@ -162,6 +162,7 @@ class ExampleTests(ProcessCase):
         self.assertIn("milk for 120 cents: waits", self.ask("shop1"))
         self.type("mend shop1")
         self.see("shop1", "milk <td>135")
+        self.see("shop1", "milk: 135 cents")
         self.see("shop1", "milk for 120 cents: booked")
         self.see(OFFICE, "milk <td>135 <td>1 <td>1")
         self.see(OFFICE, "Booked orders: 2")
