@@ -30,6 +30,22 @@ class RemovalTests(ShopsCase):
         self.assertEqual(self.office("DEL", "~link:shop:shop7"), 1)
 
 
+class RevocationTests(ShopsCase):
+    """The keys of a shop are ordinary ones while its name is revoked."""
+
+    def test_return(self) -> None:
+        """The keys that were flushed meanwhile arrive again."""
+        self.start()
+        self.shop("SET", "sale:1", "a")
+        self.advance(3)
+        self.chain.cut_line()
+        self.revoke("shop7")
+        self.office("FLUSHALL")
+        self.chain.heal()
+        self.advance(30)
+        self.assertEqual(self.office("GET", "shop7:sale:1"), b"a")
+
+
 class NewRuleTests(ShopsCase):
     """A rule has only just been stored."""
 

@@ -160,6 +160,11 @@ class Registry:
             writes += forgetting(self.store, shop.name, rule)
         if shop.state != "linked":
             writes.append(Write(record_key("report", shop.name)))
+        elif old and old.state == "revoked":
+            # Its keys were ordinary ones meanwhile, so its mirrors must compare them.
+            writes.append(
+                Write(record_key("check", shop.name), b"%d" % shop.changed_at)
+            )
         return writes
 
     async def _write_batch(
