@@ -76,7 +76,7 @@ class FleetCommands:
             raise BadRequest("this needs 0.9.0 or later at all members of head office")
 
     async def forget(self, names: list[str]) -> None:
-        """Take revoked shops out of the links; their data and their records stay."""
+        """Mark shops as revoked: their keys become ordinary, and their setups stay."""
 
         async def revoke(records: Records) -> None:
             shops = [records.shops[name] for name in names if name in records.shops]

@@ -3,7 +3,8 @@ Answers the requests of shops at head office.
 
 Invariant: a shop gets only the calls that a rule (a mirrored prefix or moved list) in
 its record needs, and each only for the keys of that rule.  It can add to a list that it
-sends to, but never read it.  Of a dropped queue it can only settle the last batch.
+sends to, but never read it.  For a queue that its record lacks, such as a dropped one,
+it can only settle a batch that this queue has left.
 """
 
 from __future__ import annotations

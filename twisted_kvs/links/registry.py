@@ -53,7 +53,7 @@ class Records:
 
     shops: dict[str, Shop] = field(default_factory=dict)
     etags: dict[str, str] = field(default_factory=dict)
-    """By the name of a shop.  A write's answer has no ETag for these."""
+    """By the name of a shop; missing after this node has written its record."""
     version: str = ""
     read_at: float = -math.inf
 

@@ -45,8 +45,8 @@ class Identities(msgspec.Struct, frozen=True, kw_only=True):
 
     result: Literal["success"] = "success"
     identities: list[str]
-    """None before the first link has reported, and several if that was in a
-    partition."""
+    """Empty until the first link has reported.  If that was in a partition, each side
+    has made one."""
 
 
 class LinksApi(Protocol):

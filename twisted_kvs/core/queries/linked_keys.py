@@ -108,7 +108,7 @@ class LinkedKeys:
         if self.own is not None:
             self._add(self.own.rules(), "")
         self.any = has_shops or self.own is not None
-        """Whether the cluster has links."""
+        """Whether the cluster has links; removed and revoked shops do not count."""
         for db in range(DATABASES if self.any else 0):
             self._add_prefix(db, RECORDS.encode(), "holds the state of a link")
 

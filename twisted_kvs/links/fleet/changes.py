@@ -37,7 +37,8 @@ def ca_id(certificates: str) -> str:
 
 def introduced(shops: Shops, file: LinkRules, issued: float, *, refuses: bool) -> Shop:
     """
-    Return the record of a shop that has called with a new file, or is revoked no more.
+    Return the record of a shop that calls with a new file, or whose revocation has
+    ended.
 
     :param refuses: whether to refuse the new rules that overlap.
     """
@@ -46,7 +47,7 @@ def introduced(shops: Shops, file: LinkRules, issued: float, *, refuses: bool) -
         shop, rules = replace(old, state="linked", former=()), old.former
         rules += tuple(old.wanted())
     else:
-        # A file says nothing about these two, so it does not end them.
+        # A file has no quota and no pause, so a new one does not end them.
         kept = Shop(file.name) if old.state == "removed" else old
         shop = Shop(
             file.name, issued=issued, quota=kept.quota, is_paused=kept.is_paused

@@ -39,6 +39,7 @@ class Learned(StoredRules, frozen=True):
     wanted: tuple[Rule, ...] = ()
     """All rules of the setup, also those that the shop's file does not allow."""
     added_by: dict[str, str] = {}
+    """As in ``Setup``."""
     dropped: tuple[Rule, ...] = ()
     """The pulls that have left keys of head office in the shop, and the queues that may
     have left a batch at both ends."""

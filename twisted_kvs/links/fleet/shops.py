@@ -6,9 +6,9 @@ restored from Sunday's backup.  A shop that took whatever head office has would 
 cards again.  A version number does not prevent that: two changes later, the restored
 setup has the higher number.
 
-So each change gets a random id, and the record keeps these ids.  A shop gets a setup
-only if the one that it reports is among them.  Otherwise the two differ, and each end
-keeps its own until an operator chooses one.
+So each change gets a random id (``setup_ids.py``), and the record keeps these ids.  A
+shop gets a setup only if the one that it reports is among them.  Otherwise the two
+differ, and each end keeps its own until an operator chooses one.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class Shop(LinkRules, frozen=True):
     changes: tuple[str, ...] = ()
     """The ids of the changes since that file has connected, the oldest first."""
     added_by: dict[str, str] = {}
-    """By ``Rule.id``: which of these has added a rule."""
+    """By ``Rule.id``: the id of the change that has last added a rule."""
     changed_at: int = 0
     """The time of the last write, in microseconds; it only grows, and is 0 after the
     first contact.  An import compares it."""
