@@ -17,6 +17,7 @@ from twisted_kvs.links.ends.setups import ShopMemory, unless_dropped
 from twisted_kvs.links.ends.store import LinkStore
 from twisted_kvs.links.fleet.allowance import Allowance
 from twisted_kvs.links.fleet.follower import Follower
+from twisted_kvs.simulation.world.redis_client import RefusedCommand
 
 from .chain import RULES
 from .fleet_cases import OFFERS, ORDERS, PRICES, FleetCase, delay_of_batch
@@ -88,9 +89,12 @@ class QueueTests(DropCase):
         self.follow(drop=[ORDERS])
         self.follow(add=[ORDERS])
         self.lose_confirmation()
-        self.chain.set(drop=[ORDERS])
+        # The pause keeps the running rule from removing the order before it stops.
+        self.chain.set(drop=[ORDERS], paused=True)
         self.chain.heal()
-        self.advance(15)
+        self.advance(10)
+        self.chain.set(paused=False)
+        self.advance(60)
         self.assertEqual(self.orders(), [[], [b"one"], []])
 
     def test_newer_file(self) -> None:
@@ -220,14 +224,11 @@ class FollowerTests(DropCase):
     def test_newer_file(self) -> None:
         """It replaces the stored setup at once, also without a line."""
         self.start()
-        self.follow(add=[OFFERS])
+        self.follow(drop=[PRICES])
         self.chain.cut_line()
-        self.shop.kill()
-        self.shop.configure(link_file_id="newer")
-        self.shop.start()
-        self.advance(3)
+        self.restart_with(*RULES.rules())
         self.assertEqual(self.follower().rules, RULES.rules())
-        self.assertEqual(self.shop("SET", "offer:1", "own"), "OK")
+        self.assertRaises(RefusedCommand, self.shop, "SET", "price:1", "own")
 
 
 class SecondLinkTests(DropCase):

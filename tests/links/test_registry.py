@@ -28,6 +28,14 @@ SET, REMOVE = "/kvs/links/set", "/kvs/links/remove"
 class OverlapTests(ShopsCase):
     """A rule that reaches the keys of another shop does not run."""
 
+    def add_offers(self) -> ChangedLinks:
+        try:
+            return self.change("shop7", add=[Rule("pull", "offer:")])
+        except BadRequest as error:
+            raise self.failureException(
+                f"another rule is in the way: {error}"
+            ) from None
+
     def test_first_contact(self) -> None:
         """Both ends name the other shop and its rule, and the other rules run."""
         self.start_after_outlet()
@@ -48,7 +56,7 @@ class OverlapTests(ShopsCase):
     def test_another_change(self) -> None:
         """It is not refused for the waiting rule, and does not let that one in."""
         self.start_after_outlet()
-        [answer] = self.change("shop7", add=[Rule("pull", "offer:")]).links
+        [answer] = self.add_offers().links
         self.assertIn("'push sale:' of outlet", answer.warnings[0])
         self.advance(15)
         self.assertIsNone(self.shop("GET", "outlet:hours"))
@@ -85,7 +93,7 @@ class OverlapTests(ShopsCase):
         self.office.kill()
         self.office.start()
         self.advance(15)
-        self.chain.set(add=[Rule("pull", "offer:")])
+        self.add_offers()
         self.office("SET", "outlet:hours", "9 to 6")
         self.advance(10)
         self.assertEqual(self.shop("GET", "outlet:hours"), b"9 to 6")

@@ -32,7 +32,7 @@ FORBIDDEN = {
     "send": Rule("send", "logins"),
 }
 """These reach keys of the shop that its file does not allow."""
-PRIVATE = "hush"
+PRIVATE = "confidential"
 """The names, values and elements under ``FORBIDDEN`` have this word."""
 
 

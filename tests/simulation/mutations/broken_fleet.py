@@ -145,7 +145,7 @@ MUTATIONS = (
         "a dropped queue leaves its last batch at both ends",
         "self.spawn(self._settle(self._transfer(rule, Queue)))",
         "self.spawn(self._wait_for_line())",
-        f"{_FLEET}.RuleChangeTests.test_batch_in_flight_arrives_once",
+        f"{_DROPS}.QueueTests.test_second_drop",
     ),
     Mutation(
         "links",
@@ -258,7 +258,7 @@ MUTATIONS = (
         "a second link does not read what the first has stored",
         "        await follower.load()\n        if follower",
         "        if follower",
-        f"{_DROPS}.SecondLinkTests.test_both_move",
+        f"{_DROPS}.FollowerTests.test_late_answer_to_a_second_link",
     ),
     Mutation(
         "links",
@@ -297,7 +297,7 @@ MUTATIONS = (
     ),
     Mutation(
         "links",
-        "the keys of a setup stay read-only after a newer file",
+        "an older setup says which keys a newer file protects",
         " and rules.file_id == self.file_id:",
         ":",
         f"{_DROPS}.FollowerTests.test_newer_file",
