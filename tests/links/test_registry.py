@@ -12,7 +12,7 @@ from tests.groups.machines import MachinesCase, Reply
 from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.keys.link_rules import LinkRules, Rule
-from twisted_kvs.core.messages.link_changes import LinkChange
+from twisted_kvs.core.messages.link_changes import ChangedLinks, LinkChange
 from twisted_kvs.links.calls.mirrors import Load
 from twisted_kvs.links.calls.queues import Confirm
 from twisted_kvs.links.calls.reports import Report, RuleStatus
