@@ -42,7 +42,7 @@ class LinkGuardTests(SynchronousTestCase):
         self.assertEqual(self.convert(None, RECORD, put("a")), [put("a")])
 
     def test_setups(self) -> None:
-        """Each shop is back at the rules of its file, and the operator is told so."""
+        """Head office is back at the rules of each file, and says what shops need."""
         file = {"name": "shop7", "pull": ["price:"]}
         plain = put("~link:shop:shop7") | {"value": file | {"issued": 1.5}}
         setup = {"pull": ["offer:"], "changes": ["a"], "file": file, "quota": 9}
@@ -54,7 +54,7 @@ class LinkGuardTests(SynchronousTestCase):
             self.convert(None, changed, removed, learned), [plain, SKIPPED, SKIPPED]
         )
         [warning] = self.said
-        self.assertIn("the rules of its file", warning)
+        self.assertIn("needs a new file", warning)
 
     def test_keep_at_head_office(self) -> None:
         """Only the keys that links write are left out."""

@@ -32,8 +32,8 @@ _UNPAUSED = (
     "during the import may be lost; keep the shops away until it has ended"
 )
 _NO_SETUPS = (
-    "0.8.0 cannot hold what kvs link set and kvs link rm have changed: each shop runs "
-    "the rules of its file again, and a removed one must be revoked"
+    "0.8.0 cannot hold what kvs link set and kvs link rm have changed: a shop whose "
+    "rules have changed needs a new file, and a removed one must be revoked"
 )
 _SETUP_FIELDS = {"changes", "quota", "is_paused", "state", "wanted"}
 
