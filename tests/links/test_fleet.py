@@ -5,11 +5,15 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
+from msgspec import json
 from twisted.internet.defer import ensureDeferred
 
+from twisted_kvs.cli.admin.link_table import describe_holds
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.keys.link_rules import Rule
 from twisted_kvs.core.messages.link_changes import LinkRemoval
+from twisted_kvs.links.ends.store import LinkStore
+from twisted_kvs.links.fleet.follower import Follower
 from twisted_kvs.simulation.world.redis_client import RefusedCommand
 
 from .fleet_cases import OFFERS, ORDERS, PRICES, SALES, FleetCase, delay_of_batch
@@ -172,6 +176,37 @@ class AllowanceTests(FleetCase):
         self.chain.resume("continue")
         self.chain.reach("live")
         self.assertIsNone(self.shop("GET", "session:secret"))
+
+    def test_held_pull_leaves_the_keys_writable(self) -> None:
+        """A mistaken pull stops no session, and is read-only once it goes on."""
+        self.start()
+        self.shop("SET", "session:1", "a")
+        link = self.follow("held", add=[Rule("pull", "session:")])
+        self.chain.set(add=[OFFERS])
+        self.advance(15)
+        self.assertEqual(self.shop("SET", "session:2", "b"), "OK")
+        self.assertIn(
+            "has no effect",
+            describe_holds([json.decode(json.encode(link))], "continue", 0),
+        )
+        self.chain.resume("continue")
+        self.chain.reach("live")
+        self.assertRaises(RefusedCommand, self.shop, "SET", "session:3", "c")
+
+    def test_key_written_while_a_pull_begins(self) -> None:
+        """A write just before the keys become read-only makes the rule hold."""
+        claim = Follower.claim
+
+        async def write_first(follower: Follower, pull: Rule) -> bool:
+            if pull == OFFERS:
+                store = LinkStore(self.shop.nodes()[0])
+                await store.run((0, [b"SET", b"offer:own", b"a"]))
+            return await claim(follower, pull)
+
+        self.patch(Follower, "claim", write_first)
+        self.start()
+        self.follow("held", add=[OFFERS])
+        self.assertEqual(self.shop("GET", "offer:own"), b"a")
 
     def test_shop_of_0_8_0(self) -> None:
         """Such a shop goes on with its file's rules, and the status says so."""

@@ -28,6 +28,27 @@ MUTATIONS = (
     ),
     Mutation(
         "links",
+        "a pull that holds makes the shop's keys read-only",
+        "unclaimed = rules.unclaimed",
+        "pass",
+        f"{_FLEET}.AllowanceTests.test_held_pull_leaves_the_keys_writable",
+    ),
+    Mutation(
+        "links",
+        "a new pull never makes its keys read-only",
+        "if self.claim and await self.claim():",
+        "if False:",
+        f"{_FLEET}.AllowanceTests.test_held_pull_leaves_the_keys_writable",
+    ),
+    Mutation(
+        "links",
+        "a new pull deletes a key that was written while it began",
+        "if self.claim and await self.claim():",
+        "if self.claim and await self.claim() and False:",
+        f"{_FLEET}.AllowanceTests.test_key_written_while_a_pull_begins",
+    ),
+    Mutation(
+        "links",
         "an edit of the file's allowance has no effect",
         "if self._allowed(learned) != self.rules:",
         "if False:",

@@ -47,6 +47,8 @@ class StoredRules(LinkRules, frozen=True):
     file_id: str = ""
     """In a shop: the file with which it has learned the rules.  A newer file replaces
     them."""
+    unclaimed: tuple[Rule, ...] = ()
+    """In a shop: the new pulls that have not begun; their keys are still ordinary."""
 
 
 _decode = msgspec.json.Decoder(StoredRules).decode
@@ -94,6 +96,7 @@ class LinkedKeys:
         self.own = self.in_file
         """The rules of this cluster's link, if it is a shop."""
         has_shops = False
+        unclaimed: tuple[Rule, ...] = ()
         for value in stored:
             with suppress(msgspec.DecodeError):  # Skip a client's old value.
                 rules = _decode(value or b"")
@@ -105,8 +108,9 @@ class LinkedKeys:
                     self._add_prefix(0, RECORDS.encode(), "")
                 elif self.own and rules.file_id == self.file_id:
                     self.own = LinkRules.of(self.own.name, rules.rules())
+                    unclaimed = rules.unclaimed
         if self.own is not None:
-            self._add(self.own.rules(), "")
+            self._add([one for one in self.own.rules() if one not in unclaimed], "")
         self.any = has_shops or self.own is not None
         """Whether the cluster has links; removed and revoked shops do not count."""
         for db in range(DATABASES if self.any else 0):

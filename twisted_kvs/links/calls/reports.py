@@ -57,6 +57,8 @@ class Hold(Message, frozen=True):
     """How many elements of the source's list may have arrived before."""
     lost: Count = 0
     """How many elements have left the source, and are missing at the target."""
+    is_for_shop: bool = False
+    """Whether only a choice in the shop ends the hold."""
 
 
 class _AboutRule(Message, frozen=True):

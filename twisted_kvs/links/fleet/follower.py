@@ -8,7 +8,8 @@ deletes the record in the write that drops the rule.  The mirror is new then, an
 holds.
 
 A new ``pull session:`` holds in the same way.  But its keys are none of head office's
-business, so only an operator in the shop can let it go on.
+business, so only an operator in the shop can let it go on.  Meanwhile the shop must
+still write its sessions, so a new pull claims its prefix only when it begins to copy.
 
 Two nodes may run the link for a while.  The slower one would take the other's new
 mirror for an old one, and delete its record.  So each goes on from what is stored.
@@ -151,6 +152,17 @@ class Follower:
             others = tuple(one for one in learned.dropped if one != queue)
             await self.memory.save(replace(learned, dropped=others), etag, [])
 
+    async def claim(self, pull: Rule) -> bool:
+        """Make the keys of a new pull read-only; return False if they were already."""
+        if pull not in self._learned.unclaimed:
+            return False
+        learned, etag = await self.memory.load()
+        if learned is None or pull not in learned.unclaimed:
+            return False
+        others = tuple(one for one in learned.unclaimed if one != pull)
+        await self.memory.save(replace(learned, unclaimed=others), etag, [])
+        return True
+
     def _allowed(self, learned: Learned) -> list[Rule]:
         return [one for one in learned.wanted if not self.allowance.refusal(one)]
 
@@ -166,9 +178,16 @@ class Follower:
         queues = [one for one in (*dropped, *self.rules) if not one.is_mirror]
         gone = dict.fromkeys([*learned.dropped, *pulls, *queues])
         kept = [one for one in gone if one.is_mirror or one not in rules]
+        claimed = [
+            one
+            for one in self.rules
+            if one.kind == "pull" and one not in self._learned.unclaimed
+        ]
+        unclaimed = [r for r in rules if r.kind == "pull" and not is_under(r, claimed)]
         learned = replace(
             learned,
             **asdict(LinkRules.of("", rules)),
+            unclaimed=tuple(unclaimed),
             dropped=tuple(kept[-DROPPED_MAX:]),
         )
         await self.memory.save(learned, self._etag, mirrors)

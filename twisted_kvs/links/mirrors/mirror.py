@@ -19,7 +19,7 @@ checkpoint, or an operator has chosen to go on.
 from __future__ import annotations
 
 import math
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import closing
 from dataclasses import dataclass, field
 
@@ -85,6 +85,8 @@ class Mirror(Transfer):
 
     fills: bool = False
     """Whether the mirror only adds the keys that the target lacks, and then ends."""
+    claim: Callable[[], Awaitable[bool]] | None = None
+    """Makes the target's keys read-only; it returns False if they were already."""
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -147,6 +149,9 @@ class Mirror(Transfer):
             self._doubt_target()
         if not self.fills:
             record.progress = await self._starting_record(choices)
+            if self.claim and await self.claim():
+                # Look again: until now, a client could write such a key.
+                record.progress = await self._starting_record(choices)
 
     def _note_hold_id(self) -> None:
         self._set_hold_id(record.id for record in self._record.stored.records)
@@ -196,7 +201,8 @@ class Mirror(Transfer):
     async def assess(self) -> Hold:
         if self.hides_target and self.hold_id == self.first_hold_id:
             counts = [len(names) async for names in self._names()]
-            return Hold(self.hold_id, deletes=sum(counts))  # At most so many.
+            # The count is an upper bound, as the source is not asked.
+            return Hold(self.hold_id, deletes=sum(counts), is_for_shop=True)
         count, deletes, examples = 0, 0, list[str]()
         async for names in self._names():
             missing = (await self.source.ask(FindMissing(self.rule, "", names))).names
