@@ -70,7 +70,7 @@ class ExampleTests(ProcessCase):
     def setUp(self) -> None:
         super().setUp()
         self.copy = Path(shutil.copytree(EXAMPLE, self.directory / "copy"))
-        self.files = sorted(self.copy.rglob("*"))
+        self.files = files_of(self.copy)
         self.port = next(
             port
             for port in random.sample(range(28_200, 28_980, PORTS), 50)
@@ -172,7 +172,7 @@ class ExampleTests(ProcessCase):
         self.assertNotIn("Traceback", self.output.read_text("utf-8"))
         self.assertTrue(self.are_free(self.port))
         self.assertFalse(self.data.exists())
-        self.assertEqual(sorted(self.copy.rglob("*")), self.files)
+        self.assertEqual(files_of(self.copy), self.files)
         for process in Path("/proc").glob("[0-9]*"):
             self.assertNotIn(self.data.name, _directory_of(process))
 
@@ -257,3 +257,8 @@ def _directory_of(process: Path) -> str:
         return str((process / "cwd").readlink())
     except OSError:
         return ""
+
+
+def files_of(directory: Path) -> list[Path]:
+    """Return the files in a directory, without Python's own cache."""
+    return sorted(one for one in directory.rglob("*") if "__pycache__" not in one.parts)
