@@ -95,4 +95,9 @@ class ApplicationTests(CuttableCase):
             lambda: sorted(len(status(n.name)["alive"]) for n in self.nodes) == wanted,
         )
         if alone is None:
+            # Two primaries would each count the next requests by themselves.
+            wait_until(
+                "the nodes agree on the primary",
+                lambda: len({status(n.name)["primary"] for n in self.nodes}) == 1,
+            )
             wait_equal(self.nodes)

@@ -52,7 +52,8 @@ for url in SIDES:
     assert caches[url].get("page") == url
 
 network("heal")
-assert _allowed(URL, 2) + _allowed(OTHER_URL, 10) == 20 - 2 - 7 - 7
+allowed = _allowed(URL, 2), _allowed(OTHER_URL, 10)
+assert sum(allowed) == 20 - 2 - 7 - 7, allowed
 for url in SIDES:
     assert caches[url].get_many(["hits", "page"]) == {"hits": 106, "page": OTHER_URL}
     assert "user" not in _session(url, key)
