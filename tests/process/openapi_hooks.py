@@ -69,6 +69,8 @@ def map_case(_context: HookContext, case: Any) -> Any:
             case.body = {"holds": {}, "choice": "fill"}  # The cluster has no links.
         if case.path == "/kvs/links/check":
             case.body = {"links": []}
+        if case.path in ("/kvs/links/set", "/kvs/links/remove"):
+            case.body = {"all": True}
         if case.path == "/v1/commands":
             case.body = {
                 "commands": [["ZADD", "a zset", "inf", "m"], ["INCR", "a sum"]]
