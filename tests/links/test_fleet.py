@@ -184,7 +184,7 @@ class AllowanceTests(FleetCase):
         link = self.follow("held", add=[Rule("pull", "session:")])
         self.chain.set(add=[OFFERS])
         self.advance(15)
-        self.assertEqual(self.shop("SET", "session:2", "b"), "OK")
+        self.assertEqual(self.shop.client().ask("SET", "session:2", "b"), "OK")
         self.assertIn(
             "has no effect",
             describe_holds([json.decode(json.encode(link))], "continue", 0),
