@@ -144,6 +144,14 @@ class RestoreTests(ShopsCase):
         shop.ask("LPUSH", "orders", "next")
         office.ask("LPUSH", "shop37:jobs", "next")
         office.wait_for("held", "send", "receive")
+        # A choice for the hold of the empty list would not be valid for this job.
+        until(
+            "the hold counts the job",
+            lambda: any(
+                one.get("hold", {}).get("repeats")
+                for one in office.links()["shop37"]["rules"]
+            ),
+        )
         office.kvs("link resume shop37 --continue")
         self.assert_works(shop)
         self.assertEqual(office.strings("shop37:sale:"), shop.strings("sale:"))
