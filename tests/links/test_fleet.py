@@ -193,6 +193,22 @@ class AllowanceTests(FleetCase):
         self.chain.reach("live")
         self.assertRaises(RefusedCommand, self.shop, "SET", "session:3", "c")
 
+    def test_choice_deletes_no_later_key(self) -> None:
+        """While a choice waits for the line, the shop takes no key that it deletes."""
+        for prefix in "unknown", "allowed", "pulled before":
+            self.start(allow=("offer:",) if prefix == "allowed" else ())
+            if prefix == "pulled before":
+                self.follow(add=[OFFERS])
+                self.follow(drop=[OFFERS])
+            self.shop("SET", "offer:1", "a")
+            self.follow("held", add=[OFFERS])
+            end = self.shop if prefix == "unknown" else self.office
+            self.chain.resume("continue", end=end)
+            self.chain.cut_line()
+            self.advance(8)
+            reply = self.shop.client().ask("SET", "offer:2", "b")
+            self.assertIsInstance(reply, RefusedCommand)
+
     def test_key_written_while_a_pull_begins(self) -> None:
         """A write just before the keys become read-only makes the rule hold."""
         claim = Follower.claim

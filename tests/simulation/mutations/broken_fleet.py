@@ -38,7 +38,14 @@ MUTATIONS = (
         "a new pull never makes its keys read-only",
         "if self.claim and await self.claim():",
         "if False:",
-        f"{_FLEET}.AllowanceTests.test_held_pull_leaves_the_keys_writable",
+        f"{_FLEET}.RuleChangeTests.test_new_pull",
+    ),
+    Mutation(
+        "links",
+        "a late choice deletes newer keys under a prefix that was pulled before",
+        "claimed += [one for one in kept if one.is_mirror]",
+        "pass",
+        f"{_FLEET}.AllowanceTests.test_choice_deletes_no_later_key",
     ),
     Mutation(
         "links",
@@ -46,6 +53,20 @@ MUTATIONS = (
         "if self.claim and await self.claim():",
         "if self.claim and await self.claim() and False:",
         f"{_FLEET}.AllowanceTests.test_key_written_while_a_pull_begins",
+    ),
+    Mutation(
+        "links",
+        "a late choice of head office deletes newer keys of the shop",
+        "(self.allowance.may_replace(one) or is_under(one, claimed))",
+        "is_under(one, claimed)",
+        f"{_FLEET}.AllowanceTests.test_choice_deletes_no_later_key",
+    ),
+    Mutation(
+        "links",
+        "a choice in the shop deletes keys that are written during a cut",
+        "await self.follower.claim(transfer.rule)",
+        "pass",
+        f"{_FLEET}.AllowanceTests.test_choice_deletes_no_later_key",
     ),
     Mutation(
         "links",

@@ -48,7 +48,8 @@ class StoredRules(LinkRules, frozen=True):
     """In a shop: the file with which it has learned the rules.  A newer file replaces
     them."""
     unclaimed: tuple[Rule, ...] = ()
-    """In a shop: the new pulls that have not begun; their keys are still ordinary."""
+    """In a shop: the pulls of new prefixes that have not begun; those keys are still
+    ordinary."""
 
 
 _decode = msgspec.json.Decoder(StoredRules).decode

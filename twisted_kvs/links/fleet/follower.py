@@ -9,7 +9,7 @@ holds.
 
 A new ``pull session:`` holds in the same way.  But its keys are none of head office's
 business, so only an operator in the shop can let it go on.  Meanwhile the shop must
-still write its sessions, so a new pull claims its prefix only when it begins to copy.
+still write its sessions, so such a pull claims its prefix only when it may go on.
 
 Two nodes may run the link for a while.  The slower one would take the other's new
 mirror for an old one, and delete its record.  So each goes on from what is stored.
@@ -183,7 +183,14 @@ class Follower:
             for one in self.rules
             if one.kind == "pull" and one not in self._learned.unclaimed
         ]
-        unclaimed = [r for r in rules if r.kind == "pull" and not is_under(r, claimed)]
+        # A choice of head office may arrive days later, and must find no newer keys.
+        claimed += [one for one in kept if one.is_mirror]
+        unclaimed = [
+            one
+            for one in rules
+            if one.kind == "pull"
+            and not (self.allowance.may_replace(one) or is_under(one, claimed))
+        ]
         learned = replace(
             learned,
             **asdict(LinkRules.of("", rules)),
