@@ -12,6 +12,7 @@ from twisted_kvs.cli.admin.link_table import describe_holds
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.keys.link_rules import Rule
 from twisted_kvs.core.messages.link_changes import LinkRemoval
+from twisted_kvs.links.calls.queues import LastReceived
 from twisted_kvs.links.ends.store import LinkStore
 from twisted_kvs.links.fleet.follower import Follower
 from twisted_kvs.simulation.world.redis_client import RefusedCommand
@@ -97,6 +98,16 @@ class RuleChangeTests(FleetCase):
         self.assertEqual(
             (self.shop("GET", "price:1"), self.office("LLEN", "orders")), (b"a", 1)
         )
+
+    def test_more_rules_allow_more_calls(self) -> None:
+        """The limit for a shop's calls at once grows with the rules that it gets."""
+        self.start()
+        self.follow(add=[Rule("pull", f"{number}:") for number in range(8)])
+        [line] = self.chain.lines.values()
+        calls = [ensureDeferred(line.ask(LastReceived(ORDERS))) for _ in range(20)]
+        self.advance(1)
+        for call in calls:
+            self.successResultOf(call)
 
     def test_invalid_change(self) -> None:
         """A rule that overlaps with one of the shop, or a wrong drop, is refused."""

@@ -217,7 +217,7 @@ class KeyTests(QuotaCase):
 
 
 class ListTests(QuotaCase):
-    """Lists, and what is not the shop's doing."""
+    """A quota counts a shop's own lists, but no shared list and no other writer."""
 
     def test_an_own_list_waits_for_its_worker(self) -> None:
         """The refused element is not sent again, and each arrives once."""
@@ -262,7 +262,7 @@ class ClusterTests(QuotaCase):
     """A head office of several nodes."""
 
     def test_a_member_of_0_8_0(self) -> None:
-        """It would refuse each write with a quota, so an imported one rests."""
+        """A quota does not apply while a member runs 0.8.0, which cannot read it."""
         self.start_with()
         record = Write("~link:shop:shop7", self.office("GET", "~link:shop:shop7"))
         self.start(OWN_LIST, older="office")
@@ -368,7 +368,7 @@ class SizeTests(QuotaCase):
         self.assertEqual(self.sales(), 100)
 
     def test_measuring_has_a_budget(self) -> None:
-        """An operator who asks all the time gets an older size."""
+        """When the budget for scans is used up, the status has the last size."""
         self.patch(quotas, "CREDIT_MAX", 1)
         self.patch(quotas, "COST_PER_S", 1)
         self.start()

@@ -165,7 +165,7 @@ class AddressTests(RouteCase):
         self.assert_order_arrives(NEW)
 
     def test_missed_change(self) -> None:
-        """Head office shows who has not heard, and that shop says what it needs."""
+        """A shop that has missed a move is pending, and asks for a new file."""
         self.begin()
         self.wire.hosts |= {OLD: None, NEW: self.office}
         self.assertEqual(self.announce(NEW).setup, "pending")

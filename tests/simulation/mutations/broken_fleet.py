@@ -70,6 +70,13 @@ MUTATIONS = (
     ),
     Mutation(
         "links",
+        "a shop may make only as many calls at once as its file has rules",
+        "self._rule_counts[shop.name] = len(shop.rules())",
+        "pass",
+        f"{_FLEET}.RuleChangeTests.test_more_rules_allow_more_calls",
+    ),
+    Mutation(
+        "links",
         "an edit of the file's allowance has no effect",
         "if self._allowed(learned) != self.rules:",
         "if False:",

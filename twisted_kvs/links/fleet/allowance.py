@@ -12,6 +12,8 @@ from typing import NamedTuple
 
 from twisted_kvs.core.keys.link_rules import LinkRules, Rule
 
+_REPLACES = ", which replaces the rules and addresses from kvs link set"
+
 
 class Allowance(NamedTuple):
     """What a shop's file allows."""
@@ -27,13 +29,13 @@ class Allowance(NamedTuple):
         if self.prefixes is None:
             return (
                 f"the shop's file is from 0.8.0, and allows no new rule like '{rule}'; "
-                'it needs a new file, or "allow": [] in this one'
+                f'it needs "allow": [] in this file, or a new file{_REPLACES}'
             )
         if not rule.starts_at_shop or is_under(rule, self._allowed()):
             return ""
         return (
-            f"the shop's file does not allow '{rule}'; it needs a file from: kvs link "
-            f"add --allow {rule.in_shop.text}"
+            f"the shop's file does not allow '{rule}'; it needs the prefix in its "
+            f'field "allow", or a new file with --allow {rule.in_shop.text}{_REPLACES}'
         )
 
     def may_replace(self, rule: Rule) -> bool:

@@ -3,8 +3,8 @@ Works out what a first contact or an operator's request makes of the shops' reco
 without I/O.
 
 An operator's request fails as a whole if a new rule of any shop is invalid, or reaches
-the keys of another shop.  A file cannot fail like that, since nobody in the shop could
-repair it.  So head office refuses only that rule, and the shop's orders still arrive.
+the keys of another shop.  If head office refused a shop's file as a whole, the repair
+would need a visit.  So it refuses only that rule, and the shop's orders still arrive.
 
 Overlaps that are in force already stay so: 0.8.0 did not compare the shops.
 """
