@@ -95,7 +95,7 @@ class ActivityApi:
         if last is None or now.at <= last.at:
             return
         seconds = now.at - last.at
-        lags = node.reports.lags_s().values()
+        lags = node.peer_status.lags_s().values()
         sample = ActivitySample(
             ago_s=0.0,
             reads=round((now.reads - last.reads) / seconds, 1),
