@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.limits.admission import PortState
+from twisted_kvs.limits.connection_limit import CountedConnection
 
 OVERLOAD_WAIT_S, OVERLOAD_PERIOD_S = 0.5, 5.0
 """Two periods that begin when a connection meets overload.  Its commands wait until the
@@ -19,14 +20,22 @@ bodies."""
 class OverloadWait:
     """Decides whether a connection's command waits out an overload or is refused."""
 
-    since: float | None = None
-    """When the overload began; None if there was room for the last command."""
+    def __init__(self, state: PortState, connection: CountedConnection) -> None:
+        self._state, self._connection = state, connection
+        self._since: float | None = None
+        """When the overload began; None if there was room for the last command."""
+
+    def check_room(self) -> None:
+        """Raise ``Overloaded`` unless the node has room for a command now."""
+        state = self._state
+        state.check_room(self._connection, state.clients, 0)
+        self._since = None
 
     def should_wait(self, now: float) -> bool:
         """Return whether a command that meets overload now should wait."""
-        if self.since is None or now - self.since > OVERLOAD_PERIOD_S:
-            self.since = now
-        return now - self.since < OVERLOAD_WAIT_S
+        if self._since is None or now - self._since > OVERLOAD_PERIOD_S:
+            self._since = now
+        return now - self._since < OVERLOAD_WAIT_S
 
 
 class InputMemory:
