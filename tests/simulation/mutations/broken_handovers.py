@@ -57,7 +57,7 @@ MUTATIONS = (
     Mutation(
         "R38",
         "a node that stops cuts off a running command",
-        "if (is_working := self._is_working()) or has_worked:",
+        "if (is_working := self.is_working()) or has_worked:",
         "if is_working := False:",
         "tests.resp.test_handover.HandoverTests.test_long_command_of_own_client",
     ),

@@ -37,12 +37,13 @@ class HttpPort(Connections, Factory):
             self._handshakes.enqueue(handshake)
         return must_wait
 
-    def _is_working(self) -> bool:
+    def is_working(self) -> bool:
+        """Whether a client has sent a whole request, and waits for its answer."""
         in_flight = self.state.clients.requests.used + self.state.shops.requests.used
         return in_flight > 0 and any(
             isinstance(connection, Connection)
             and connection.activity is Activity.ANSWERING
-            for connection in self._open
+            for connection in self.open_connections
         )
 
     def buildProtocol(self, addr: IAddress | None) -> Connection | TlsServer:
