@@ -44,7 +44,6 @@ from twisted_kvs.replication.compaction.backpressure import Backpressure
 from twisted_kvs.replication.compaction.compactor import Compactor
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.own_standing import OwnStanding
-from twisted_kvs.replication.primary import TIER
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.api import END, Expiry, VersionSummary, is_full
 from twisted_kvs.storage.committer import Committer
@@ -327,7 +326,7 @@ class Evictor:
             # Keep the cap in a minority: the other side of a partition may have room.
             and 2 * len(members.replicas()) >= len(members.first)
             and all(
-                replica_set.of(name).place > TIER
+                replica_set.of(name).is_low_on_space
                 for name in members.replicas()
                 if name != members.me
             )

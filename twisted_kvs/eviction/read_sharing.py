@@ -59,7 +59,7 @@ class ReadSharing:
         members, now, of = self.members, self.runtime.now(), self.replica_set.of
         since = now - READS_ARRIVE_S - 2 * members.longest_delay_s()
         self._away_at = {name: at for name, at in self._away_at.items() if at > since}
-        away = [name for name in members.peers - members.alive() if of(name).place]
+        away = [name for name in members.peers - members.alive() if of(name).has_place]
         self._away_at |= dict.fromkeys(away, now)
 
     def beat(self) -> None:

@@ -38,7 +38,7 @@ from twisted_kvs.core.errors import NotServing, Overloaded, ValueDamaged
 from twisted_kvs.core.messages.results import Listed, Replied, Result
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.replica.replica import Replica
-from twisted_kvs.replication.primary import TIER, PrimaryOrder
+from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.speculation import SpeculativeWrites
 from twisted_kvs.storage.committer import Committer
@@ -100,12 +100,7 @@ class SickDisks:
 
     def no_replica_can_store(self, site: str) -> bool:
         """Whether no replica in the failover order can store the writes of peers."""
-        order = self.primary_order.of(site)
-        if (first := order.first) is None:
-            return True
-        # From the third tier of the failover order on, replicas store no such writes.
-        is_me = first == self.members.me
-        return (order.place if is_me else self.replica_set.of(first).place) >= 2 * TIER
+        return self.primary_order.of(site).no_replica_can_store
 
     async def read_newest(
         self,

@@ -22,16 +22,16 @@ MUTATIONS = (
     Mutation(
         "R6",
         "a primary without room stays although another replica has some",
-        "else int(committer.is_low_on_space)",
-        "else 0",
+        "LOW_ON_SPACE if committer.is_low_on_space else FREE_SPACE",
+        "FREE_SPACE",
         "tests.protocol.test_full_disks.ShortTests."
         "test_a_replica_with_room_is_the_primary",
     ),
     Mutation(
         "R6",
         "a replica that could not store the last writes becomes the primary",
-        "tier = 2 if committer.falls_behind",
-        "tier = 1 if committer.falls_behind",
+        "tier = FALLS_BEHIND",
+        "tier = LOW_ON_SPACE",
         "tests.protocol.test_full_disks.ShortTests."
         "test_a_replica_that_is_behind_is_not",
     ),
@@ -46,7 +46,7 @@ MUTATIONS = (
     Mutation(
         "R6",
         "one full disk makes a cache evict",
-        "replica_set.of(name).place > TIER",
+        "replica_set.of(name).is_low_on_space",
         "True",
         "tests.protocol.test_full_disks.ShortTests.test_a_cache_evicts",
     ),
@@ -67,8 +67,8 @@ MUTATIONS = (
     Mutation(
         "R6",
         "a site keeps a primary without room",
-        "return place // TIER, members",
-        "return 0, members",
+        "return tier_of(self._place_of(name)), sites",
+        "return 0, sites",
         "tests.protocol.test_full_disks.SiteTests.test_another_site_stands_in",
     ),
     Mutation(

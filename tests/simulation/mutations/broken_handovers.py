@@ -29,7 +29,7 @@ MUTATIONS = (
     Mutation(
         "R38",
         "a primary without a successor keeps its role while its disk stalls",
-        "committer.is_stalled and not state_of(names[0]).place",
+        "committer.is_stalled and not state_of(names[0]).has_place",
         "False",
         "tests.resp.test_handover.HandoverTests.test_stalled_primary_without_successor",
     ),

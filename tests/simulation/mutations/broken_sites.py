@@ -40,7 +40,7 @@ MUTATIONS = (
     Mutation(
         "R39",
         "the queue of a site does not begin with its replicas",
-        "members.sites.of(name) != self.site",
+        "sites.of(name) != self.site",
         "0",
         "tests.resp.test_sites.OrderTests.test_the_master",
     ),
@@ -287,8 +287,8 @@ MUTATIONS = (
     Mutation(
         "R38",
         "a side yields at once to a replica that has moved to the front",
-        " - _priority(of(name).place) * PRIORITY_SIZE <=",
-        " <=",
+        "with_priority(of(name).place, FRONT) <=",
+        "of(name).place <=",
         "tests.protocol.test_first_site.FirstSiteTests.test_a_partition",
     ),
 )

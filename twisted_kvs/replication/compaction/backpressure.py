@@ -13,7 +13,6 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.replica.replica import Replica
-from twisted_kvs.replication.primary import TIER
 from twisted_kvs.replication.replica_set import ReplicaSet
 
 LAG_MAX, STALLED_S = 2000, 10.0
@@ -48,7 +47,7 @@ class Backpressure:
             state = self._replica_set.of(name)
             # Count a replica that was full and has left the failover order: it does so
             # for a second after a commit has failed.
-            is_full = state.place > TIER or (name in before and not state.place)
+            is_full = state.is_low_on_space or (name in before and not state.has_place)
             if not (is_full and name in self._members.alive()):
                 continue
             count = sum(state.vv.values())

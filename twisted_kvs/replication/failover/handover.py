@@ -44,13 +44,8 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.gossip.exchange import Exchanges
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.messaging.probes import Probes
-from twisted_kvs.replication.primary import (
-    BACK,
-    NEXT,
-    PRIORITY_SIZE,
-    TIER,
-    PrimaryOrder,
-)
+from twisted_kvs.replication.places import BACK, awaits_failback, falls_behind
+from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.committer import Committer
 
@@ -115,7 +110,7 @@ class Handover:
         order, now, successor = self.primary_order, self.runtime.now(), None
         for name in order.queue()[1:2] if order.is_primary else ():
             peer, place = self.members.peer(name), self.replica_set.of(name).place
-            is_failback = place // PRIORITY_SIZE == NEXT and not order.is_preferred()
+            is_failback = awaits_failback(place) and not order.is_preferred()
             if peer.failed_since is None and (is_failback or order.undiallable_by()):
                 successor = name, peer.boot_id, place
         if successor != self._candidate.identity:
@@ -168,8 +163,7 @@ class Handover:
 
     async def _can_commit(self, name: Name) -> bool:
         answer = await self.probes.try_request(name, TryCommit())
-        # Replicas in the last tier cannot store the writes of their peers.
-        has_room = self.replica_set.of(name).place < 2 * TIER
+        has_room = not falls_behind(self.replica_set.of(name).place)
         return has_room and isinstance(answer, Committed)
 
     def _tell_members(self) -> list[Deferred[HelloAnswer | None]]:
@@ -286,7 +280,7 @@ class Handover:
                 if any(map(self._has_room, names)):
                     had_room_at = now
                 elif now >= had_room_at + room_s:
-                    if state_of(names[0]).place:
+                    if state_of(names[0]).has_place:
                         return f"the disk of {names[0]} is full"
                     return f"{names[0]} cannot store the writes of this node"
                 waiting_for = names[0]
@@ -295,7 +289,7 @@ class Handover:
                     for n in names
                 ]
                 self._gossip_with(names)
-            elif committer.is_stalled and not state_of(names[0]).place:
+            elif committer.is_stalled and not state_of(names[0]).has_place:
                 return "its disk has not committed its last writes"
             else:
                 had_room_at = now  # ``room_s`` counts from the commit.
@@ -312,7 +306,7 @@ class Handover:
         return "no other replica takes its writes" if lost_successor else None
 
     def _has_room(self, name: Name) -> bool:
-        return 0 < self.replica_set.of(name).place < 2 * TIER
+        return self.replica_set.of(name).keeps_up
 
     def _gossip_with(self, names: list[Name]) -> None:
         for name in names:
@@ -345,12 +339,12 @@ class Handover:
             for name in members.replicas()
             if name != members.me and not members.peer(name).unreachable
         ]
-        if any(state_of(name).place for name in others):
+        if any(state_of(name).has_place for name in others):
             return []
         return [name for name in others if state_of(name).standing is Standing.SERVING]
 
     def _has_stopped(self, name: Name) -> bool:
         peer = self.members.peer(name)
-        return not self.replica_set.of(name).place or (
+        return not self.replica_set.of(name).has_place or (
             peer.unreachable and peer.refused and not peer.undiallable
         )
