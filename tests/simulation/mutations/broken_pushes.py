@@ -180,7 +180,7 @@ MUTATIONS = (
     Mutation(
         "R38",
         "a stalled primary acknowledges after its failover",
-        "self.primary_order.on_giving_way.append(self._abandon_decisions)",
+        "self.primary_order.when_giving_way(self._abandon_decisions)",
         "pass",
         "tests.protocol.test_sick_disks.StallFailoverTests.test_one_winner",
     ),
@@ -195,7 +195,7 @@ MUTATIONS = (
     Mutation(
         "R38",
         "requests stay at a primary whose stall ends just after its failover",
-        "self.primary_order.on_giving_way.append(self._abandon)\n",
+        "self.primary_order.when_giving_way(self._abandon)\n",
         "pass\n",
         "tests.protocol.test_sick_disks.StallFailoverTests."
         "test_a_stall_that_ends_just_after_the_failover",

@@ -236,8 +236,7 @@ class Handover:
         return the obstacle if that fails.
         """
         quick_s, before_s = QUICK_S + 2 * self.members.longest_delay_s(), math.inf
-        self.primary_order.is_handing_over = True
-        try:
+        with self.primary_order.handing_over():
             while True:
                 began = self.runtime.now()
                 obstacle = await self._pass_writes(orders, room_s=room_s)
@@ -245,8 +244,6 @@ class Handover:
                 if obstacle or not quick_s < took_s < 0.9 * before_s:
                     return obstacle
                 before_s = took_s
-        finally:
-            self.primary_order.is_handing_over = False
 
     async def _pass_writes(
         self, orders: list[PrimaryOrder], until: float = math.inf, room_s: float = 0.0
