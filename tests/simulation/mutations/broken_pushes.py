@@ -166,8 +166,8 @@ MUTATIONS = (
     Mutation(
         "R38",
         "a stalled primary objects for its journal",
-        "is_replaying and not committer.is_stalled:",
-        "is_replaying:",
+        "recovers_acknowledged and not committer.is_stalled:",
+        "recovers_acknowledged:",
         "tests.protocol.test_sick_disks.StallFailoverTests.test_early_answers",
     ),
     Mutation(
