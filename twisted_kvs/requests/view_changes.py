@@ -30,11 +30,15 @@ from twisted_kvs.core.messages.peer import (
     AnnounceView,
     Hello,
     HelloAnswer,
+    Join,
+    JoinAnswer,
     PeerAnswer,
     PeerRequest,
     Refused,
+    ViewAnswer,
 )
 from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.replication.messaging.answerers import Answerers, Asker
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.storage.committer import Committer
@@ -111,6 +115,22 @@ class ViewRequests:
         view = members.view
         alive = (responders | {members.me}) & (view.members or {members.me})
         return ViewResult(view.numbers.get(name, 0), len(alive))
+
+    def register(self, answerers: Answerers) -> None:
+        """Answer ``Join`` and ``AnnounceView``."""
+        answerers.add_operation(Join, self._answer_join)
+        answerers.add(AnnounceView, self._answer_announced)
+
+    async def _answer_join(self, asker: Asker, join: Join) -> JoinAnswer:
+        await self.admit(asker.name)
+        return JoinAnswer(self.messenger.header())
+
+    async def _answer_announced(
+        self, asker: Asker, message: AnnounceView
+    ) -> ViewAnswer:
+        self.apply_announced(asker.name, message)
+        await self.committer.durable(self.replica.last_commit)
+        return ViewAnswer(self.messenger.header())
 
     async def admit(self, name: Name) -> None:
         """

@@ -26,10 +26,10 @@ class Greeting(messages.Hello, frozen=True, tag=True):
 vars(messages)["PeerRequest"] |= Greeting
 
 from twisted_kvs.node import Node  # noqa: E402  # reads the above
-from twisted_kvs.requests.from_peers.dispatch import PeerDispatcher  # noqa: E402  # reads it
+from twisted_kvs.requests.from_peers.gossip import IncomingHellos  # noqa: E402  # reads it
 
 log = Logger("next_release")
-beat, answer = Node.beat, PeerDispatcher._answer_member
+beat, register = Node.beat, IncomingHellos.register
 
 
 def greet(node: Node) -> None:
@@ -42,15 +42,17 @@ def greet(node: Node) -> None:
             ensureDeferred(asked).addErrback(lambda _: None)
 
 
-async def answer_greeting(
-    answers: PeerDispatcher, sender: Any, boot_id: int, request: Any, left: Any
-) -> Any:
+def register_greeting(hellos: IncomingHellos, answerers: Any) -> None:
     """Answer the new message as a ``Hello``, and say so."""
-    if isinstance(request, Greeting):
-        log.info("greeted by {sender}", sender=sender)
-    return await answer(answers, sender, boot_id, request, left)
+
+    def answer(asker: Any, greeting: Greeting) -> Any:
+        log.info("greeted by {sender}", sender=asker.name)
+        return hellos._answer(asker, greeting)
+
+    register(hellos, answerers)
+    answerers.add(Greeting, answer)
 
 
 setattr(Node, "beat", greet)  # noqa: B010  # mypy forbids to assign methods
-setattr(PeerDispatcher, "_answer_member", answer_greeting)  # noqa: B010  # as above
+setattr(IncomingHellos, "register", register_greeting)  # noqa: B010  # as above
 run()

@@ -71,8 +71,8 @@ MUTATIONS = (
     Mutation(
         "R55",
         "gossip hides early answers from bounded staleness",
-        "answer = replace(answer, early=early_vv)",
-        "pass",
+        "return replace(answer, early=early_vv) if early_vv else answer",
+        "return answer",
         "tests.resp.test_early_answers.HealthyTests.test_bounded_staleness",
     ),
     Mutation(

@@ -39,6 +39,7 @@ from twisted_kvs.core.replica.outcomes import Frontier
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Version
 from twisted_kvs.replication.lost_writes import LostWrites
+from twisted_kvs.replication.messaging.answerers import Answerers
 from twisted_kvs.replication.messaging.site_routes import (
     PART_SCALE,
     crosses_sites,
@@ -231,6 +232,12 @@ class DeltaSender:
             return False
         self._transfers.pop(min(abandoned)[1]).snapshot.close()
         return True
+
+    def register(self, answerers: Answerers) -> None:
+        """Answer ``NextPart``."""
+        answerers.add(
+            NextPart, lambda asker, request: self.next_part(asker.name, request)
+        )
 
     def next_part(self, peer: Name, request: NextPart) -> PartAnswer | Refused:
         """

@@ -62,6 +62,7 @@ from twisted_kvs.replication.catch_up.delta_receiver import DeltaReceiver
 from twisted_kvs.replication.catch_up.delta_sender import DeltaSender
 from twisted_kvs.replication.catch_up.pulls import Pulls
 from twisted_kvs.replication.lost_writes import LostWrites
+from twisted_kvs.replication.messaging.answerers import Answerers
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.messaging.peer_problems import PeerProblems
 from twisted_kvs.replication.messaging.polls import Polls
@@ -343,6 +344,12 @@ class Exchanges:
         """Whether a delta would repeat a large value that is being pushed to a peer."""
         is_serving = header.standing is Standing.SERVING
         return is_serving and self.large_values.is_under_way(vectors.vv)
+
+    def register(self, answerers: Answerers) -> None:
+        """Answer ``Exchange``."""
+        answerers.add(
+            Exchange, lambda asker, request: self.answer_exchange(asker.name, request)
+        )
 
     def answer_hello(self, peer: Name, request: Hello) -> HelloAnswer:
         """Compare the digests, and send the vectors only if they differ."""

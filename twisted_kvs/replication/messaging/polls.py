@@ -33,6 +33,7 @@ from twisted_kvs.core.messages.peer import (
     Refused,
 )
 
+from .answerers import Answerers
 from .messenger import Messenger
 
 
@@ -89,6 +90,10 @@ class Polls:
         if isinstance(poll := calls.pop(peer), Poll) and poll.carried:
             return messenger.read(poll.carried)
         raise PeerTimedOut(f"no poll of {peer} has brought an answer")
+
+    def register(self, answerers: Answerers) -> None:
+        """Answer ``Poll``."""
+        answerers.add(Poll, lambda asker, poll: self.answer(asker.name, poll))
 
     async def answer(self, peer: Name, poll: Poll) -> Call | Refused:
         """

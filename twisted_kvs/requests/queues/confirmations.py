@@ -25,6 +25,7 @@ from twisted_kvs.core.messages.peer import AskReceipts, HeldReceipts
 from twisted_kvs.core.messages.requests import WRITES_MAX
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.replication.messaging.answerers import Answerers
 from twisted_kvs.timer import Timer
 
 CONFIRM_S = 0.1
@@ -130,6 +131,10 @@ class Confirmations:
         if not (self._to_remove or self._receipts_in_transit):
             self.past = EMPTY_PAYLOAD
         self._flush_soon()
+
+    def register(self, answerers: Answerers, replica: Replica) -> None:
+        """Answer ``AskReceipts``."""
+        answerers.add(AskReceipts, lambda _, request: self.answer(request, replica))
 
     def answer(self, request: AskReceipts, replica: Replica) -> HeldReceipts:
         """Return the receipts that this node has confirmed or may still confirm."""

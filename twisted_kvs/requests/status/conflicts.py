@@ -50,6 +50,7 @@ from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.unread import may_be_equal
 from twisted_kvs.core.values import DAMAGED, merges
 from twisted_kvs.core.versions import Antichain, winner
+from twisted_kvs.replication.messaging.answerers import Answerers
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.storage.api import START, Cursor
 from twisted_kvs.storage.sqlite.store import SqliteStorage
@@ -129,6 +130,10 @@ class Conflicts:
         self._is_stopped = True
         if self._slices.running:
             self._slices.stop()
+
+    def register(self, answerers: Answerers) -> None:
+        """Answer ``AskLosses``."""
+        answerers.add(AskLosses, lambda _, asked: self.answer(asked))
 
     def answer(self, asked: AskLosses) -> Losses:
         """Return the conflicts that this node has found."""
