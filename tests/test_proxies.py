@@ -14,13 +14,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.selection import slow
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.formats.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
-from twisted_kvs.core.messages.requests import (
-    Operation,
-    RequestOptions,
-    Selection,
-    WatchOptions,
-    Write,
-)
+from twisted_kvs.core.messages.options import ReadOptions, RequestOptions
+from twisted_kvs.core.messages.requests import Operation, Selection, WatchOptions, Write
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.values import JSON, OCTETS, TEXT, Binary, from_stored, pack
 from twisted_kvs.limits.admission import PortState
@@ -83,10 +78,13 @@ class ProxyTests(SynchronousTestCase):
         answers, wait = Answers(node), self.cluster.wait
         found = [wait(answers.get("k", EMPTY_PAYLOAD))]
         etag = dict(found[0].headers).get("ETag", "").strip('"')
-        for options in RequestOptions(bare=True), RequestOptions(unless=(etag,)):
+        for options in (
+            RequestOptions(read=ReadOptions(bare=True)),
+            RequestOptions(read=ReadOptions(unless=(etag,))),
+        ):
             found.append(wait(answers.get("k", EMPTY_PAYLOAD, options)))
         for selection in Selection(), Selection(keys=("k", "x"), values=False):
-            options = RequestOptions(selection=selection)
+            options = RequestOptions(read=ReadOptions(selection=selection))
             found.append(
                 wait(answers.list_entries(Operation.KEYS, "", EMPTY_PAYLOAD, options))
             )

@@ -10,7 +10,7 @@ from typing import cast
 
 from tests.web.fakes import FakeOperations, match_of
 from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
-from twisted_kvs.core.messages.requests import RequestOptions
+from twisted_kvs.core.messages.options import RequestOptions
 from twisted_kvs.groups.lists import LIST_KEYS
 from twisted_kvs.web.dispatch import Dispatcher
 from twisted_kvs.web.port.request import Right

@@ -15,7 +15,8 @@ from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.errors import CapReached
 from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.keys.link_rules import PARTS, LinkRules
-from twisted_kvs.core.messages.requests import ROOM_PROTOCOL, Write
+from twisted_kvs.core.messages.options import ROOM_PROTOCOL
+from twisted_kvs.core.messages.requests import Write
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.eviction import census
 from twisted_kvs.limits.admission import PortState

@@ -10,7 +10,8 @@ from tests.protocol.written import play_at_sites
 from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.messages.requests import Operation, RequestOptions
+from twisted_kvs.core.messages.options import RequestOptions
+from twisted_kvs.core.messages.requests import Operation
 from twisted_kvs.core.messages.results import Listed
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.simulation.simulation import Simulation

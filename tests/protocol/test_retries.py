@@ -9,7 +9,8 @@ from tests.protocol.names import NAMES, A, B, C, D
 from tests.resp.redis_case import RedisCase
 from twisted_kvs.core.messages.forwards import Forward
 from twisted_kvs.core.messages.peer import Refused
-from twisted_kvs.core.messages.requests import Operation, RequestOptions, Write
+from twisted_kvs.core.messages.requests import Operation, Write
+from twisted_kvs.core.messages.wire_options import WireOptions
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.replica.records.executed import forwarding_id
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
@@ -50,7 +51,7 @@ class LateWriteTests(SynchronousTestCase):
         forward = Forward(
             operation=Operation.PUT,
             writes=(Write("k", b"1"),),
-            options=RequestOptions(id=forwarding_id(1, 1), tried=(A,)),
+            options=WireOptions(id=forwarding_id(1, 1), tried=(A,)),
             vector={},
             lamport=0,
             upto={},

@@ -17,7 +17,8 @@ from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name, covers
 from twisted_kvs.core.formats.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.keys.rows import RECEIPTS, head_of
-from twisted_kvs.core.messages.requests import NO_OPTIONS, Operation
+from twisted_kvs.core.messages.options import NO_OPTIONS
+from twisted_kvs.core.messages.requests import Operation
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.versions import Version
 from twisted_kvs.limits.admission import PortState

@@ -11,7 +11,8 @@ from tests.selection import slow
 from twisted_kvs.commands import meter
 from twisted_kvs.commands.keyspace import keyspace
 from twisted_kvs.core.errors import Overloaded
-from twisted_kvs.core.messages.requests import Operation, RequestOptions, Write
+from twisted_kvs.core.messages.options import RequestOptions
+from twisted_kvs.core.messages.requests import Operation, Write
 from twisted_kvs.core.messages.results import Result
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.simulation.world.redis_client import (

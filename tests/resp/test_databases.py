@@ -10,7 +10,8 @@ from tests.resp.redis_case import OneNodeCase, RedisCase
 from tests.selection import slow
 from twisted_kvs.core.keys.databases import beginnings, database_and_name
 from twisted_kvs.core.keys.validation import stored_key
-from twisted_kvs.core.messages.requests import NO_OPTIONS, Operation, WatchOptions
+from twisted_kvs.core.messages.options import NO_OPTIONS
+from twisted_kvs.core.messages.requests import Operation, WatchOptions
 from twisted_kvs.core.messages.results import Listed
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient

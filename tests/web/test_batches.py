@@ -7,12 +7,8 @@ from typing import Any
 
 from tests.web.fakes import ClientApiTestCase, FakeOperations, RawClient, match_of
 from twisted_kvs.core.errors import ConditionFailed, Overloaded
-from twisted_kvs.core.messages.requests import (
-    ANY_VALUE,
-    NO_OPTIONS,
-    RequestOptions,
-    Write,
-)
+from twisted_kvs.core.messages.options import NO_OPTIONS, RequestOptions
+from twisted_kvs.core.messages.requests import ANY_VALUE, Write
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.values import Binary, pack

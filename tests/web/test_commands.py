@@ -10,7 +10,8 @@ from tests.web.backup_case import JSON, PROXY, REPLICA, KindCase
 from tests.web.fakes import Received
 from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.auth.access_tokens import AccessToken
-from twisted_kvs.core.messages.requests import RequestOptions, Step, StepKind
+from twisted_kvs.core.messages.options import RequestOptions
+from twisted_kvs.core.messages.requests import Step, StepKind
 from twisted_kvs.core.messages.results import WriteOutcome
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.web.messages.commands import COMMANDS_MAX, WORDS_MAX

@@ -6,7 +6,8 @@ from typing import Any
 
 from tests.web.fakes import ClientApiTestCase
 from twisted_kvs.core.errors import ConditionFailed
-from twisted_kvs.core.messages.requests import ANY_VALUE, NO_OPTIONS, RequestOptions
+from twisted_kvs.core.messages.options import NO_OPTIONS, ReadOptions, RequestOptions
+from twisted_kvs.core.messages.requests import ANY_VALUE
 
 PATH = "/kv-store/a"
 
@@ -48,7 +49,9 @@ class ConditionTests(ClientApiTestCase):
         self.node.values["a"] = b"1"
         for header, tags in [('"a"', ("a",)), ('W/"a", "b"', ("a", "b"))]:
             self.assertEqual(self.ask("GET", PATH, if_none_match=header).status, 200)
-            self.assertEqual(self.node.options, RequestOptions(unless=tags))
+            self.assertEqual(
+                self.node.options, RequestOptions(read=ReadOptions(unless=tags))
+            )
 
     def test_bad_etags(self) -> None:
         """An ETag needs its double quotes."""

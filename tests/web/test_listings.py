@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-from twisted_kvs.core.messages.requests import (
-    KEYS_MAX,
-    Operation,
-    RequestOptions,
-    Selection,
-)
+from twisted_kvs.core.messages.options import ReadOptions, RequestOptions
+from twisted_kvs.core.messages.requests import KEYS_MAX, Operation, Selection
 from twisted_kvs.core.values import Binary, pack
 
 from .fakes import ACTOR, ClientApiTestCase, Received
@@ -31,7 +27,7 @@ class KeysTests(V1Case):
         [(operation, key, _)] = self.node.calls
         self.assertEqual((operation, key), (Operation.KEYS, ""))
         self.node.calls.clear()
-        return self.node.options.selection
+        return self.node.options.read.selection
 
     def test_parameters_reach_the_node(self) -> None:
         """Each parameter has a default and is decoded like a form field."""
@@ -99,7 +95,7 @@ class KeysTests(V1Case):
         """Without a query, the first page of all keys is listed."""
         for path in ("/v1/keys", "/v1/keys?"):
             self.assertEqual(self.ask("GET", path).status, 200)
-            self.assertEqual(self.node.options.selection, Selection())
+            self.assertEqual(self.node.options.read.selection, Selection())
 
     def test_other_methods_are_refused(self) -> None:
         """A POST gets a 405 that names GET and HEAD."""
@@ -115,7 +111,7 @@ class VersionsTests(V1Case):
         self.ask("GET", f"/v1/versions/a%2Fb?dot={DOT}")
         [(operation, key, _)] = self.node.calls
         self.assertEqual((operation, key), (Operation.VERSIONS, "a/b"))
-        self.assertEqual(self.node.options.dot, (ACTOR, 17))
+        self.assertEqual(self.node.options.read.dot, (ACTOR, 17))
 
     def test_bad_dots_are_refused(self) -> None:
         """The error for an invalid dot names the header ``KVS-Dot``."""
@@ -176,13 +172,16 @@ class RawTests(V1Case):
         self.ask("GET", "/v1/raw/a", if_none_match='"x"', kvs_max_staleness="1.5")
         options = self.node.options
         self.assertEqual(
-            (options.bare, options.unless, options.max_staleness_s), (True, ("x",), 1.5)
+            (options.read.bare, options.read.unless, options.max_staleness_s),
+            (True, ("x",), 1.5),
         )
 
     def test_write_asks_for_errors_with_a_code(self) -> None:
         """The node gets the option ``bare``, with which errors have a code."""
         self.ask("PUT", "/v1/raw/a", b"x", kvs_acks="2")
-        self.assertEqual(self.node.options, RequestOptions(bare=True, copies=2))
+        self.assertEqual(
+            self.node.options, RequestOptions(copies=2, read=ReadOptions(bare=True))
+        )
 
 
 class StalenessTests(ClientApiTestCase):

@@ -27,8 +27,8 @@ from twisted_kvs.core.crdt.field_ttls import key_expiry
 from twisted_kvs.core.crdt.sequences.consumer_groups import cursors_of
 from twisted_kvs.core.crdt.sequences.lanes import lanes_of
 from twisted_kvs.core.errors import CapReached, Overloaded, StorageFull
+from twisted_kvs.core.messages.options import RequestOptions
 from twisted_kvs.core.messages.peer import Cap
-from twisted_kvs.core.messages.requests import RequestOptions
 from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.core.replica.operations.eviction import (
     evict,
@@ -211,12 +211,12 @@ class Evictor:
 
     def claim(self, growth: int, options: RequestOptions) -> None:
         """Admit a write of a link, or raise as ``Room.claim`` does."""
-        if options.quota:
-            self.quotas.check(options.quota, growth)
-        if options.for_mirror:
+        if options.link.quota:
+            self.quotas.check(options.link.quota, growth)
+        if options.link.for_mirror:
             self.room.claim(growth)
-        if options.quota:
-            self.quotas.note(options.quota, growth)
+        if options.link.quota:
+            self.quotas.note(options.link.quota, growth)
 
     def may_have_evicted(self, siblings: Antichain) -> bool:
         """Whether a key without a value may have one at a node that has renewed it."""

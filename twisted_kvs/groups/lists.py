@@ -17,13 +17,8 @@ from msgspec.structs import replace
 
 from twisted_kvs.core.errors import Overloaded, TooLarge
 from twisted_kvs.core.formats.functions import Library
-from twisted_kvs.core.messages.requests import (
-    Hidden,
-    Operation,
-    RequestOptions,
-    Selection,
-    Write,
-)
+from twisted_kvs.core.messages.options import RequestOptions
+from twisted_kvs.core.messages.requests import Hidden, Operation, Selection, Write
 from twisted_kvs.core.messages.results import Entry, Listed, Rejected
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.queries.listing import KEYS_TOO_LARGE, PAGE_BYTES_MAX
@@ -121,11 +116,11 @@ class AllGroups:
         Return a page of keys merged from the groups.  Afterwards ``token`` returns the
         causal payload for it.
         """
-        selection, slot_range = options.selection, self._connections.slot_range
+        selection, slot_range = options.read.selection, self._connections.slot_range
         queries = dict.fromkeys(range(slot_range.groups), options)
         if selection.keys:
             queries = {
-                group: replace(options, selection=replace(selection, keys=keys))
+                group: options.with_selection(replace(selection, keys=keys))
                 for group, keys in _by_group(slot_range, selection.keys, str).items()
             }
         sent = {group: self._payloads.get(group, "") for group in queries}

@@ -85,7 +85,7 @@ class SickDisks:
         is_slow = bool(shown := self.speculative.shown_by_peers())
         needed = join(own_vv, meet(shown, replica.applied_vv))
         while replica.is_committing(own_vv) and not leq(needed, replica.durable.vv):
-            if is_slow and not request.options.majority:
+            if is_slow and not request.options.placement.majority:
                 peers = self.forwarder.targets()
                 holders = [n for n in peers if leq(own_vv, replica_set.of(n).vv)]
                 if (found := await self._ask(request, holders)) and found.fresh:
@@ -120,7 +120,7 @@ class SickDisks:
         request = replace(request, payload=EMPTY_PAYLOAD)
         # Do not let each replica finish a long read.  A result without replies names
         # its writes, too, and the caller repeats the read once with that payload.
-        request = request.with_options(patient=False)
+        request = request.with_attempt(patient=False)
         sites, peers = self.members.sites, self.replica_set.serving_peers()
         requests = [self._ask(request, [n]) for n in peers if not sites.is_distant(n)]
         results = [await answer for answer in [*map(ensureDeferred, requests)]]
@@ -148,7 +148,7 @@ class SickDisks:
 
 def _unordered(request: KeyRequest) -> KeyRequest:
     # Drop the staleness bound, too: a distant site would make each answer stale.
-    return request.with_options(ordered=False, max_staleness_s=None)
+    return request.with_options(max_staleness_s=None).with_placement(ordered=False)
 
 
 def _seen(result: Result) -> VersionVector:

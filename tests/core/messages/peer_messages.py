@@ -59,7 +59,6 @@ from twisted_kvs.core.messages.peer import (
 from twisted_kvs.core.messages.requests import (
     Executed,
     Operation,
-    RequestOptions,
     Ticket,
     Write,
 )
@@ -71,6 +70,7 @@ from twisted_kvs.core.messages.results import (
     Result,
     WriteOutcome,
 )
+from twisted_kvs.core.messages.wire_options import WireOptions
 from twisted_kvs.core.payload import Payload
 
 NATURALS = st.integers(0, 3) | st.integers(0, COUNTER_MAX)
@@ -127,9 +127,9 @@ def _writes() -> SearchStrategy[Write]:
     )
 
 
-def _options() -> SearchStrategy[RequestOptions]:
+def _options() -> SearchStrategy[WireOptions]:
     return st.builds(
-        RequestOptions,
+        WireOptions,
         id=st.text("ab ", max_size=9),
         copies=st.integers(1, 3),
         unless=ETAGS,

@@ -14,13 +14,8 @@ from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Actor, Dot, Name
-from twisted_kvs.core.messages.requests import (
-    NO_OPTIONS,
-    Operation,
-    RequestOptions,
-    Selection,
-    Write,
-)
+from twisted_kvs.core.messages.options import NO_OPTIONS, ReadOptions, RequestOptions
+from twisted_kvs.core.messages.requests import Operation, Selection, Write
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.values import Binary, pack
@@ -41,7 +36,7 @@ class LookupCase(ClusterCase):
         self, node: int, operation: Operation, key: str = "", **options: Any
     ) -> Any:
         """Return the fields of an answer."""
-        asked = RequestOptions(**options)
+        asked = RequestOptions(read=ReadOptions(**options))
         answering = Answers(self.node(node)).list_entries(
             operation, key, EMPTY_PAYLOAD, asked
         )
@@ -172,7 +167,7 @@ class BytesTests(LookupCase):
         write = Write("k", pack(Binary("image/jpeg", content)))
         put = Answers(self.node(PROXY)).change(Operation.PUT, (write,), EMPTY_PAYLOAD)
         self.assertEqual(self.cluster.wait(put).status, 201)
-        bare = self.read(PROXY, "k", RequestOptions(bare=True))
+        bare = self.read(PROXY, "k", RequestOptions(read=ReadOptions(bare=True)))
         self.assertEqual((bare.content_type, bare.body), ("image/jpeg", content))
         self.assertIn("Content-Security-Policy", dict(bare.headers))
         shown = self.read(PROXY, "k")
@@ -188,9 +183,9 @@ class BytesTests(LookupCase):
             (b'{"a": 1}', "application/json", b'{"a": 1}'),
         ):
             self.put(0, "k", value)
-            answer = self.read(0, "k", RequestOptions(bare=True))
+            answer = self.read(0, "k", RequestOptions(read=ReadOptions(bare=True)))
             self.assertEqual((answer.content_type, answer.body), (media_type, body))
-        missing = self.read(0, "x", RequestOptions(bare=True))
+        missing = self.read(0, "x", RequestOptions(read=ReadOptions(bare=True)))
         self.assertEqual(msgspec.json.decode(missing.body)["code"], "not_found")
 
 

@@ -17,8 +17,8 @@ from twisted_kvs.core.messages.forwards import (
     Forward,
     ForwardGets,
 )
+from twisted_kvs.core.messages.options import NO_OPTIONS, ReadOptions, RequestOptions
 from twisted_kvs.core.messages.peer import PeerRequest
-from twisted_kvs.core.messages.requests import NO_OPTIONS, RequestOptions
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.versions import etag
 from twisted_kvs.peers.api import Reply
@@ -86,12 +86,12 @@ class SharedGetTests(ProxyCase):
         """Values, missing keys, ETags and bare values."""
         self.put("a", "1")
         self.put("b", "2")
-        unless = RequestOptions(unless=(etag_of(self, "b"),))
+        unless = RequestOptions(read=ReadOptions(unless=(etag_of(self, "b"),)))
         reading = [
             self.get("a"),
             self.get("none"),
             self.get("b", options=unless),
-            self.get("b", options=RequestOptions(bare=True)),
+            self.get("b", options=RequestOptions(read=ReadOptions(bare=True))),
         ]
         found = [self.cluster.wait(each) for each in reading]
         self.assertEqual([answer.status for answer in found], [200, 404, 304, 200])

@@ -20,7 +20,8 @@ from twisted_kvs.core.messages.losses import (
     Losses,
     newest,
 )
-from twisted_kvs.core.messages.requests import Operation, RequestOptions, Selection
+from twisted_kvs.core.messages.options import ReadOptions, RequestOptions
+from twisted_kvs.core.messages.requests import Operation, Selection
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.queries.losers import lost_versions
 from twisted_kvs.core.replica.pending import PendingSiblings
@@ -145,7 +146,7 @@ class KindTests(_Heals):
         """Check that a listing marks the keys whose versions show a hidden one."""
 
         def read(operation: Operation, key: str, **selection: Any) -> Any:
-            options = RequestOptions(selection=Selection(**selection))
+            options = RequestOptions(read=ReadOptions(selection=Selection(**selection)))
             reading = node.reads.route_read(operation, key, EMPTY_PAYLOAD, options)
             return self.cluster.wait(reading)
 

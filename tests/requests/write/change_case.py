@@ -8,11 +8,8 @@ import msgspec
 from twisted.internet.defer import Deferred
 
 from tests.simulation.cluster_case import ClusterCase
-from twisted_kvs.core.messages.requests import (
-    Operation,
-    RequestOptions,
-    Write,
-)
+from twisted_kvs.core.messages.options import RequestOptions
+from twisted_kvs.core.messages.requests import Operation, Write
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.api import Answer
 

@@ -9,13 +9,9 @@ from twisted.internet.defer import Deferred, ensureDeferred
 from tests.resp.order_case import OrderCase
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.messages.forwards import Forward
+from twisted_kvs.core.messages.options import RequestOptions
 from twisted_kvs.core.messages.peer import PeerRequest
-from twisted_kvs.core.messages.requests import (
-    ANY_VALUE,
-    Operation,
-    RequestOptions,
-    Write,
-)
+from twisted_kvs.core.messages.requests import ANY_VALUE, Operation, Write
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.api import Answer

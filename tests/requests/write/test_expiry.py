@@ -16,12 +16,8 @@ from tests.requests.write.change_case import (
     header,
 )
 from tests.selection import slow
-from twisted_kvs.core.messages.requests import (
-    Operation,
-    RequestOptions,
-    Selection,
-    Write,
-)
+from twisted_kvs.core.messages.options import ReadOptions, RequestOptions
+from twisted_kvs.core.messages.requests import Operation, Selection, Write
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.web.answers import EXPIRES, Answers
@@ -61,7 +57,7 @@ class ExpiryTests(ChangeCase):
         self.lend(0, "k", 1)
         self.cluster.advance(1.1)
         for selection in (Selection(), Selection(keys=("k",))):
-            options = RequestOptions(selection=selection)
+            options = RequestOptions(read=ReadOptions(selection=selection))
             listing = Answers(self.node(1)).list_entries(
                 Operation.KEYS, "", EMPTY_PAYLOAD, options
             )

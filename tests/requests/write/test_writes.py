@@ -16,12 +16,9 @@ from tests.requests.write.change_case import (
 from tests.selection import slow
 from twisted_kvs.core.causality import Name, leq
 from twisted_kvs.core.errors import NotServing, PeerTimedOut, Unanswered
+from twisted_kvs.core.messages.options import ReadOptions, RequestOptions
 from twisted_kvs.core.messages.peer import Refused
-from twisted_kvs.core.messages.requests import (
-    ANY_VALUE,
-    RequestOptions,
-    Write,
-)
+from twisted_kvs.core.messages.requests import ANY_VALUE, Write
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.versions import etag
 from twisted_kvs.requests.routing.forwarding import Forwarder
@@ -91,7 +88,7 @@ class ConditionTests(ChangeCase):
         """A read with the current ETag gets a 304, also through a proxy."""
         tag = str(header(self.ask(0, PUT, Write("k", b"1")), "ETag"))
         for at in (0, 1, 3):
-            options = RequestOptions(unless=(tag.strip('"'),))
+            options = RequestOptions(read=ReadOptions(unless=(tag.strip('"'),)))
             reading = Answers(self.node(at)).get("k", EMPTY_PAYLOAD, options)
             answer = self.cluster.wait(reading)
             self.assertEqual((answer.status, answer.body), (304, b""))

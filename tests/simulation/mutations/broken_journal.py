@@ -75,7 +75,7 @@ MUTATIONS = (
     Mutation(
         "R55",
         "at a full disk, a long read misses early writes",
-        "if early.is_stranded(request.options.site):",
+        "if early.is_stranded(request.options.placement.site):",
         "if False:",
         "tests.protocol.test_early_answers.FullDiskTests.test_long_read",
     ),

@@ -57,7 +57,7 @@ MUTATIONS = (
     Mutation(
         "R53",
         "a blocked client gets an unconfirmed pop",
-        "if served and request.options.majority:",
+        "if served and request.options.placement.majority:",
         "if False:",
         "tests.resp.test_majority_keys.CommandTests.test_blocked_client",
     ),

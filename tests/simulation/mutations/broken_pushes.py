@@ -57,7 +57,7 @@ MUTATIONS = (
     Mutation(
         "R8",
         "majority keys leave before their commit",
-        " or one.request.options.majority",
+        " or one.request.options.placement.majority",
         "",
         "tests.protocol.test_speculation.HealthyTests.test_ids_and_majority_keys",
     ),

@@ -80,7 +80,7 @@ MUTATIONS = (
     Mutation(
         "links",
         "a member of the last release is sent options that it does not know",
-        "request = request.with_options(for_mirror=False, asks_room=False)",
+        "request = request.with_options(link=link)",
         "pass",
         f"{_ROOM}.OlderMemberTests.test_it_is_sent_no_new_option",
     ),

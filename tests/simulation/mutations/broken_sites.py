@@ -143,7 +143,7 @@ MUTATIONS = (
     Mutation(
         "R40",
         "the search for an ETag outlasts its request",
-        " or (delay_s and not request.options.tried)",
+        " or (delay_s and not request.options.attempt.tried)",
         "",
         "tests.protocol.test_time_limits.RoundTripTests.test_far_condition_that_fails",
     ),

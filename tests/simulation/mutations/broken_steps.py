@@ -274,7 +274,7 @@ MUTATIONS = (
     Mutation(
         "R40",
         "a try at a distant primary is repeated too late",
-        "ANSWER_TRIPS + 1 if request.options.tried else 2",
+        "ANSWER_TRIPS + 1 if request.options.attempt.tried else 2",
         "2",
         "tests.protocol.test_time_limits.RefusalTests."
         "test_second_try_at_a_distant_primary",

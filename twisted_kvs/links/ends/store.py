@@ -25,12 +25,12 @@ from twisted_kvs.commands.table import KEY_COMMANDS, NODE_COMMANDS
 from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.errors import BadRequest, KVSError, NotServing, TooLarge
 from twisted_kvs.core.keys.link_rules import RECORDS, Rule
+from twisted_kvs.core.messages.options import LinkOptions, ReadOptions, RequestOptions
 from twisted_kvs.core.messages.quotas import Quota
 from twisted_kvs.core.messages.requests import (
     KEYS_MAX,
     LISTED_MAX,
     Operation,
-    RequestOptions,
     Selection,
     StepKind,
     Write,
@@ -133,7 +133,9 @@ class LinkStore:
         self.node, self.quota = node, quota
 
     def _write_options(self, *, for_mirror: bool) -> RequestOptions:
-        return RequestOptions(is_owner=True, for_mirror=for_mirror, quota=self.quota)
+        return RequestOptions(
+            link=LinkOptions(is_owner=True, for_mirror=for_mirror, quota=self.quota)
+        )
 
     async def read(self, key: str, *, asks_all: bool = False) -> Read:
         options = RequestOptions(max_staleness_s=0 if asks_all else None)
@@ -240,7 +242,7 @@ class LinkStore:
             prefix=prefix, after=after_cursor(start), limit=LISTED_MAX, values=values
         )
         read_page = partial(self.node.reads.route_read, Operation.KEYS, "")
-        options = RequestOptions(selection=selection)
+        options = RequestOptions(read=ReadOptions(selection=selection))
         result = await list_database(read_page, EMPTY_PAYLOAD, options)
         listing = _expect(result, Listed)
         return listing if values else _check_fresh(listing)
@@ -248,7 +250,7 @@ class LinkStore:
     async def list_range(self, prefix: str, after: str) -> Listed:
         """List the next keys of one stored range, with values; never stale ones."""
         selection = Selection(prefix=prefix, after=after, limit=LISTED_MAX)
-        options = RequestOptions(selection=selection)
+        options = RequestOptions(read=ReadOptions(selection=selection))
         result = await self.node.reads.route_read(
             Operation.KEYS, "", EMPTY_PAYLOAD, options
         )
@@ -266,7 +268,9 @@ class LinkStore:
         """Return the first of up to ``KEYS_MAX`` keys, as many as one read takes."""
         if not keys:
             return {}
-        options = RequestOptions(selection=Selection(keys=tuple(keys)))
+        options = RequestOptions(
+            read=ReadOptions(selection=Selection(keys=tuple(keys)))
+        )
         try:
             result = await self.node.reads.route_read(Operation.KEYS, "", past, options)
             listing = _check_fresh(_expect(result, Listed))
@@ -283,7 +287,7 @@ class LinkStore:
         etags: dict[str, str] = {}
         for at in range(0, len(keys), KEYS_MAX):
             selection = Selection(keys=tuple(keys[at : at + KEYS_MAX]), values=False)
-            options = RequestOptions(selection=selection)
+            options = RequestOptions(read=ReadOptions(selection=selection))
             result = await self.node.reads.route_read(Operation.KEYS, "", past, options)
             listing = _check_fresh(_expect(result, Listed))
             etags |= {one.key: one.etag for one in listing.entries if one.etag}

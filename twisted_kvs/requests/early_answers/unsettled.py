@@ -22,7 +22,7 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, VersionVector, join, leq
 from twisted_kvs.core.errors import KVSError, WritesLost
 from twisted_kvs.core.formats.wire import WireVector
-from twisted_kvs.core.messages.requests import RequestOptions
+from twisted_kvs.core.messages.options import Placement, RequestOptions
 from twisted_kvs.core.messages.results import Rejected, Replied, Result, WriteOutcome
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.metrics import Metric, counter
@@ -89,7 +89,9 @@ class UnsettledWrites:
         if not seen:
             return
         losses, site = self.losses, self.runtime.settings.site
-        options = RequestOptions(ordered=True, site=site, early=seen)
+        options = RequestOptions(
+            early=seen, placement=Placement(ordered=True, site=site)
+        )
         result = await self.ask(options)
         self.learn(result, losses)
         if isinstance(result, Rejected):

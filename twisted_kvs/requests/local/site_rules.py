@@ -19,7 +19,7 @@ from twisted_kvs.commands.node_state.list_reads import ListReads, RequestReads
 from twisted_kvs.commands.patterns.key_patterns import KeyPatterns, compiled
 from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.causality import Dot, VersionVector, covers, leq
-from twisted_kvs.core.messages.requests import RequestOptions
+from twisted_kvs.core.messages.options import RequestOptions
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.replication.own_standing import OwnStanding
@@ -59,13 +59,19 @@ class SiteRules:
         Return the patterns of the majority keys if a request's steps must not use them,
         because no majority will confirm the request; else None.
         """
-        return self.majority_keys if options.steps and not options.majority else None
+        return (
+            self.majority_keys
+            if options.steps and not options.placement.majority
+            else None
+        )
 
     def cluster_keys(self, options: RequestOptions) -> KeyPatterns | None:
         """
         Return the keys that a site's primary must pass on to the cluster's primary.
         """
-        return self._configured_keys if options.site and options.steps else None
+        return (
+            self._configured_keys if options.placement.site and options.steps else None
+        )
 
     def id_offset(self) -> int | None:
         """

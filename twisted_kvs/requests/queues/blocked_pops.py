@@ -91,7 +91,7 @@ class BlockedPopServer:
         request: KeyRequest,
         ended: Deferred[Result | None],
     ) -> None:
-        if served and request.options.majority:
+        if served and request.options.placement.majority:
             with self._majority.rounds.deciding(writes=True) as decision:
                 result = await ended
                 if result and not await self._majority.confirm(decision, request):

@@ -23,13 +23,8 @@ from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.causality import EMPTY, Name, VersionVector, including, join
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.forwards import GETS_MAX, DirectAnswer
-from twisted_kvs.core.messages.requests import (
-    Operation,
-    RequestOptions,
-    Selection,
-    StepKind,
-    Write,
-)
+from twisted_kvs.core.messages.options import Placement, ReadOptions, RequestOptions
+from twisted_kvs.core.messages.requests import Operation, Selection, StepKind, Write
 from twisted_kvs.core.messages.results import (
     Listed,
     Rejected,
@@ -300,7 +295,9 @@ class RedisSession(SessionPast):
         operation = _BATCH if len(last) > 1 else _PUT
         sites, losses = self._door.members.sites, self._unsettled.losses
         seen, is_ordered = self._unsettled.for_request(), not sites.is_solitary
-        options = RequestOptions(ordered=is_ordered, site=sites.own, early=seen)
+        options = RequestOptions(
+            early=seen, placement=Placement(ordered=is_ordered, site=sites.own)
+        )
         writing = self._writes.change(
             operation, last, self.past, options, waits=True, client_left=client_left
         )
@@ -323,7 +320,8 @@ class RedisSession(SessionPast):
             operation=_BATCH,
             writes=writes,
             options=RequestOptions(
-                site=self._direct_routing.site, early=self._unsettled.for_request()
+                early=self._unsettled.for_request(),
+                placement=Placement(site=self._direct_routing.site),
             ),
             payload=self.past,
             deadline=now + runtime.settings.request_s,
@@ -348,10 +346,12 @@ class RedisSession(SessionPast):
     async def page(self, selection: Selection, routing: Routing) -> Listed:
         """Return a page of a listing that includes all writes seen by clients (R24)."""
         options = RequestOptions(
-            selection=selection,
-            ordered=routing.ordered and self._requests.goes_elsewhere(routing),
             max_staleness_s=0.0 if routing.recent else None,
-            site=routing.site,
+            read=ReadOptions(selection=selection),
+            placement=Placement(
+                ordered=routing.ordered and self._requests.goes_elsewhere(routing),
+                site=routing.site,
+            ),
         )
         await self._unsettled.settle(self._unsettled.vector)
         page = await self._reads.route_read(

@@ -18,7 +18,8 @@ import msgspec
 from twisted_kvs.core.causality import Dot, VersionVector, actor_name, leq, meet
 from twisted_kvs.core.crdt.field_ttls import expiries_of
 from twisted_kvs.core.keys.rows import is_internal
-from twisted_kvs.core.messages.requests import Operation, RequestOptions
+from twisted_kvs.core.messages.options import RequestOptions
+from twisted_kvs.core.messages.requests import Operation
 from twisted_kvs.core.messages.requests import Write as RequestedWrite
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload, before
 from twisted_kvs.core.values import content_view, is_binary
@@ -283,11 +284,11 @@ class ReadChecks:
             msgspec.json.decode(entry["key"], type=str): entry
             for entry in msgspec.json.decode(fields["keys"], type=list[Fields])
         }
-        first = request.options.selection.after
+        first = request.options.read.selection.after
         own = filterfalse(request.process.foreign.__contains__, self._oracle.by_key)
         keys = [key for key in own if key > first and not is_internal(key)]
         if msgspec.json.decode(fields["next"]) is not None:
-            assert len(found) == request.options.selection.limit, answer
+            assert len(found) == request.options.read.selection.limit, answer
             keys = [key for key in keys if key <= max(found)]
         assert list(found) == sorted(found.keys() & set(keys)), answer
         self._events["listed"] += 1

@@ -19,14 +19,8 @@ from twisted.python.failure import Failure
 from twisted_kvs.core.causality import Name, actor_name, covers, lacking
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.gc.bulk_seals import BULK_KEYS_MIN
-from twisted_kvs.core.messages.requests import (
-    NO_OPTIONS,
-    Hidden,
-    Operation,
-    RequestOptions,
-    Selection,
-    Write,
-)
+from twisted_kvs.core.messages.options import NO_OPTIONS, ReadOptions, RequestOptions
+from twisted_kvs.core.messages.requests import Hidden, Operation, Selection, Write
 from twisted_kvs.node import Node
 from twisted_kvs.simulation.checks.refusals import Requires
 from twisted_kvs.simulation.checks.sessions import OpenRequest, Session
@@ -129,7 +123,7 @@ class Clients:
             client,
             self.at(node),
             Operation.KEYS,
-            options=RequestOptions(selection=selection),
+            options=RequestOptions(read=ReadOptions(selection=selection)),
         )
 
     @operation

@@ -43,13 +43,8 @@ from twisted_kvs.core.errors import (
 )
 from twisted_kvs.core.formats.functions import Library
 from twisted_kvs.core.keys.databases import in_words
-from twisted_kvs.core.messages.requests import (
-    KEYS_MAX,
-    WRITES_MAX,
-    RequestOptions,
-    Selection,
-    Write,
-)
+from twisted_kvs.core.messages.options import ReadOptions, RequestOptions
+from twisted_kvs.core.messages.requests import KEYS_MAX, WRITES_MAX, Selection, Write
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.web.api import Answer, error_answer
 from twisted_kvs.web.messages.bodies import Loaded, to_json
@@ -430,7 +425,9 @@ class Load:
         for start in range(0, len(writes), KEYS_MAX):
             portion = writes[start : start + KEYS_MAX]
             keys = tuple(write.key for write in portion)
-            options = RequestOptions(selection=Selection(keys=keys, values=False))
+            options = RequestOptions(
+                read=ReadOptions(selection=Selection(keys=keys, values=False))
+            )
             result = await self._target.list_page(options)
             entries = {entry.key: entry for entry in result.entries}
             for write in portion:

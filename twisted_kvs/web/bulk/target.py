@@ -17,12 +17,12 @@ from twisted_kvs.commands.table import CATALOG, IMPORT
 from twisted_kvs.core.causality import actor_name
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.formats.functions import Library
+from twisted_kvs.core.messages.options import LinkOptions, ReadOptions, RequestOptions
 from twisted_kvs.core.messages.requests import (
     LISTED_MAX,
     NOTHING_TO_DELETE,
     Hidden,
     Operation,
-    RequestOptions,
     Selection,
     Write,
 )
@@ -118,13 +118,15 @@ class NodeTarget:
             selection = Selection(
                 prefix=prefix, after=after, limit=LISTED_MAX, values=values
             )
-            page = await self.list_page(RequestOptions(selection=selection))
+            page = await self.list_page(
+                RequestOptions(read=ReadOptions(selection=selection))
+            )
             entries, after = entries + page.entries, page.next
         return entries
 
     async def write(self, *writes: Write) -> None:
         """Write the state of links; later writes of the load come after it."""
-        await self._change(writes, RequestOptions(is_owner=True))
+        await self._change(writes, RequestOptions(link=LinkOptions(is_owner=True)))
 
     async def change(
         self,
@@ -137,7 +139,11 @@ class NodeTarget:
         is_owner = not self._node.linked_keys.own
         return await self._change(
             writes,
-            RequestOptions(id=name, hidden=dict(hidden) or None, is_owner=is_owner),
+            RequestOptions(
+                id=name,
+                hidden=dict(hidden) or None,
+                link=LinkOptions(is_owner=is_owner),
+            ),
         )
 
     async def _change(

@@ -11,13 +11,8 @@ import re
 from collections.abc import Mapping
 
 from twisted_kvs.core.errors import BadRequest
-from twisted_kvs.core.messages.requests import (
-    ANY_VALUE,
-    NO_OPTIONS,
-    TTL_S_MAX,
-    Operation,
-    RequestOptions,
-)
+from twisted_kvs.core.messages.options import NO_OPTIONS, RequestOptions
+from twisted_kvs.core.messages.requests import ANY_VALUE, TTL_S_MAX, Operation
 
 COPIES_MAX = 1000
 _OPTIONS = frozenset({b"kvs-acks", b"idempotency-key"})
@@ -91,7 +86,7 @@ def parse_condition(
     """
     Parse the headers ``If-Match`` and ``If-None-Match`` of a request into ETags.
 
-    :returns: ``Write.expects`` for a PUT or DELETE, ``RequestOptions.unless`` for a
+    :returns: ``Write.expects`` for a PUT or DELETE, ``ReadOptions.unless`` for a
         GET; None if there is no condition.
     :raises BadRequest: if it is invalid, or the operation cannot have it.
     """

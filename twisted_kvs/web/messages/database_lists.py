@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from msgspec.structs import replace
 
 from twisted_kvs.core.keys.databases import is_encoded, ranges_of
-from twisted_kvs.core.messages.requests import RequestOptions
+from twisted_kvs.core.messages.options import RequestOptions
 from twisted_kvs.core.messages.results import Listed, Result
 from twisted_kvs.core.payload import Payload
 
@@ -33,7 +33,7 @@ async def list_database(
 
     :param list_range: lists one range.
     """
-    query = options.selection
+    query = options.read.selection
     prefixes = ranges_of(query.prefix)
     if query.after >= _BETWEEN:
         prefixes = prefixes[-1:]
@@ -45,7 +45,7 @@ async def list_database(
             break
         after = query.after if is_encoded(query.after) == is_encoded(prefix) else ""
         selection = replace(query, prefix=prefix, after=after, limit=remaining)
-        result = await list_range(page.payload, replace(options, selection=selection))
+        result = await list_range(page.payload, options.with_selection(selection))
         if not isinstance(result, Listed):
             return result
         page = replace(

@@ -1,0 +1,59 @@
+"""The options of a request reach a peer whole, in the form that all releases read."""
+
+from __future__ import annotations
+
+from msgspec import msgpack
+from msgspec.structs import fields
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_kvs.core.messages.options import (
+    NO_OPTIONS,
+    Attempt,
+    LinkOptions,
+    Placement,
+    ReadOptions,
+    RequestOptions,
+)
+from twisted_kvs.core.messages.wire_options import WireOptions, from_wire, to_wire
+
+GROUPS = {
+    "read": ReadOptions,
+    "placement": Placement,
+    "attempt": Attempt,
+    "link": LinkOptions,
+}
+
+
+class WireOptionsTests(SynchronousTestCase):
+    """A request is forwarded."""
+
+    def test_each_option_arrives_in_its_own_field(self) -> None:
+        """No option is lost or swapped, also not one that is added later."""
+        # Structs check no types, so each field can hold its own name.
+        values: dict[str, object] = {
+            one.name: one.name for one in fields(RequestOptions)
+        }
+        for name, group in GROUPS.items():
+            values[name] = group(**{one.name: one.name for one in fields(group)})
+        options = RequestOptions(**values)  # type: ignore[arg-type]  # See above.
+        wire = to_wire(options)
+        for one in fields(WireOptions):
+            self.assertEqual(getattr(wire, one.name), one.name)
+        self.assertEqual(from_wire(wire), options)
+
+    def test_defaults_are_not_sent(self) -> None:
+        """An older node would refuse a new option, even at its default."""
+        self.assertEqual(msgpack.decode(msgpack.encode(to_wire(NO_OPTIONS))), {})
+        self.assertEqual(from_wire(WireOptions()), NO_OPTIONS)
+
+    def test_groups_do_not_show_on_the_wire(self) -> None:
+        """A node of 0.8.0 gets the flat map that it would send itself."""
+        options = RequestOptions(
+            id="7",
+            placement=Placement(ordered=True, site="eu"),
+            attempt=Attempt(patient=True),
+        )
+        self.assertEqual(
+            msgpack.decode(msgpack.encode(to_wire(options))),
+            {"id": "7", "ordered": True, "patient": True, "site": "eu"},
+        )

@@ -1,0 +1,136 @@
+"""
+The optional parameters of a client's request, grouped by subject.
+
+A forwarded request carries them as one flat map: see ``wire_options.py``.
+
+Rules: R21, batches; R22, repeated requests; R23, the primary; R25, staleness;
+R30, one order for Redis clients; R33, changes of CRDTs; R39, sites; R43, pops;
+R45, eviction; R53, majority keys; R55, early answers; R58, a busy or silent primary.
+"""
+
+from __future__ import annotations
+
+import msgspec
+from msgspec.structs import replace
+
+from twisted_kvs.core.causality import Dot, Name
+from twisted_kvs.core.formats.wire import WireVector
+
+from .quotas import Quota, UsageQuestion
+from .requests import ALL_KEYS, EVERYTHING, Hidden, Selection, Step, WatchOptions
+
+
+class ReadOptions(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+    """What a read asks for, beside its key."""
+
+    unless: tuple[str, ...] = ()
+    """For GET, the ETags of ``If-None-Match``: a match needs no value in the answer."""
+    selection: Selection = ALL_KEYS
+    """For KEYS: which keys to list."""
+    following: WatchOptions = EVERYTHING
+    """For WATCH: which keys the change feed follows, and where it resumes."""
+    dot: Dot | None = None
+    """For VERSIONS: the id of a write; the answer also says whether that write is
+    shown, hidden or replaced."""
+    bare: bool = False
+    """Whether the HTTP client wants the raw value in its own media type, not wrapped in
+    JSON.  Only ``web/`` reads this."""
+
+
+class Placement(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+    """Which replicas may run a request.  By default any may, and several may."""
+
+    ordered: bool = False
+    """Whether the request goes to the primary first, as long as the primary answers, so
+    that Redis clients see one order of commands (R30)."""
+    decided: bool = False
+    """Whether the steps have a condition, so that only the primary runs them (R23)."""
+    site: str = ""
+    """The site whose primary is meant; empty: the primary of the cluster (R39)."""
+    once: bool = False
+    """Whether the steps change a CRDT and must run at most once: if a replica got them
+    and is silent, they are not simply run at another node (R33)."""
+    majority: bool = False
+    """Whether the request uses majority keys, so that most members confirm it (R53)."""
+
+
+class Attempt(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+    """What a replica must know of the earlier tries of a request, and of this one."""
+
+    tried: tuple[Name, ...] = ()
+    """The replicas that were sent this write before and did not answer; for a
+    conditional write, also unreachable ones that should have been the primary.  The
+    node that runs the write first pulls from them, as they may have executed it or a
+    conflicting one (R23)."""
+    skipped: tuple[Name, ...] = ()
+    """The replicas that a request for the primary has bypassed, because they have just
+    failed.  The node that runs it first pulls from the other replicas, which may have
+    their last writes (R58)."""
+    repeats_after_s: float | None = None
+    """For Redis commands: how long ago a replica got them and did not answer; None on
+    the first try.  A retry runs only commands that cannot count twice (R33)."""
+    fetch_s: float | None = None
+    """For a forwarded step that is close to its one-second deadline: how long the
+    replica may still wait for missing writes."""
+    patient: bool = False
+    """Whether the sender waits long enough for many megabytes, or for a long step."""
+
+
+class LinkOptions(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+    """The rights and limits of a link's write, and a link's questions about room."""
+
+    is_owner: bool = False
+    """Whether the request may write the keys that belong to a link: it comes from that
+    link, or restores a backup."""
+    for_mirror: bool = False
+    """Whether a link's mirror writes, which leaves a tenth of the cap free (R45).  Only
+    with ``is_owner``; it is not forwarded below ``ROOM_PROTOCOL``."""
+    asks_room: bool = False
+    """For a BATCH that writes nothing: its reply is by how many bytes such a writer may
+    still grow the data, as a float.  It is forwarded like ``for_mirror``."""
+    quota: Quota | None = None
+    """For a write of a shop's link at head office: its limit.  With ``asks_room``, the
+    reply is what this quota has left.  Never set below ``ROOM_PROTOCOL``."""
+    asks_usage: UsageQuestion | None = None
+    """For a BATCH that writes nothing: its reply is a list of ``ShopUsage``.  Never set
+    below ``ROOM_PROTOCOL``."""
+
+
+ROOM_PROTOCOL = 11
+"""From this protocol version on, replicas know ``for_mirror`` and ``asks_room``."""
+
+
+class RequestOptions(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+    """All optional parameters of a request."""
+
+    id: str = ""
+    """The id by which a retry is recognised: the client's ``Idempotency-Key``, with a
+    hash of its access token if it has one; or an id that the forwarding node has made,
+    which begins with a space (R22)."""
+    copies: int = 1
+    """How many replicas should have the write on disk before it is answered."""
+    max_staleness_s: float | None = None
+    """Bounded staleness for a read: pull from the other members first if this node may
+    lack writes that were acknowledged more than this many seconds ago (R25)."""
+    hidden: dict[str, tuple[Hidden, ...]] | None = None
+    """For a BATCH that restores a backup: by key, the siblings to recreate as losers
+    against the written value, highest rank first."""
+    steps: tuple[Step, ...] = ()
+    """For QUERY and STEPS: the Redis commands to run."""
+    origin: Name | None = None
+    """For steps that may pop: the client's node, which confirms the pops (R43)."""
+    early: WireVector | None = None
+    """If set, the primary may answer before its commit.  The vector covers the writes
+    that clients have seen in such answers; a replica that lacks them rejects the
+    request (R55)."""
+    read: ReadOptions = ReadOptions()
+    placement: Placement = Placement()
+    attempt: Attempt = Attempt()
+    link: LinkOptions = LinkOptions()
+
+    def with_selection(self, selection: Selection) -> RequestOptions:
+        """Return these options for a listing of other keys."""
+        return replace(self, read=replace(self.read, selection=selection))
+
+
+NO_OPTIONS = RequestOptions()
