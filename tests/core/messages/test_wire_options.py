@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from msgspec import msgpack
+from msgspec import Struct, msgpack
 from msgspec.structs import fields
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -16,7 +16,7 @@ from twisted_kvs.core.messages.options import (
 )
 from twisted_kvs.core.messages.wire_options import WireOptions, from_wire, to_wire
 
-GROUPS = {
+GROUPS: dict[str, type[Struct]] = {
     "read": ReadOptions,
     "placement": Placement,
     "attempt": Attempt,
