@@ -47,7 +47,7 @@ class SetTests(SharedCase):
             lines, "SET a 1", "SET b 2 EX 60", "SETEX c 9 3", "SET c 4", "SET b 5"
         )
         self.assertEqual([line.answer() for line in lines], ["OK"] * 5)
-        self.assertEqual([len(one.writes) for one in self.requests], [1, 3])
+        self.assertEqual([len(one.keys) for one in self.requests], [1, 3])
         self.assertEqual(self.ask_redis("MGET", *"abc"), [b"1", b"2", b"4"])
         self.assertEqual([self.ask_redis("TTL", key) for key in "abc"], [-1, 60, -1])
         self.assertEqual(lines[4].ask("GET", "b"), b"5")
@@ -107,7 +107,7 @@ class WorkerTests(SharedCase):
         queues = [f"queue{number}" for number in range(270)]
         line.send("BRPOP", *queues, 0)
         self.cluster.advance(1.5)
-        self.assertEqual({one.writes for one in self.requests}, {()})
+        self.assertEqual({tuple(one.keys) for one in self.requests}, {()})
         self.ask_redis("RPUSH", "queue200", "a", "b")
         self.assertEqual(line.answer(limit_s=0.1), [b"queue200", b"b"])
         self.ask_redis("RPUSH", "queue100", "c")

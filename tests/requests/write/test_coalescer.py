@@ -83,6 +83,7 @@ class TurnTests(ChangeCase):
         for key, given in ("a", ""), ("b", token), ("c", ""):
             request = KeyRequest(
                 operation=PUT,
+                keys=[key],
                 writes=(Write(key, b"1"),),
                 payload=node.payloads.decode(given),
                 deadline=node.runtime.now() + 1,

@@ -350,8 +350,8 @@ MUTATIONS = (
     Mutation(
         "R21",
         "two writes of one key share the batch of their turn",
-        "if write.key in keys:\n                return False",
-        "assert write",
+        "self._keys.isdisjoint(request.keys)",
+        "True",
         "tests.requests.write.test_coalescer.TurnTests.test_one_key_keeps_its_order",
     ),
     Mutation(

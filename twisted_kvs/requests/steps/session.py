@@ -318,6 +318,7 @@ class RedisSession(SessionPast):
         self._door.in_flight.check()
         request = KeyRequest(
             operation=_BATCH,
+            keys=[write.key for write in writes],
             writes=writes,
             options=RequestOptions(
                 early=self._unsettled.for_request(),

@@ -48,7 +48,7 @@ class MirrorGrowth:
         growth = sum([self._of_value(one, batch) for one in values])
         written, rows_left = {key for key, _, _ in values}, ROWS_MAX
         # A value that is replaced as a whole frees its rows, although they go later.
-        for write in [one for one in accepted.request.writes if one.key in written]:
+        for write in [w for w in accepted.request.wire_writes if w.key in written]:
             siblings = self._replica.antichains.outline(write.key)
             shown = visible(siblings, wall_us=batch.wall_us)
             if shown and has_rows(shown) and not is_appended(write.value):
