@@ -16,6 +16,7 @@ from importlib import import_module
 from pathlib import Path
 from types import FrameType, ModuleType
 
+from tests.process.harness import PROJECT
 from twisted_kvs.core.formats.protocol import LAST_RELEASE
 
 from . import (
@@ -55,7 +56,7 @@ from . import (
     writes,
 )
 from .observing import machine_cpu_s, machine_line, system_line
-from .processes import PROJECT, NotInstalled, RunFailed, Sandbox
+from .processes import NotInstalled, RunFailed, Sandbox
 from .publish import TEMPLATES, blocks
 from .report import Row, as_json, table, without
 from .wire import BrokenAnswer
@@ -186,7 +187,7 @@ def _chosen(options: argparse.Namespace) -> Iterator[tuple[str, ModuleType, obje
         yield "against", against, turns
     usual = " ".join(blocks(TEMPLATES)).split() if options.published else MEASUREMENTS
     names = options.only or ([] if options.against else usual)
-    # Only on request: it needs root, and the packages of the tests.
+    # Only on request: it needs root.
     extra = {"sites": import_module("bench.sites")} if "sites" in names else {}
     for name, module in (MEASUREMENTS | extra).items():
         if name in names:

@@ -12,17 +12,15 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, TypeAlias
 
+from tests.process.worst.site_load import Application
+from tests.process.worst.two_sites import AbsenceCase
 from twisted_kvs.eviction.evictor import SLICE_KEYS
 
 from .observing import cpu_s, median
-from .processes import NotInstalled, RunFailed, Sandbox
+from .processes import RunFailed, Sandbox
 from .report import Row, row, shown
-
-if TYPE_CHECKING:
-    from tests.process.worst.site_load import Application
-    from tests.process.worst.two_sites import AbsenceCase
 
 ROUND_COMMANDS = 100
 TICK_S = 0.01
@@ -67,11 +65,6 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
 @contextmanager
 def _clusters(sandbox: Sandbox) -> Iterator[AbsenceCase]:
     """Yield a test case that runs without trial; its nodes end with the block."""
-    try:
-        # Imported late, so that other measurements need no packages of the tests.
-        from tests.process.worst.two_sites import AbsenceCase
-    except ModuleNotFoundError as error:
-        raise NotInstalled(str(error.name)) from None
     cleanups = ExitStack()
 
     class Clusters(AbsenceCase):

@@ -8,13 +8,14 @@ from importlib.util import find_spec
 from pathlib import Path
 from shutil import unpack_archive
 
+from tests.process.harness import PROJECT
 from twisted_kvs.core.formats.protocol import LAST_RELEASE
 
 from .load import KEY, REDIS_GET, REDIS_SET, Order, fill, get, put
 from .merging import HGET, HSET, KEYS, fill_hashes
 from .observing import cpu_s, median
 from .pairs import side_by_side, spread
-from .processes import PROJECT, Node, NotInstalled, Sandbox, start_node, start_replicas
+from .processes import Node, NotInstalled, Sandbox, start_node, start_replicas
 from .redis import primary_first
 from .report import Row, row, shown
 

@@ -12,7 +12,9 @@ from contextlib import closing
 from pathlib import Path
 from shutil import unpack_archive
 
-from .processes import PROJECT, Node, Sandbox
+from tests.process.harness import PROJECT
+
+from .processes import Node, Sandbox
 from .wire import JSON, RedisLine, http_request, pipeline
 
 
@@ -46,10 +48,8 @@ def start_etcd(sandbox: Sandbox, members: int = 1) -> list[Node]:
             "initial-advertise-peer-urls": f"http://{peer.name}",
             "initial-cluster": cluster,
         }
-        node = Node(sandbox, client, None)
         arguments = [f"--{name}={value}" for name, value in options.items()]
-        node.process = sandbox.spawn(arguments, program="etcd", log=node.log)
-        nodes.append(node)
+        nodes.append(Node(sandbox, client, None).start_other("etcd", arguments))
     leads = {node.address: _leads(node) for node in nodes}
     return sorted(nodes, key=lambda node: not leads[node.address])
 
@@ -78,7 +78,7 @@ def start_redis(sandbox: Sandbox, appendfsync: str = "always") -> Node:
     arguments = [
         word for name, value in options.items() for word in (f"--{name}", value)
     ]
-    node.process = sandbox.spawn(arguments, program="redis-server", log=node.log)
+    node.start_other("redis-server", arguments)
 
     def ping() -> list[bytes]:
         with closing(RedisLine(address)) as line:

@@ -19,7 +19,6 @@ from __future__ import annotations
 import json
 import random
 import shutil
-import signal
 import subprocess
 import time
 from collections.abc import Iterator, Sequence
@@ -239,4 +238,4 @@ class AskerProcess:
 
     def __exit__(self, *_: object) -> None:
         """End the process."""
-        self._sandbox.end(self._process, by=signal.SIGKILL)
+        self._sandbox.end(self._process)

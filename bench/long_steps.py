@@ -149,7 +149,7 @@ def _call(
 
 def _took_over(node: Node) -> str:
     """Return the last line of the log in which a node has become the primary."""
-    lines = node.log.read_text("utf-8").splitlines()
+    lines = node.process.log_text.splitlines()
     return max([line for line in lines if "is now the primary" in line], default="")
 
 

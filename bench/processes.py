@@ -1,5 +1,8 @@
 """
-The processes of a run: nodes, load generators, the reference.
+The servers and load generators of a run.
+
+The harness of the tests starts, watches and ends each server.  This module adds what a
+measurement needs: times, CPU time, and programs whose output is read.
 
 Invariant: whatever a ``Sandbox`` has started or made is gone when it is closed, however
 the run ends in order; all of it is on loopback.
@@ -18,20 +21,19 @@ import tempfile
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from types import TracebackType
 from typing import TypeVar
+
+from tests.process.harness import NodeProcess, clean_environment
+from tests.process.pids import end
 
 from .observing import children, cpu_s, rss_bytes
 from .wire import Address, BrokenAnswer, Client, get_request
 
 T = TypeVar("T")
-PROJECT = Path(__file__).resolve().parent.parent
 READY_S = 30.0
-STOP_S = 8.0
-TWISTD = "from twisted.scripts.twistd import run; run()"
-_OURS = ("K", "VIEW", "IPPORT")
 
 
 class RunFailed(Exception):
@@ -57,7 +59,8 @@ class Sandbox:
         :param parent: where the directory of the run is made: the disk that counts.
         """
         self._parent = parent
-        self._running: list[subprocess.Popen[bytes]] = []
+        self._programs: list[subprocess.Popen[bytes]] = []
+        self._servers: list[NodeProcess] = []
         # Nobody else listens there, and no outgoing connection takes the ports.
         rng = random.SystemRandom()
         self.host = f"127.{rng.randrange(64, 250)}.{rng.randrange(250)}.1"
@@ -75,8 +78,10 @@ class Sandbox:
         traceback: TracebackType | None,
     ) -> None:
         """End all processes and remove the directory."""
-        for process in list(self._running):
-            self.end(process, by=signal.SIGKILL)
+        for program in list(self._programs):
+            self.end(program)
+        for server in self._servers:
+            _kill(server)
         shutil.rmtree(self.directory, ignore_errors=True)
 
     def address(self) -> Address:
@@ -87,78 +92,56 @@ class Sandbox:
     def addresses(self, count: int) -> list[Address]:
         return [self.address() for _ in range(count)]
 
+    def serve(self, server: NodeProcess) -> None:
+        """Start a server, and return at once."""
+        self._servers.append(server)
+        server.start()
+
     def spawn(
         self,
         arguments: Sequence[str],
         *,
         program: str = sys.executable,
         settings: Mapping[str, str] | None = None,
-        log: Path | None = None,
         piped: bool = False,
     ) -> subprocess.Popen[bytes]:
         """
-        Start a process.
+        Start a program that is no server, such as a load generator.
 
         :param arguments: of the program.
         :param program: by default the Python interpreter.
         :param settings: added to the environment, which has none of a node's own.
-        :param log: where its output goes; None: nowhere, or, if ``piped``, here.
+        :param piped: whether this process writes its input and reads its output.
         :raises NotInstalled: if there is no such program.
         """
         if not installed(program):
             raise NotInstalled(program)
-        environ = {
-            name: value
-            for name, value in os.environ.items()
-            if name not in _OURS and not name.startswith("KVS_")
-        }
-        environ |= {"PYTHONPATH": str(PROJECT), **(settings or {})}
-        with open(log or os.devnull, "ab") as output:
-            process = subprocess.Popen(
-                [program, *arguments],
-                stdin=subprocess.PIPE if piped else subprocess.DEVNULL,
-                stdout=subprocess.PIPE if piped else output,
-                stderr=None if piped else output,
-                cwd=self.directory,
-                env=environ,
-                # An interrupt is for the run; it ends the others itself.  No session:
-                # some kernels share a core among sessions first, others among threads.
-                process_group=0,
-            )
-        self._running.append(process)
+        stream = subprocess.PIPE if piped else subprocess.DEVNULL
+        process = subprocess.Popen(
+            [program, *arguments],
+            stdin=stream,
+            stdout=stream,
+            stderr=None if piped else stream,
+            cwd=self.directory,
+            env=clean_environment(settings or {}),
+            # An interrupt is for the run; it ends the others itself.  No session:
+            # some kernels share a core among sessions first, others among threads.
+            process_group=0,
+        )
+        self._programs.append(process)
         return process
 
-    def end(
-        self, process: subprocess.Popen[bytes], *, by: int = signal.SIGTERM
-    ) -> float:
-        """
-        End a process.
-
-        :returns: how long that took, seconds.
-        """
-        began = time.monotonic()
+    def end(self, process: subprocess.Popen[bytes]) -> None:
+        """Kill a program of ``spawn``, and its children, which share its group."""
         if process.poll() is None:
-            # A killed process cannot end its children, which share its group.
-            (os.killpg if by == signal.SIGKILL else os.kill)(process.pid, by)
-            try:
-                process.wait(STOP_S)
-            except subprocess.TimeoutExpired:
-                process.kill()
-                process.wait(STOP_S)
+            os.killpg(process.pid, signal.SIGKILL)
+            process.wait()
         for pipe in (process.stdin, process.stdout):
             if pipe is not None:
                 with suppress(OSError):
                     pipe.close()
-        if process in self._running:
-            self._running.remove(process)
-        return time.monotonic() - began
-
-    def twistd(
-        self, settings: Mapping[str, str], *, log: Path
-    ) -> subprocess.Popen[bytes]:
-        """Start ``twistd kvs``."""
-        arguments = ["-c", TWISTD, "--nodaemon", "--pidfile=", "kvs"]
-        return self.spawn(arguments, settings=settings, log=log)
+        if process in self._programs:
+            self._programs.remove(process)
 
     def output(self, process: subprocess.Popen[bytes], within_s: float) -> bytes:
         """
@@ -171,15 +154,31 @@ class Sandbox:
         except subprocess.TimeoutExpired:
             raise RunFailed(f"no end within {within_s:g} s: {process.args!r}") from None
         finally:
-            self.end(process, by=signal.SIGKILL)
+            self.end(process)
         if process.returncode != 0:
             raise RunFailed(f"exit status {process.returncode}: {process.args!r}")
         return output
 
 
+def _kill(server: NodeProcess) -> None:
+    """Kill a server, and its children, which it can then not end."""
+    started = children(server.pid) if server.is_running else []
+    server.discard()
+    for pid in started:
+        with suppress(ProcessLookupError):
+            end(pid)
+
+
+class _OtherProcess(NodeProcess):
+    """The process of a server that nodes are compared with."""
+
+    def command_line(self) -> list[str]:
+        return list(self.command)
+
+
 @dataclass(slots=True)
 class Node:
-    """One ``twistd kvs``."""
+    """One ``twistd kvs``, or a server that it is compared with."""
 
     sandbox: Sandbox
     address: Address
@@ -193,7 +192,8 @@ class Node:
     """Its Redis port, if it has one."""
     settings: Mapping[str, str] | None = None
     """More of the environment."""
-    process: subprocess.Popen[bytes] | None = None
+    process: NodeProcess = field(init=False, repr=False, compare=False)
+    """Set by each start."""
     started_at: float = 0.0
     """Monotonic seconds, just before the process was made."""
 
@@ -215,17 +215,28 @@ class Node:
         if self.redis is not None:
             host, port = self.redis
             settings["KVS_REDIS_LISTEN"] = f"tcp:{port}:interface={host}"
-        self.started_at = time.monotonic()
-        self.process = self.sandbox.twistd(settings, log=self.log)
+        return self._serve(NodeProcess(self.sandbox.directory, settings))
+
+    def start_other(self, program: str, arguments: Sequence[str]) -> Node:
+        """
+        Start another server in place of a node; returns at once.
+
+        :raises NotInstalled: if there is no such program.
+        """
+        if not installed(program):
+            raise NotInstalled(program)
+        # The harness names a process and its log after this variable.
+        settings, command = {"IPPORT": self.address.name}, [program, *arguments]
+        directory = self.sandbox.directory
+        return self._serve(_OtherProcess(directory, settings, command=command))
+
+    def _serve(self, process: NodeProcess) -> Node:
+        self.process, self.started_at = process, time.monotonic()
+        self.sandbox.serve(process)
         return self
 
     @property
-    def log(self) -> Path:
-        return self.sandbox.directory / f"{self.address.port}.log"
-
-    @property
     def pid(self) -> int:
-        assert self.process is not None
         return self.process.pid
 
     def ready(self, *, request: bytes = b"", every_s: float = 0.005) -> float:
@@ -262,12 +273,10 @@ class Node:
                 found = look()
                 if found is not None:
                     return time.monotonic(), found
-            if self.process is None or self.process.poll() is not None:
-                raise RunFailed(f"{self.address.name} has ended:\n{self._log_end()}")
+            if not self.process.is_running:
+                raise RunFailed(f"a server has ended:\n{self.process.tail()}")
             time.sleep(every_s)
-        raise RunFailed(
-            f"{self.address.name}: no {what} within {within_s:g} s:\n{self._log_end()}"
-        )
+        raise RunFailed(f"no {what} within {within_s:g} s:\n{self.process.tail()}")
 
     def until_serving(self) -> None:
         """Wait until it answers and has caught up with the others."""
@@ -283,12 +292,15 @@ class Node:
 
     def stop(self) -> float:
         """End it in order; tells how long that took."""
-        assert self.process is not None
-        return self.sandbox.end(self.process)
+        began = time.monotonic()
+        try:
+            self.process.stop()
+        except AssertionError as error:
+            raise RunFailed(str(error)) from None
+        return time.monotonic() - began
 
     def kill(self) -> None:
-        assert self.process is not None
-        self.sandbox.end(self.process, by=signal.SIGKILL)
+        _kill(self.process)
 
     def cpu_s(self) -> float:
         return cpu_s(self.pid)
@@ -305,11 +317,6 @@ class Node:
 
     def rss_bytes(self) -> int:
         return rss_bytes(self.pid)
-
-    def _log_end(self) -> str:
-        with suppress(OSError):
-            return "\n".join(self.log.read_text("utf-8", "replace").split("\n")[-15:])
-        return ""
 
 
 def start_node(sandbox: Sandbox, settings: Mapping[str, str] | None = None) -> Node:

@@ -6,6 +6,7 @@ Where etcd is installed, it takes turns with the others.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from functools import partial
@@ -80,7 +81,7 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
 def start_hello(sandbox: Sandbox) -> Node:
     """Start Klein's hello world, and wait until it answers."""
     address = sandbox.address()
-    process = sandbox.spawn(["-m", "bench.hello", address.host, str(address.port)])
-    hello = Node(sandbox, address, None, process=process)
+    arguments = ["-m", "bench.hello", address.host, str(address.port)]
+    hello = Node(sandbox, address, None).start_other(sys.executable, arguments)
     hello.ready(request=get_request("/"))
     return hello

@@ -7,7 +7,6 @@ with that of Redis with ``appendfsync everysec`` in the same turn.
 
 from __future__ import annotations
 
-import signal
 import time
 from collections import Counter
 from collections.abc import Iterator
@@ -127,7 +126,7 @@ def _compare(
     for client in [*clients.values()] * plan.turns:
         client.take_turn()
     for name, nodes in servers.items():
-        sandbox.end(clients[name].process, by=signal.SIGKILL)
+        sandbox.end(clients[name].process)
         if len(nodes) > 1 and primary_first(nodes)[0] is not nodes[0]:
             raise RunFailed(f"the primary has changed: {load}, {SERVERS[name]}")
     for name in SERVERS:

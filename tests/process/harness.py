@@ -168,12 +168,16 @@ class NodeProcess:
         """Where its store is, by default."""
         self._process: subprocess.Popen[bytes] | None = None
 
+    def command_line(self) -> list[str]:
+        """Return the program and its arguments."""
+        return [sys.executable, *self.command, "kvs"]
+
     def start(self, stdin: int = subprocess.DEVNULL) -> None:
         """Start it and return at once."""
         assert self._process is None, f"{self.name} runs"
         with self.log.open("ab") as log, self.place.inside():
             self._process = subprocess.Popen(
-                [*self.place.prefix, sys.executable, *self.command, "kvs"],
+                [*self.place.prefix, *self.command_line()],
                 cwd=self.directory,
                 env=clean_environment(self.settings),
                 stdin=stdin,
@@ -185,9 +189,7 @@ class NodeProcess:
         """Wait until it answers."""
 
         def look() -> bool:
-            assert self._process is not None and self._process.poll() is None, (
-                f"{self.name} ended:\n{self.tail()}"
-            )
+            assert self.is_running, f"{self.name} ended:\n{self.tail()}"
             with self.place.inside():
                 # A machine with groups answers 503 until all of them have started.
                 return ask(self.at, "GET", "/kv-store/get_node_details").status != 503
@@ -240,6 +242,11 @@ class NodeProcess:
         """Of its process, which must run."""
         assert self._process is not None, f"{self.name} does not run"
         return self._process.pid
+
+    @property
+    def is_running(self) -> bool:
+        """Whether it was started, and has not ended."""
+        return self._process is not None and self._process.poll() is None
 
     def discard(self) -> None:
         """Make sure that it runs no more."""
