@@ -53,7 +53,7 @@ def _id_of(name: Name, slot_range: SlotRange) -> bytes:
 
 
 def _own_id(client: RedisClient) -> bytes:
-    return _id_of(client.shared.node.me, client.shared.shards.slot_range)
+    return _id_of(client.shared.node.me, client.shared.topology.shards.slot_range)
 
 
 def _describe(slot_range: SlotRange, shard: Shard) -> DescribedShard:
@@ -72,7 +72,7 @@ def _slots(client: RedisClient, shards: list[DescribedShard]) -> Reply:
 
 
 def _shards(client: RedisClient, shards: list[DescribedShard]) -> Reply:
-    own = client.shared.master.own
+    own = client.shared.topology.master.own
     # Other nodes are listed only if they offer TLS and plain text wherever this node
     # does.
     ports = [b"port"] * own.plain + [b"tls-port"] * own.tls
@@ -136,7 +136,7 @@ _DESCRIPTIONS: dict[bytes, Callable[[RedisClient, list[DescribedShard]], Reply]]
 
 async def cluster(client: RedisClient, args: Args) -> Reply:
     """CLUSTER: describe the slots and nodes, as a node of Redis Cluster does."""
-    shared, groups = client.shared, client.shared.shards.slot_range.groups
+    shared, groups = client.shared, client.shared.topology.shards.slot_range.groups
     if groups == 1 and _PROBES_FOR_CLUSTER(client.library.get(b"lib-name", b"")):
         raise RedisError("ERR This instance has cluster support disabled")
     match args.take().upper(), args.rest():
@@ -145,9 +145,9 @@ async def cluster(client: RedisClient, args: Args) -> Reply:
         case b"MYID", []:
             return _own_id(client)
         case word, [] if word in _DESCRIPTIONS:
-            if obstacle := shared.master.obstacle():
+            if obstacle := shared.topology.master.obstacle():
                 raise RedisError(f"CLUSTERDOWN {obstacle}; ask another node")
-            shards = await shared.shards.describe(client.own_address)
+            shards = await shared.topology.shards.describe(client.own_address)
             described = list(map(_describe, SlotRange.all_of(groups), shards))
             return _DESCRIPTIONS[word](client, described)
     raise RedisError(

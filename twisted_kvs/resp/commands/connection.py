@@ -99,8 +99,8 @@ def hello(client: RedisClient, args: Args) -> Reply:
         b"version": REDIS_VERSION.encode(),
         b"proto": client.protocol,
         b"id": client.number,
-        b"mode": client.shared.mode.encode(),
-        b"role": b"master" if client.shared.is_master else b"replica",
+        b"mode": client.shared.topology.mode.encode(),
+        b"role": b"master" if client.shared.topology.is_master else b"replica",
         b"modules": [],
     }
 

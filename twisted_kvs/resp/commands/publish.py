@@ -53,12 +53,14 @@ async def publish(client: RedisClient, args: Args) -> Reply:
     channel, text = args.rest()
     check_message(client, (channel, text))
     client.postpone_messages()
-    return await client.shared.shards.publish(channel_of(args.name, channel), text)
+    return await client.shared.topology.shards.publish(
+        channel_of(args.name, channel), text
+    )
 
 
 async def pubsub(client: RedisClient, args: Args) -> Reply:
     """PUBSUB: describe the subscriptions at all nodes, within the client's rights."""
-    token, count = client.token(), client.shared.shards.count
+    token, count = client.token(), client.shared.topology.shards.count
     allowed = literal(token.prefix if token else "") + b"*"
     action = args.take().upper()
     mark = SHARD if action.startswith(b"SHARD") else b""

@@ -49,7 +49,8 @@ def _describe(client: RedisClient, name: Name, address: Address) -> Reply:
 
 async def sentinel(client: RedisClient, args: Args) -> Reply:
     """SENTINEL: name the master, as a Redis Sentinel does; refused with groups."""
-    master, groups = client.shared.master, client.shared.shards.slot_range.groups
+    topology = client.shared.topology
+    master, groups = topology.master, topology.shards.slot_range.groups
     if groups > 1:
         raise RedisError(
             f"ERR SENTINEL is not supported: the keys are divided among {groups} "
@@ -77,6 +78,6 @@ async def sentinel(client: RedisClient, args: Args) -> Reply:
 
 def role(client: RedisClient, args: Args) -> Reply:
     """ROLE: report a master without replicas, or a replica without a master."""
-    if client.shared.is_master:
+    if client.shared.topology.is_master:
         return [b"master", 0, []]
     return [b"slave", b"?", 0, b"connect", -1]
