@@ -65,7 +65,8 @@ class ListingTests(OneNodeCase):
 
     def test_old_cursors(self) -> None:
         """A node remembers a limited number of them."""
-        self.port_of().shared.cursors = LruCache(2, size=lambda cursor, after: 1)
+        two = LruCache[int, str](2, size=lambda cursor, after: 1)
+        self.patch(self.port_of().shared.listings, "_cursors", two)
         replies = [self.ask("SCAN", "0", "COUNT", count) for count in (1, 2, 3)]
         cursors = [reply[0] for reply in replies if isinstance(reply, list)]
         self.assert_refused(self.ask("SCAN", cursors[0]), "begin again with 0")
