@@ -64,6 +64,11 @@ class Output(Struct):
             replies = b"-BUSY " + replies[len(TRYAGAIN) :]
         return replies if self.postponed is None else replies + self._release()
 
+    def postpone_messages(self) -> None:
+        """Hold back pub/sub messages until the next reply."""
+        if self.postponed is None:
+            self.postponed = bytearray()
+
     def message(self, encoded: bytes) -> bytes:
         """Return the bytes to send now for a pub/sub message; none if it must wait."""
         if self.postponed is None:

@@ -49,7 +49,7 @@ class Closing:
         self.refusal: KVSError | None = None
         """The error for all commands that have not begun; None while commands still
         run."""
-        self.unsent_errors = 0
+        self._unsent_errors = 0
         """How many of these errors are not sent yet."""
 
     def takes_input(self) -> bool:
@@ -57,11 +57,19 @@ class Closing:
         self._sent_at = self._clock.seconds()
         return not self.ignores_input
 
+    def refuse_with(self, error: KVSError) -> None:
+        """Let all commands that have not begun get this error."""
+        self.refusal = error
+
+    def count_refused(self) -> None:
+        """Note that one more command must get the error."""
+        self._unsent_errors += 1
+
     def send_errors(self, limit: float = math.inf) -> None:
         """Send the errors of refused commands, as far as the client reads them."""
-        while self.refusal and self.unsent_errors and not self._outbox.full:
-            count = int(min(self.unsent_errors, limit))
-            self.unsent_errors -= count
+        while self.refusal and self._unsent_errors and not self._outbox.full:
+            count = int(min(self._unsent_errors, limit))
+            self._unsent_errors -= count
             errors = encode_error(self.refusal) * count
             self._outbox.put(errors, counted=len(errors))
             self._outbox.send()
@@ -79,7 +87,7 @@ class Closing:
             self._until = now + FINISH_S
         if not is_busy:
             self.send_errors(_ERRORS_AT_ONCE)
-        is_refusing = self.refusal and (is_busy or has_input or self.unsent_errors)
+        is_refusing = self.refusal and (is_busy or has_input or self._unsent_errors)
         # A client that only waits for a slow command has stopped sending.
         self.ignores_input |= self._sent_at > self._until and not is_refusing
         if not (is_busy or outbox.full):
