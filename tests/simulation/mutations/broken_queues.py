@@ -8,8 +8,8 @@ MUTATIONS = (
     Mutation(
         "R44",
         "a client counts as blocked before its first try",
-        "client.interrupt = self.interrupt",
-        "client.interrupt, client.is_blocked = self.interrupt, True",
+        "client.blocking = self",
+        "client.blocking, client.is_blocked = self, True",
         "tests.resp.test_newer_commands.BlockedTests.test_counted_when_blocked",
     ),
     Mutation(

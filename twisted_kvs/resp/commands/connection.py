@@ -255,10 +255,10 @@ def _apply_filter(
 def _unblock(other: RedisClient | None, how: bytes = b"TIMEOUT") -> int:
     if how.upper() not in {b"TIMEOUT", b"ERROR"}:
         raise RedisError("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
-    if other is None or other.interrupt is None:
+    if other is None or other.blocking is None:
         return 0
     error = RedisError("UNBLOCKED client unblocked via CLIENT UNBLOCK")
-    other.interrupt(error if how.upper() == b"ERROR" else NoArray())
+    other.blocking.interrupt(error if how.upper() == b"ERROR" else NoArray())
     return 1
 
 

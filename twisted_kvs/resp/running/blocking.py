@@ -79,20 +79,24 @@ class BlockingCommand:
         if self._sleep is not None:
             self._sleep.cancel()
 
-    def interrupt(self, reply: Reply = None) -> None:
-        """End the wait with a reply; without one, close the connection."""
-        self._must_close |= reply is None
+    def interrupt(self, reply: Reply) -> None:
+        """End the wait with this reply, unless the command gets an outcome first."""
         self._timeout_reply, self._deadline = reply, self._began
+        self.wake()
+
+    def hang_up(self) -> None:
+        """End the wait; without an outcome, close the connection and send no reply."""
+        self._must_close, self._deadline = True, self._began
         self.wake()
 
     async def run(self) -> Reply:
         """Wait for the command's reply; a timeout gives nil."""
         client = self._client
-        client.interrupt = self.interrupt
+        client.blocking = self
         try:
             outcome = await self._wait()
         finally:
-            client.interrupt, client.is_blocked = None, False
+            client.blocking, client.is_blocked = None, False
             # As in Redis, the commands behind this one have not waited for a script.
             client.input_at = self._node.runtime.now()
             self._node.blocked.remove(self._wait_id)
@@ -124,7 +128,7 @@ class BlockingCommand:
                 elif not (only_reads and isinstance(error, StorageFull)):
                     raise
             if self._client.input_ended or self._client.has_left():
-                self.interrupt()
+                self.hang_up()
             if self._received is None and (left_s := self._deadline - now()) > 0:
                 await self._pause(min(pause_s, left_s))
             if self._received is not None or now() >= self._deadline - 1e-6:
@@ -193,7 +197,7 @@ class BlockingCommand:
         """Return an outcome, or raise it; None if the client has left while blocked."""
         # After a pop that has not waited, the client's next commands run, as in Redis.
         if isinstance(outcome, ClientLeft) and self._has_waited():
-            self.interrupt()
+            self.hang_up()
             return None
         if isinstance(outcome, KVSError):
             raise outcome
