@@ -11,6 +11,7 @@ from twisted_kvs.commands.command import ARGUMENTS_MAX
 from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.resp import reader as reader_module
 from twisted_kvs.resp.reader import (
+    CALL_AGAIN,
     LINE_BYTES_MAX,
     WINDOW_BYTES,
     CommandReader,
@@ -30,7 +31,7 @@ def read(*pieces: bytes, bytes_max: int = BYTES_MAX) -> list[list[bytes]]:
     for piece in pieces:
         reader.feed(piece)
         while (command := reader.next()) is not None:
-            commands += [command] if command else []
+            commands += [] if command is CALL_AGAIN else [command]
     return commands
 
 
@@ -66,14 +67,14 @@ class ReaderTests(SynchronousTestCase):
         self.assertRaises(ProtocolFault, read, data[:50], data[51:], bytes_max=size)
         reader = CommandReader(size)
         reader.feed(data[:WINDOW_BYTES])
-        self.assertFalse(reader.next())
+        self.assertIn(reader.next(), (None, CALL_AGAIN))
         self.assertApproximates(reader.held_bytes, WINDOW_BYTES, 200)
 
     def test_memory(self) -> None:
         """What a client announces costs nothing before it arrives."""
         reader = CommandReader(BYTES_MAX)
         reader.feed(b"*%d\r\n$400000000\r\nabc" % ARGUMENTS_MAX)
-        self.assertFalse(reader.next())
+        self.assertIn(reader.next(), (None, CALL_AGAIN))
         self.assertLess(reader.held_bytes, 2 * BYTES_MAX)
 
     def test_too_large(self) -> None:
@@ -81,7 +82,7 @@ class ReaderTests(SynchronousTestCase):
         reader = CommandReader(BYTES_MAX)
         large = encode_command("SET", "k", "x" * BYTES_MAX, "EX", "10")
         for at in range(0, len(large), 100):
-            self.assertFalse(reader.next())
+            self.assertIn(reader.next(), (None, CALL_AGAIN))
             self.assertLess(reader.held_bytes, BYTES_MAX + 200)
             reader.feed(large[at : at + 100])
         self.assertRaises(TooLarge, reader.next)
@@ -105,7 +106,8 @@ class ReaderTests(SynchronousTestCase):
         for command in commands:
             reader.feed(encode_command(*command))
         self.assertLess(len(reader.unparsed()[0]), reader.held_bytes / 2)
-        self.assertEqual(list(filter(None, iter(reader.next, None))), commands)
+        found = [one for one in iter(reader.next, None) if one is not CALL_AGAIN]
+        self.assertEqual(found, commands)
 
     def test_faults(self) -> None:
         """Input that is not this protocol ends the connection."""

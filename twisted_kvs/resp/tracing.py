@@ -163,7 +163,7 @@ def _first_command(commands: bytes) -> list[bytes]:
     reader = CommandReader(len(commands))
     reader.feed(commands)
     words = reader.next()
-    assert words, "the fast path has run it"
+    assert isinstance(words, list), "the fast path has run it"
     return _shorten(words, *_SLOWLOG_LIMITS)
 
 
