@@ -26,7 +26,7 @@ from twisted_kvs.resp.client import Later, RedisClient
 
 from .introspection import help_of
 from .subscriptions import check_rights, leave_all
-from .tracking import caching, tracking, tracking_info
+from .tracking import caching, shown_redirect, tracking, tracking_info
 
 NAME_BYTES_MAX = 100
 _CLIENT_TYPES = (b"normal", b"pubsub", b"master", b"replica", b"slave")
@@ -180,7 +180,7 @@ def client_(client: RedisClient, args: Args) -> Reply | Later:
         case b"CACHING", [word]:
             return caching(client.tracker, word)
         case b"GETREDIR", []:
-            return client.tracker.redirect if client.tracker else -1
+            return shown_redirect(client.tracker)
         case b"TRACKINGINFO", []:
             return tracking_info(client.tracker)
         case ((b"NO-EVICT" | b"NO-TOUCH"), [state]):
@@ -300,7 +300,7 @@ def _line(client: RedisClient) -> bytes:
         "tot-mem": client.held_bytes,
         "events": "r",
         "cmd": "NULL",
-        "redir": client.tracker.redirect if client.tracker else -1,
+        "redir": shown_redirect(client.tracker),
         "resp": client.protocol,
         "user": "default",
         "lib-name": client.library.get(b"lib-name", b"").decode(),

@@ -13,7 +13,7 @@ from twisted_kvs.commands.patterns.channel_names import INVALIDATIONS, NAME_BYTE
 from twisted_kvs.commands.replies import OK, Pushed, RedisError, Reply, Shape, Shaped
 from twisted_kvs.core.errors import Forbidden, Unauthorized
 from twisted_kvs.resp.client import RedisClient
-from twisted_kvs.resp.subscriptions.tracking import Tracker
+from twisted_kvs.resp.subscriptions.tracking import Tracker, TrackingMode
 
 PREFIXES_MAX = 100
 """Limit for the prefixes of a client; each change is compared with each of them."""
@@ -35,11 +35,12 @@ async def tracking(client: RedisClient, state: bytes, words: list[bytes]) -> Rep
     mode = _mode(client.tracker, flags, has_prefixes=bool(prefixes))
     tracker = client.tracker or Tracker(partial(_send, client), mode)
     _check_prefixes(prefixes, tracker.prefixes)
-    _check_rights(client, prefixes, client.shared.clients.get(redirect, client))
+    target = client if redirect is None else client.shared.clients[redirect]
+    _check_rights(client, prefixes, target)
     await client.shared.tracking.add(tracker)
     client.tracker, tracker.mode, tracker.noloop = tracker, mode, b"NOLOOP" in flags
     tracker.redirect, tracker.is_broken = redirect, False
-    if mode == b"BCAST":
+    if mode is TrackingMode.BCAST:
         tracker.prefixes = tuple(sorted({*tracker.prefixes, *(prefixes or [b""])}))
     if not tracker.noloop:
         tracker.own_etags.clear()
@@ -48,8 +49,9 @@ async def tracking(client: RedisClient, state: bytes, words: list[bytes]) -> Rep
 
 def _parse(
     client: RedisClient, words: list[bytes]
-) -> tuple[set[bytes], list[bytes], int]:
-    flags, prefixes, redirect, remaining = set(), [], 0, words[::-1]
+) -> tuple[set[bytes], list[bytes], int | None]:
+    flags, prefixes, remaining = set(), [], words[::-1]
+    redirect: int | None = None
     while remaining:
         word = remaining.pop().upper()
         if word in _FLAGS:
@@ -58,26 +60,29 @@ def _parse(
             prefixes.append(remaining.pop())
         elif word != b"REDIRECT" or not remaining:
             raise RedisError(SYNTAX)
-        elif redirect:
+        elif redirect is not None:
             raise RedisError("ERR A client can only redirect to a single other client")
         elif (redirect := integer(remaining.pop())) not in client.shared.clients:
             raise RedisError("ERR The client ID you want redirect to does not exist")
     return flags, prefixes, redirect
 
 
-def _mode(old: Tracker | None, flags: set[bytes], *, has_prefixes: bool) -> bytes:
+def _mode(
+    old: Tracker | None, flags: set[bytes], *, has_prefixes: bool
+) -> TrackingMode:
     modes = flags - {b"NOLOOP"}
     if has_prefixes and b"BCAST" not in modes:
         raise RedisError("ERR PREFIX option requires BCAST mode to be enabled")
-    if old and (old.mode == b"BCAST") != (b"BCAST" in modes):
+    if old and (old.mode is TrackingMode.BCAST) != (b"BCAST" in modes):
         raise RedisError(_SWITCH.format("BCAST mode on/off"))
     if len(modes) > 1 and b"BCAST" in modes:
         raise RedisError("ERR OPTIN and OPTOUT are not compatible with BCAST")
     if len(modes) > 1:
         raise RedisError("ERR You can't use both OPTIN and OPTOUT")
-    if old and old.mode and modes - {old.mode}:
+    mode = TrackingMode[modes.pop().decode()] if modes else TrackingMode.DEFAULT
+    if old and {old.mode, mode} == {TrackingMode.OPTIN, TrackingMode.OPTOUT}:
         raise RedisError(_SWITCH.format("OPTIN/OPTOUT mode"))
-    return b"".join(modes)
+    return mode
 
 
 def _check_prefixes(new: list[bytes], old: tuple[bytes, ...]) -> None:
@@ -118,11 +123,12 @@ def _send(client: RedisClient, names: list[bytes] | None) -> None:
     """
     if (tracker := client.tracker) is None:
         return
-    target = client.shared.clients.get(tracker.redirect) if tracker.redirect else client
+    redirect = tracker.redirect
+    target = client if redirect is None else client.shared.clients.get(redirect)
     if target is None:
         tracker.is_broken = True
         if client.protocol == 3:
-            client.deliver(Pushed([b"tracking-redir-broken", tracker.redirect]))
+            client.deliver(Pushed([b"tracking-redir-broken", redirect]))
         return
     for party in client, target:
         try:
@@ -140,7 +146,7 @@ def _send(client: RedisClient, names: list[bytes] | None) -> None:
     keys: Reply = None if names is None else [*names]
     if target.protocol == 3:
         target.deliver(Pushed([b"invalidate", keys]))
-    elif tracker.redirect and target.subscribed:
+    elif redirect is not None and target.subscribed:
         target.deliver(Pushed([b"message", INVALIDATIONS, keys]))
 
 
@@ -151,26 +157,35 @@ def caching(tracker: Tracker | None, word: bytes) -> Reply:
             "ERR CLIENT CACHING can be called only when the client is in tracking mode "
             "with OPTIN or OPTOUT mode enabled"
         )
-    if (mode := {b"YES": b"OPTIN", b"NO": b"OPTOUT"}.get(word.upper())) is None:
+    modes = {b"YES": TrackingMode.OPTIN, b"NO": TrackingMode.OPTOUT}
+    if (mode := modes.get(word.upper())) is None:
         raise RedisError(SYNTAX)
-    if mode != tracker.mode:
+    if mode is not tracker.mode:
         raise RedisError(
             f"ERR CLIENT CACHING {word.upper().decode()} is only valid when tracking "
-            f"is enabled in {mode.decode()} mode."
+            f"is enabled in {mode.name} mode."
         )
     tracker.caching = True
     return OK
+
+
+def shown_redirect(tracker: Tracker | None) -> int:
+    """Return REDIRECT as Redis shows it: -1 without tracking, 0 without the option."""
+    return -1 if tracker is None else tracker.redirect or 0
 
 
 def tracking_info(tracker: Tracker | None) -> Reply:
     """CLIENT TRACKINGINFO: describe the tracking of this connection."""
     flags = [b"off"]
     if tracker is not None:
-        choice = b"caching-yes" if tracker.mode == b"OPTIN" else b"caching-no"
-        flags = [b"on", tracker.mode.lower(), choice * tracker.caching]
+        choice = b"caching-yes" if tracker.mode is TrackingMode.OPTIN else b"caching-no"
+        flags = [b"on"]
+        if tracker.mode is not TrackingMode.DEFAULT:
+            flags.append(tracker.mode.name.lower().encode())
+        flags.append(choice * tracker.caching)
         flags += [b"noloop" * tracker.noloop, b"broken_redirect" * tracker.is_broken]
     return {
         b"flags": Shaped(Shape.SET, [*filter(None, flags)]),
-        b"redirect": tracker.redirect if tracker else -1,
+        b"redirect": shown_redirect(tracker),
         b"prefixes": [*tracker.prefixes] if tracker else [],
     }

@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from itertools import islice
 from typing import NamedTuple, cast
 
@@ -81,18 +82,31 @@ class _Running:
     is_fresh: bool = True
 
 
+class TrackingMode(Enum):
+    """Which keys a client tracks; the names are the options of CLIENT TRACKING."""
+
+    DEFAULT = auto()
+    """No option: the keys that it reads."""
+    BCAST = auto()
+    """All keys with its prefixes."""
+    OPTIN = auto()
+    """The keys that it reads just after CLIENT CACHING YES."""
+    OPTOUT = auto()
+    """The keys that it reads, except just after CLIENT CACHING NO."""
+
+
 @dataclass(slots=True, eq=False)
 class Tracker:
     """The options and keys of one connection with CLIENT TRACKING."""
 
     send: Callable[[list[bytes] | None], None]
     """Invalidates keys at the client; None stands for all."""
-    mode: bytes = b""
-    """BCAST, OPTIN, OPTOUT or empty."""
+    mode: TrackingMode
     prefixes: tuple[bytes, ...] = ()
     """At least one with BCAST, else none."""
     noloop: bool = False
-    redirect: int = 0
+    redirect: int | None = None
+    """The ``CLIENT ID`` of REDIRECT, if that option was given."""
     is_broken: bool = False
     """Whether the connection of ``redirect`` was found closed."""
     caching: bool = False
@@ -141,7 +155,7 @@ class Tracking:
         """
         await self._feed.start()
         self.trackers[tracker] = None
-        if tracker.mode == b"BCAST":
+        if tracker.mode is TrackingMode.BCAST:
             self._broadcast[tracker] = None
         if not self._timer.is_set:
             self._check(EMPTY)
@@ -174,7 +188,7 @@ class Tracking:
         session, plans = self._session, batch.plans
         read, written, overwrites = _keys_of(plans)
         running.written.update(dict.fromkeys(written))
-        if is_tracked := tracker.caching == (tracker.mode == b"OPTIN"):
+        if is_tracked := tracker.caching == (tracker.mode is TrackingMode.OPTIN):
             # Make the read see the feed's writes: another replica may be behind.
             session.learn(Payload(self._seen, 0))
             plans = list(map(_with_used_keys, plans))
