@@ -29,11 +29,10 @@ from twisted_kvs.groups.processes.splitting import directory_of, prepare
 from twisted_kvs.service.configuration.options import directory_name
 from twisted_kvs.service.open_cluster import OPEN_FILE
 from twisted_kvs.slots import SlotRange
+from twisted_kvs.storage.journal import EarlyRecord, encode_early
 from twisted_kvs.storage.log_records import (
     LOG_FILE,
-    EarlyRecord,
     LogRecord,
-    encode_early,
     magic_of,
 )
 from twisted_kvs.storage.sqlite import split_copy

@@ -20,7 +20,7 @@ from twisted_kvs.core.replica.stage_changes import RevealStage, StagePart
 from twisted_kvs.core.replica.state import Commit, Pasts, ReplicaState
 from twisted_kvs.core.versions import SEAL_TS, Version, version_hash
 from twisted_kvs.storage.api import START, Cursor
-from twisted_kvs.storage.log_records import EarlyRecord
+from twisted_kvs.storage.journal import EarlyRecord
 from twisted_kvs.storage.sqlite.snapshot import SqliteSnapshot
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 

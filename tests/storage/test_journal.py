@@ -15,8 +15,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.simulation.world.log import SimulatedJournal
-from twisted_kvs.storage.journal import JOURNAL_FILE, Journal
-from twisted_kvs.storage.log_records import EarlyRecord
+from twisted_kvs.storage.journal import JOURNAL_FILE, EarlyRecord, Journal
 
 from .commits import early
 from .sqlite.store_case import FilesCase

@@ -17,12 +17,12 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_kvs.core.errors import DiskFull, StoreRefused
 from twisted_kvs.simulation.world.log import PowerCut, SimulatedLog
 from twisted_kvs.storage import log
+from twisted_kvs.storage.journal import encode_early
 from twisted_kvs.storage.log import Log
 from twisted_kvs.storage.log_records import (
     LOG_FILE,
     LogContents,
     LogRecord,
-    encode_early,
     magic_of,
 )
 from twisted_kvs.storage.progress import LastProgress, Progress

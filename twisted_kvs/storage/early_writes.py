@@ -35,7 +35,7 @@ from twisted_kvs.core.settings import LARGE_BYTES, MIB, Settings
 from twisted_kvs.core.versions import Version
 from twisted_kvs.metrics import Fallback
 
-from .log_records import EarlyRecord
+from .journal import EarlyRecord
 from .sqlite.store import SqliteStorage
 
 VERSIONS_MAX = 2000

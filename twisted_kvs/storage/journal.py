@@ -29,17 +29,44 @@ from contextlib import suppress
 from pathlib import Path
 from zlib import crc32
 
+import msgspec
 from twisted.logger import Logger
 
+from twisted_kvs.core.causality import as_dict
 from twisted_kvs.core.errors import StoreRefused
+from twisted_kvs.core.versions import Version
 
 from .faults import keep_copy, read_file, write_at
-from .log_records import EarlyRecord, add_early, encode_early
 from .progress import PROGRESS_FILE, Progress
 
 JOURNAL_FILE = "kvs.journal"
 _HEADER = struct.Struct("<II")
 """The length of a record's body, and its checksum."""
+
+
+class EarlyRecord(msgspec.Struct, array_like=True, gc=False):
+    """Whole batches of versions, in the order in which the replica has applied them."""
+
+    lamport: int
+    versions: list[Version]
+
+
+encode_early = msgspec.msgpack.Encoder(enc_hook=as_dict).encode
+_decode_early = msgspec.msgpack.Decoder(EarlyRecord).decode
+
+
+def add_early(joined: EarlyRecord, body: bytes, path: Path) -> None:
+    """
+    Append the writes of an encoded record to ``joined``.
+
+    :raises StoreRefused: if it cannot be decoded; the message names ``path``.
+    """
+    try:
+        record = _decode_early(body)
+    except msgspec.MsgspecError as error:
+        raise StoreRefused(f"{path}: cannot be read: {error}") from error
+    joined.lamport = record.lamport
+    joined.versions += record.versions
 
 
 class Journal:

@@ -22,13 +22,10 @@ from pathlib import Path
 from typing import NamedTuple
 from zlib import crc32
 
-import msgspec
-
-from twisted_kvs.core.causality import as_dict
-from twisted_kvs.core.errors import CommitsMissing, StoreRefused
-from twisted_kvs.core.versions import Version
+from twisted_kvs.core.errors import CommitsMissing
 
 from .faults import read_file
+from .journal import EarlyRecord, add_early
 from .progress import LastProgress
 
 LOG_FILE = "kvs.commits"
@@ -53,31 +50,6 @@ class LogRecord(NamedTuple):
         """Return the bytes of the record, and its checksum."""
         checked = _HEADER.pack(*self[:3], len(self.body)) + self.body
         return _START.pack(magic, checksum := crc32(checked)) + checked, checksum
-
-
-class EarlyRecord(msgspec.Struct, array_like=True, gc=False):
-    """Whole batches of versions, in the order in which the replica has applied them."""
-
-    lamport: int
-    versions: list[Version]
-
-
-encode_early = msgspec.msgpack.Encoder(enc_hook=as_dict).encode
-_decode_early = msgspec.msgpack.Decoder(EarlyRecord).decode
-
-
-def add_early(joined: EarlyRecord, body: bytes, path: Path) -> None:
-    """
-    Append the writes of an encoded record to ``joined``.
-
-    :raises StoreRefused: if it cannot be decoded; the message names ``path``.
-    """
-    try:
-        record = _decode_early(body)
-    except msgspec.MsgspecError as error:
-        raise StoreRefused(f"{path}: cannot be read: {error}") from error
-    joined.lamport = record.lamport
-    joined.versions += record.versions
 
 
 def magic_of(store_id: str) -> bytes:

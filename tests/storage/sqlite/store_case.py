@@ -18,9 +18,8 @@ from tests.storage.commits import (
     A,
     version,
 )
-from twisted_kvs.storage.journal import Journal
+from twisted_kvs.storage.journal import EarlyRecord, Journal
 from twisted_kvs.storage.log import Log
-from twisted_kvs.storage.log_records import EarlyRecord
 from twisted_kvs.storage.sqlite.file_space import WAL_BYTES_MAX
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.storage.sqlite.thread import CallersThread, CallRunner
