@@ -29,7 +29,7 @@ from twisted_kvs.groups.processes.splitting import directory_of, prepare
 from twisted_kvs.service.configuration.options import directory_name
 from twisted_kvs.service.open_cluster import OPEN_FILE
 from twisted_kvs.slots import SlotRange
-from twisted_kvs.storage.journal import EarlyRecord, encode_early
+from twisted_kvs.storage.journal import JournalRecord, encode_record
 from twisted_kvs.storage.log_records import (
     LOG_FILE,
     LogRecord,
@@ -102,7 +102,7 @@ class SplitTests(SplitCase):
         early = [version(B, number, f"early {number}") for number in range(1, 9)]
         with self.machine.opened() as store:
             assert store.journal is not None
-            store.journal.append(EarlyRecord(1, early))
+            store.journal.append(JournalRecord(1, early))
         self.machine.prepare(2)
         [state] = self.machine.held(2).states
         self.assertEqual(state and state.vv.get(B), len(early))
@@ -111,7 +111,7 @@ class SplitTests(SplitCase):
     def test_early_answers_of_a_release(self) -> None:
         """So are those that release 0.8.0 has left in the log."""
         early = [version(B, number, f"early {number}") for number in range(1, 9)]
-        record = encode_early(EarlyRecord(1, early))
+        record = encode_record(JournalRecord(1, early))
         [(store,)] = run_sql(self.root, "SELECT value FROM meta WHERE name = 'store'")
         assert isinstance(store, bytes)
         logged, _ = LogRecord(0, 0, False, record).encode(magic_of(store.decode()))

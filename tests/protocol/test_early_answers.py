@@ -46,7 +46,7 @@ class PowerCutTests(EarlyCase):
         with self.disk.journal.path.open("r+b") as file:
             file.seek(size + 3)  # The highest byte of the record's length.
             file.write(b"\xff")
-        self.disk.journal._progress.logged_early(0)  # The machine has restarted.
+        self.disk.journal._progress.journal_ends_at(0)  # The machine has restarted.
         self.simulation.monitor.early_answers.lose(self.names[0], size)
         self.injector.start(0)
         self.assertEqual(self.disk.journal.size, size)

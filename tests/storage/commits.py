@@ -20,7 +20,7 @@ from twisted_kvs.core.replica.stage_changes import RevealStage, StagePart
 from twisted_kvs.core.replica.state import Commit, Pasts, ReplicaState
 from twisted_kvs.core.versions import SEAL_TS, Version, version_hash
 from twisted_kvs.storage.api import START, Cursor
-from twisted_kvs.storage.journal import EarlyRecord
+from twisted_kvs.storage.journal import JournalRecord
 from twisted_kvs.storage.sqlite.snapshot import SqliteSnapshot
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 
@@ -237,6 +237,6 @@ class Commits:
         )
 
 
-def early(counter: int) -> EarlyRecord:
+def early(counter: int) -> JournalRecord:
     """Return the record of an early answer with one write."""
-    return EarlyRecord(counter, [version(A, counter)])
+    return JournalRecord(counter, [version(A, counter)])

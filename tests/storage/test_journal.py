@@ -15,7 +15,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.simulation.world.log import SimulatedJournal
-from twisted_kvs.storage.journal import JOURNAL_FILE, EarlyRecord, Journal
+from twisted_kvs.storage.journal import JOURNAL_FILE, Journal, JournalRecord
 
 from .commits import early
 from .sqlite.store_case import FilesCase
@@ -103,7 +103,7 @@ class FileTests(SynchronousTestCase):
         # The byte that is refused is there already, as zeros often are.
         os.pwrite(journal._opened(), b"\xc2", end - 1)
         journal.sectors.refuses = True
-        unsampled = EarlyRecord(2, [replace(record.versions[0], sampled=False)])
+        unsampled = JournalRecord(2, [replace(record.versions[0], sampled=False)])
         self.assertRaises(OSError, journal.append, unsampled)
         self.assertEqual(counters(self.place), [1])
 

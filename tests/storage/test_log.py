@@ -17,7 +17,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_kvs.core.errors import DiskFull, StoreRefused
 from twisted_kvs.simulation.world.log import PowerCut, SimulatedLog
 from twisted_kvs.storage import log
-from twisted_kvs.storage.journal import encode_early
+from twisted_kvs.storage.journal import encode_record
 from twisted_kvs.storage.log import Log
 from twisted_kvs.storage.log_records import (
     LOG_FILE,
@@ -127,11 +127,11 @@ class FileTests(LogCase):
 
     def test_early_answers_of_a_release(self) -> None:
         """Those of 0.8.0 stay in the log until the first commit, which stores them."""
-        record = LogRecord(0, 0, False, encode_early(early(1)))
+        record = LogRecord(0, 0, False, encode_record(early(1)))
         self.log.path.write_bytes(record.encode(magic_of("store"))[0])
         self.log = self.opened()
         self.log.stored(0)
-        self.assertEqual([one.counter for one in self.found().early.versions], [1])
+        self.assertEqual([one.counter for one in self.found().journaled.versions], [1])
         self.log.stored(1)
         self.assertFalse(any(self.log.path.read_bytes()))
 

@@ -35,7 +35,7 @@ from twisted_kvs.core.settings import LARGE_BYTES, MIB, Settings
 from twisted_kvs.core.versions import Version
 from twisted_kvs.metrics import Fallback
 
-from .journal import EarlyRecord
+from .journal import JournalRecord
 from .sqlite.store import SqliteStorage
 
 VERSIONS_MAX = 2000
@@ -80,7 +80,7 @@ class EarlyWrites:
         self.window_s = self._window_ms / 1000
         self._delay_s = self.window_s / 2
         self._has_room, self._has_failed = True, False
-        self.timer: IDelayedCall | None = None
+        self._timer: IDelayedCall | None = None
         """Starts the commit of the writes that were logged last."""
         self.pending: deque[_Uncommitted] = deque()
         """The commits that early answers depend on; empty if all are durable."""
@@ -104,8 +104,8 @@ class EarlyWrites:
                 return fallback
             if not pending or pending[-1].commit < commit:
                 pending.append(_Uncommitted(commit, now, []))
-                if self.timer is None:
-                    self.timer = self._clock.callLater(self._delay_s, self._commit_now)
+                if self._timer is None:
+                    self._timer = self._clock.callLater(self._delay_s, self._commit_now)
             pending[-1].versions += versions
             versions.clear()
         self.logged_vv = replica.applied_vv
@@ -136,7 +136,7 @@ class EarlyWrites:
         if retired.head:
             versions = convert_pasts(versions, retired.shortest)
         try:
-            journal.append(EarlyRecord(replica.lamport, versions))
+            journal.append(JournalRecord(replica.lamport, versions))
         except OSError as error:
             if not self._has_failed:
                 self._log.warn(
@@ -155,8 +155,13 @@ class EarlyWrites:
         if self.window_s and (space := self._storage.disk_space()):
             self._has_room = space[0] >= FREE_BYTES_MIN
 
+    @property
+    def will_commit(self) -> bool:
+        """Whether the commit of the writes that were logged last is scheduled."""
+        return self._timer is not None
+
     def _commit_now(self) -> None:
-        self.timer = None
+        self._timer = None
         self._commit()
 
     def commit_begins(self, number: int) -> None:
@@ -193,9 +198,9 @@ class EarlyWrites:
             self._journal.release()
 
     def _cancel_timer(self) -> None:
-        if self.timer is not None:
-            self.timer.cancel()
-            self.timer = None
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
 
     def stop(self) -> None:
         """Allow no more early answers; the store is about to be closed."""
@@ -214,7 +219,7 @@ def _recover(storage: SqliteStorage, replica: Replica) -> list[Version]:
     """
     assert storage.journal is not None and storage.log is not None
     versions: list[Version] = []
-    for record in storage.journal.recovered, storage.log.recovered.early:
+    for record in storage.journal.recovered, storage.log.recovered.journaled:
         replica.hear_lamport(record.lamport)
         versions += convert_pasts(record.versions, replica.durable.retired.unpack)
         record.versions = []

@@ -44,29 +44,28 @@ _HEADER = struct.Struct("<II")
 """The length of a record's body, and its checksum."""
 
 
-class EarlyRecord(msgspec.Struct, array_like=True, gc=False):
+class JournalRecord(msgspec.Struct, array_like=True, gc=False):
     """Whole batches of versions, in the order in which the replica has applied them."""
 
     lamport: int
     versions: list[Version]
 
+    def extend(self, body: bytes, path: Path) -> None:
+        """
+        Append the writes of an encoded record.
 
-encode_early = msgspec.msgpack.Encoder(enc_hook=as_dict).encode
-_decode_early = msgspec.msgpack.Decoder(EarlyRecord).decode
+        :raises StoreRefused: if it cannot be decoded; the message names ``path``.
+        """
+        try:
+            record = _decode_record(body)
+        except msgspec.MsgspecError as error:
+            raise StoreRefused(f"{path}: cannot be read: {error}") from error
+        self.lamport = record.lamport
+        self.versions += record.versions
 
 
-def add_early(joined: EarlyRecord, body: bytes, path: Path) -> None:
-    """
-    Append the writes of an encoded record to ``joined``.
-
-    :raises StoreRefused: if it cannot be decoded; the message names ``path``.
-    """
-    try:
-        record = _decode_early(body)
-    except msgspec.MsgspecError as error:
-        raise StoreRefused(f"{path}: cannot be read: {error}") from error
-    joined.lamport = record.lamport
-    joined.versions += record.versions
+encode_record = msgspec.msgpack.Encoder(enc_hook=as_dict).encode
+_decode_record = msgspec.msgpack.Decoder(JournalRecord).decode
 
 
 class Journal:
@@ -84,7 +83,7 @@ class Journal:
         self._progress = Progress(directory, store_id)
         self._descriptor: int | None = None
         self._checksum = self._first_checksum = crc32(store_id.encode())
-        self.recovered = EarlyRecord(0, [])
+        self.recovered = JournalRecord(0, [])
         """The writes that the file has, as one record; some may be committed."""
         self.size = 0
         """Where the next record begins."""
@@ -96,7 +95,7 @@ class Journal:
             body = data[start : start + length]
             if not 0 < length == len(body) or crc32(body, self._checksum) != checksum:
                 break
-            add_early(self.recovered, body, self.path)
+            self.recovered.extend(body, self.path)
             self.size, self._checksum = start + length, checksum
 
     def open(self, logged_bytes: int = 0) -> None:
@@ -107,11 +106,11 @@ class Journal:
             answers there.
         :raises StoreRefused: if the file is damaged, and cannot be copied.
         """
-        expected = self._progress.left.early_bytes
+        expected = self._progress.left.journal_bytes
         if (found := max(self.size, logged_bytes)) < expected:
             self._report_loss(found, expected)
         self._progress.open()
-        self._progress.logged_early(found)
+        self._progress.journal_ends_at(found)
 
     def _report_loss(self, found: int, expected: int) -> None:
         try:
@@ -144,9 +143,9 @@ class Journal:
             self._descriptor = os.open(self.path, os.O_RDWR | os.O_CREAT, 0o600)
         return self._descriptor
 
-    def append(self, record: EarlyRecord) -> None:
+    def append(self, record: JournalRecord) -> None:
         """:raises OSError: if the record is not stored; the next one overwrites it."""
-        body = encode_early(record)
+        body = encode_record(record)
         checksum = crc32(body, self._checksum)
         end = self.size + _HEADER.size + len(body)
         self._used_bytes = max(self._used_bytes, end)
@@ -158,14 +157,14 @@ class Journal:
                 self._write(bytes(_HEADER.size), self.size)
             raise
         self.size, self._checksum = end, checksum
-        self._progress.logged_early(end)
+        self._progress.journal_ends_at(end)
 
     def _write(self, data: bytes, at: int) -> None:
         write_at(self._opened(), data, at)
 
     def release(self) -> None:
         """Begin anew, because the writes of all early answers are committed."""
-        self._progress.logged_early(0)
+        self._progress.journal_ends_at(0)
         self.size, self._checksum = 0, self._first_checksum
         if self._used_bytes:
             with suppress(OSError):

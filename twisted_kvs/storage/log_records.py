@@ -3,13 +3,13 @@ The records of a store's log, and what a start recovers from them (R62).
 
 A record holds a commit, and names the checksum of the record before it.  So whichever
 pages survive a power cut, a start reads the records from the log's beginning, and stops
-at the first gap.  Release 0.8.0 has also put the writes of early answers here (R55).
+at the first gap.  Release 0.8.0 has also put the records of the journal here.
 
 A record also says how many commits were durable when it was written.  A valid record
 that names more commits than a start can recover proves damage.  Without such a record,
 an invalid one is the torn end of the log, which no client was told of.
 
-Rules: R55, early answers; R62, the log.
+Rule: R62, the log.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from zlib import crc32
 from twisted_kvs.core.errors import CommitsMissing
 
 from .faults import read_file
-from .journal import EarlyRecord, add_early
+from .journal import JournalRecord
 from .progress import LastProgress
 
 LOG_FILE = "kvs.commits"
@@ -37,7 +37,7 @@ _HEADER = struct.Struct("<IQ?I")
 
 
 class LogRecord(NamedTuple):
-    """A commit, or an encoded ``EarlyRecord``."""
+    """A commit, or an encoded ``JournalRecord``."""
 
     previous: int
     """The checksum of the record before this one; 0 for the first."""
@@ -70,8 +70,8 @@ class LogContents:
         """The commits that the database does not have yet."""
         self.serial = self._named_serial = self._stored_serial = stored_serial
         """How many commits the database and the log have together."""
-        self.early = EarlyRecord(0, [])
-        """The early answers of release 0.8.0, as one record; some may be committed."""
+        self.journaled = JournalRecord(0, [])
+        """The journal of release 0.8.0, as one record; some writes may be committed."""
         self.size = self.checksum = 0
         """Where the readable records end, and the checksum of the last one."""
         self._has_gap = False
@@ -86,10 +86,15 @@ class LogContents:
                 continue
             self.size, self.checksum = end, checksum
             if not record.is_commit:
-                add_early(self.early, record.body, self.path)
+                self.journaled.extend(record.body, self.path)
             elif record.serial == self.serial:
                 self.commits.append(record.body)
                 self.serial += 1
+
+    @property
+    def journal_bytes(self) -> int:
+        """The size of the log if release 0.8.0 has used it as its journal, or 0."""
+        return self.size if self.journaled.versions else 0
 
     def count_missing(self, written: LastProgress) -> int:
         """

@@ -10,8 +10,8 @@ is as old as the kernel's last write-back, usually up to half a minute.  It is n
 mapped into memory: on a full copy-on-write file system, a write to the mapping would
 kill the process.
 
-Invariant: the file never names a commit that is not synced.  Early answers are not
-synced, so their size counts only while the machine has not restarted.
+Invariant: the file never names a commit that is not synced.  The journal is not
+synced, so its size counts only while the machine has not restarted.
 """
 
 from __future__ import annotations
@@ -35,8 +35,8 @@ class LastProgress(NamedTuple):
 
     stored_serial: int
     """The number of commits in the database."""
-    early_bytes: int
-    """Where the last early answer ends in the journal."""
+    journal_bytes: int
+    """Where the last record of the journal ends."""
     logged_serial: int
     """The number of all commits, up to the last one that went into the log."""
 
@@ -68,7 +68,7 @@ class Progress:
     def stored(self, serial: int) -> None:
         self._write(0, serial, self._seed)
 
-    def logged_early(self, size: int) -> None:
+    def journal_ends_at(self, size: int) -> None:
         self._write(_FIELD.size, size, self._boot_seed)
 
     def logged(self, serial: int) -> None:

@@ -45,7 +45,7 @@ MUTATIONS = (
     Mutation(
         "R62",
         "a flush erases early answers that are not committed",
-        "found.serial + bool(found.early.versions)",
+        "found.serial + bool(found.journal_bytes)",
         "found.serial",
         _LOG + "FileTests.test_early_answers_of_a_release",
     ),

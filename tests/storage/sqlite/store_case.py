@@ -18,7 +18,7 @@ from tests.storage.commits import (
     A,
     version,
 )
-from twisted_kvs.storage.journal import EarlyRecord, Journal
+from twisted_kvs.storage.journal import Journal, JournalRecord
 from twisted_kvs.storage.log import Log
 from twisted_kvs.storage.sqlite.file_space import WAL_BYTES_MAX
 from twisted_kvs.storage.sqlite.store import SqliteStorage
@@ -120,7 +120,7 @@ class FilesCase(SqliteCase):
 
     def answer_early(self) -> None:
         for n in range(1, 11):
-            self.journal.append(EarlyRecord(n, [version(A, n, value=SECRET)]))
+            self.journal.append(JournalRecord(n, [version(A, n, value=SECRET)]))
 
     def logged_at_start(self) -> str:
         with capturedLogs() as events:

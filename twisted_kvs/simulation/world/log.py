@@ -108,5 +108,5 @@ class SimulatedJournal(Journal):
 
     def cut_power(self, rng: random.Random) -> int:
         """Lose some sectors; return how many bytes at the beginning are unchanged."""
-        self._progress.logged_early(0)  # The machine has restarted.
+        self._progress.journal_ends_at(0)  # The machine has restarted.
         return self.sectors.cut_power(rng)
