@@ -48,7 +48,7 @@ MUTATIONS = (
     Mutation(
         "R64",
         "the store erases an unread value before its commit is published",
-        "self.replaced.are_held = commit.has_unread",
+        "self.replaced.hold()",
         "pass",
         _STORE + "OutlineTests.test_values_stay_until_the_commit_is_published",
     ),

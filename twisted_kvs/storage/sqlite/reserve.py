@@ -44,7 +44,6 @@ from twisted_kvs.core.settings import MIB
 from twisted_kvs.storage.faults import copies_on_write
 
 from .file_space import MaintenanceTask, file_bytes
-from .tables.memtable import ROWS_MAX
 from .writing import ROW_BYTES, CommitWriter
 
 T = TypeVar("T")
@@ -251,7 +250,7 @@ class Reserve:
         self.near_bytes = NEAR_BYTES + NEAR_BALLASTS * self._groups * self._full_size
         if total:
             rows = self._full_size // BALLAST_PER_LOGGED_ROW
-            self._writer.flush_rows = max(1, min(rows, ROWS_MAX))
+            self._writer.limit_memtable(rows)
         rewritten = file_bytes(self._wal_path) if self.is_cow else 0
         self._growth = max(rewritten, used + unused - stored)
         self._after_checkpoint = free + file_bytes(self._ballast) - self._growth

@@ -11,6 +11,7 @@ import os
 from collections import deque
 from collections.abc import Callable
 from functools import cached_property
+from pathlib import Path
 from typing import TypeVar
 
 import apsw
@@ -19,6 +20,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.replica.state import ReplicaState
+from twisted_kvs.storage.sqlite.directory import DATABASE_FILE
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.storage.sqlite.tables.memtable import StoreConnection
 from twisted_kvs.storage.sqlite.tables.schema import (
@@ -74,19 +76,19 @@ class MemoryStorage(SqliteStorage):
             clock=clock,
             wal_bytes_max=min(wal_bytes_max, MEMORY_WAL_BYTES_MAX),
         )
-        self._path = str(self._directory.database)
+        self._path = Path(os.devnull, DATABASE_FILE)
 
     @cached_property
     def _files(self) -> MemoryFiles:
         # Created only by ``open``: SQLite's locks do not survive the fork of a daemon.
         files = MemoryFiles()
-        create_tables(apsw.Connection(self._path, vfs=files.name), "")
+        create_tables(apsw.Connection(str(self._path), vfs=files.name), "")
         return files
 
     def _connect(
         self, cache_kib: int = CACHE_KIB, busy_ms: int = BUSY_MS
     ) -> StoreConnection:
-        path, vfs = self._directory.database, self._files.name
+        path, vfs = self._path, self._files.name
         connection = connect(path, cache_kib=cache_kib, busy_ms=busy_ms, vfs=vfs)
         connection.pragma("synchronous", "OFF")
         # Do not zero freed pages: in the WAL, the zeros would take as much memory as
@@ -98,13 +100,12 @@ class MemoryStorage(SqliteStorage):
         return self._start(*self._attach())
 
     async def _close(self, writer: CommitWriter) -> None:
-        await self._maintained
+        await self.maintenance_ended()
         self._close_writer(writer)
 
     @property
     def size_bytes(self) -> int:
-        filling = self._writer.tally.filling if self._writer else {}
-        return self.usage.data + sum(stage.usage.data for stage in filling.values())
+        return self.usage.data + self.filling_bytes
 
     @property
     def wal_bytes(self) -> int:

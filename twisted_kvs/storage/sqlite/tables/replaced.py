@@ -52,7 +52,7 @@ class ReplacedRows:
         """:param count: gets the bytes of the long values that are erased."""
         self._execute, self._count_bytes = connection.execute, count
         self._changes = connection.changes
-        self.are_held = False
+        self._are_held = False
         """Whether no row may be erased, because the replica may still read the values
         that the last commit has removed."""
         self.look()
@@ -61,9 +61,16 @@ class ReplacedRows:
         """Find out whether rows wait; call it after each transaction."""
         self._any = bool(self._execute("SELECT 1 FROM replaced LIMIT 1").fetchall())
 
+    def hold(self) -> None:
+        """Erase no row until ``release``: the replica may still read their values."""
+        self._are_held = True
+
+    def release(self) -> None:
+        self._are_held = False
+
     @property
     def can_erase(self) -> bool:
-        return self._any and not self.are_held
+        return self._any and not self._are_held
 
     def remove(self, dots: Sequence[int]) -> None:
         """Remove the rows of these dots: erase the short ones, and note the others."""

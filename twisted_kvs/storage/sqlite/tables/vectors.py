@@ -40,16 +40,19 @@ class StoredVectors:
         self._connection = connection
         self._unpack_retired = self._pack_retired = NO_RETIRED
         self._checkpoint = self._last = self._risen = _EMPTY_PAIR
-        self.must_reload = True
-        """Set by a transaction that may change a row that is cached."""
+        self._must_reload = True
+
+    def invalidate(self) -> None:
+        """Reload at the next ``prepare``: a transaction may change a cached row."""
+        self._must_reload = True
 
     def prepare(self) -> None:
         """Learn what is committed; call it before each transaction that packs."""
-        if self.must_reload:
+        if self._must_reload:
             self._pack_retired = self._read(self._pack_retired)
             self._checkpoint = self._last = _read_checkpoint(self._connection)
             self._risen = _EMPTY_PAIR
-            self.must_reload = False
+            self._must_reload = False
 
     def pack(self, vector: VersionVector) -> VersionVector:
         """Return a vector as it is stored."""
@@ -87,7 +90,7 @@ class StoredVectors:
         return replace(_with_majority(state, *whole), vv=self.unpack(state.vv))
 
     def _store_checkpoint(self, vectors: list[VersionVector]) -> None:
-        self.must_reload = True
+        self._must_reload = True
         if not self._connection.in_transaction:
             self._connection.execute("BEGIN IMMEDIATE")
         self._connection.execute(
