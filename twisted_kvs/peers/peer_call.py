@@ -51,9 +51,6 @@ from .treq_request import post
 
 _HEAD = b"POST %b HTTP/1.1\r\nHost: %b\r\nKVS-Peer: %b\r\n"
 _NO_TLS = "no TLS with {peer}: {reason}"
-NO_FRAMES_S = 60.0
-"""After the first frame of a connection has failed, as at an HTTP proxy, no other
-connection to that peer tries frames for this long."""
 NO_TLS_INTERVAL_S = 60.0
 """The shortest time between two warnings that TLS with a peer has failed."""
 
@@ -144,7 +141,7 @@ class PeerCall:
 
     def _send(self, connection: PeerConnection) -> None:
         question, frames = self._question, connection.frames
-        self._connection, connection.user = connection, self
+        self._connection = connection
         self._deadlines.connected(transfer_s(len(question.body)))
         if (
             frames is not None
@@ -155,16 +152,16 @@ class PeerCall:
         ):
             self._is_first_frame = not frames.received
             self._wiring.traffic.sent += len(question.body)
-            connection.send_frame(question.body)
+            connection.send_frame(question.body, self)
         else:
+            connection.begin_post(self)
             self._pending = ensureDeferred(self._post(connection))
             self._pending.addCallbacks(self.answered, self.failed)
 
     def _may_try_frames(self) -> bool:
         # Try only with a repeatable request: an HTTP proxy may have passed on the
         # offer, and then refuses the first frame.
-        now = self._wiring.reactor.seconds()
-        return self._question.repeatable and now >= self.pool.no_frames_until
+        return self._question.repeatable and self.pool.may_try_frames
 
     async def _post(self, connection: PeerConnection) -> bytes:
         """Send the request with HTTP, and return the verified body of the answer."""
@@ -190,12 +187,10 @@ class PeerCall:
                 wiring.traffic.sent += len(question.body)
         assert self._answer_envelope is not None
         self._answer_envelope.check_body(hashlib.sha256(body).digest(), len(body))
-        connection.closing |= not upload.sent
-        connection.boot_id = boot_id = self._answer_envelope.boot_id
+        boot_id, frames = self._answer_envelope.boot_id, None
         if connection.offers_frames:
-            connection.frames = wiring.signer.frames(
-                self._request_envelope, boot_id, asks=True
-            )
+            frames = wiring.signer.frames(self._request_envelope, boot_id, asks=True)
+        connection.end_post(boot_id, frames, is_sent=upload.sent)
         return body
 
     def expect(self, length: int) -> None:
@@ -289,7 +284,8 @@ class PeerCall:
             return
         wiring.traffic.received += len(body)
         if self._is_first_frame:
-            self._is_first_frame, self.pool.framed_boot_id = False, connection.boot_id
+            self._is_first_frame = False
+            self.pool.first_frame_answered(connection)
         try:
             answer = wiring.codec.decode_answer(body)
         except Exception:
@@ -336,11 +332,8 @@ class PeerCall:
             self._pending.cancel()
         is_suspect = isinstance(error, PeerError)
         if is_suspect and self._connection is not None:
-            has_framed = self._connection.boot_id == self.pool.framed_boot_id
-            if self._is_first_frame and has_framed:
-                # Frames have reached that process before, so it may just be slow.  Do
-                # not give up frames this time.
-                self._is_first_frame, self.pool.framed_boot_id = False, None
+            if self._is_first_frame and self.pool.excuse_first_frame(self._connection):
+                self._is_first_frame = False  # Do not give up frames this time.
             # Resolve the name again: another node may now have the old address.
             self._wiring.addresses.failed(split_name(self._question.peer)[0])
         self._hang_up(is_suspect=is_suspect)
@@ -352,11 +345,10 @@ class PeerCall:
         connection, self._connection = self._connection, None
         if connection is None:
             return
-        connection.user = None
-        connection.transport.abortConnection()
+        connection.abort()
         if is_suspect:
             # Close the idle connections, too: the process behind them may be gone.
             self.pool.close_idle()
             if self._is_first_frame:
                 self._is_first_frame = False
-                self.pool.no_frames_until = self._wiring.reactor.seconds() + NO_FRAMES_S
+                self.pool.first_frame_failed()

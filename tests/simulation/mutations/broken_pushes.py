@@ -259,8 +259,8 @@ MUTATIONS = (
     Mutation(
         "R56",
         "the first frame of a connection carries a write",
-        "return self._question.repeatable and now >=",
-        "return now >=",
+        "return self._question.repeatable and self.pool.may_try_frames",
+        "return self.pool.may_try_frames",
         "tests.peers.test_frames.ProxyTests.test_no_request_fails",
     ),
 )
