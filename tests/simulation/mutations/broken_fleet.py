@@ -192,7 +192,7 @@ MUTATIONS = (
     Mutation(
         "links",
         "a dropped queue leaves its last batch at both ends",
-        "self.spawn(self._settle(self._transfer(rule, Queue)))",
+        "self.spawn(self._settle(self._queue(rule)))",
         "self.spawn(self._wait_for_line())",
         f"{_DROPS}.QueueTests.test_second_drop",
     ),

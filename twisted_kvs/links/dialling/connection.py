@@ -73,6 +73,10 @@ class OfficeConnection(Protocol):
         self.is_unanswered = False
         """Whether no byte has arrived since the last request."""
 
+    def note_answer(self) -> None:
+        """Note that the bytes read so far were a whole answer or a page."""
+        self.has_answered = True
+
     # The protocol of the TCP connection.
 
     def connectionMade(self) -> None:

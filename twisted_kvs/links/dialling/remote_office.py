@@ -345,7 +345,7 @@ class _Reply:
                     self.connection, "it has ended the answer"
                 )
             self._texts += self._splitter.feed(data)
-        self.connection.has_answered = True
+        self.connection.note_answer()
         text = self._texts.popleft()
         if text.startswith(b'{"code":'):
             raise _error_of(text)
@@ -363,7 +363,7 @@ async def _json_of(connection: OfficeConnection, response: Any) -> bytes:
     if _header(response, "content-type").startswith("application/json"):
         while len(text) < _JSON_BYTES_MAX and (data := await connection.read(ANSWER_S)):
             text += data
-        connection.has_answered = True
+        connection.note_answer()
     return text
 
 

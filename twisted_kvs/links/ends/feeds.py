@@ -29,7 +29,7 @@ class Pages:
         self, end: MirrorEnd, watch: Watch, cache: WeakKeyDictionary[Watched, Page]
     ) -> None:
         """:param cache: shared by all shops, since most get the same changes."""
-        self._end, self._watch, self._page_cache = end, watch, cache
+        self.end, self._watch, self._page_cache = end, watch, cache
         self.close = watch.close
 
     @classmethod
@@ -44,7 +44,7 @@ class Pages:
         if (watched := await self._watch.next()) is None:
             raise NotServing("the change feed has ended")
         if (page := self._page_cache.get(watched)) is None:
-            page = self._end.page_of(watched)
+            page = self.end.page_of(watched)
             if await self._admit(page):
                 self._page_cache[watched] = page
         return page

@@ -77,7 +77,7 @@ class _PausablePages(Pages):
 
     async def _admit(self, page: Page) -> bool:
         # Without any pause, one read serves all the shops that share the page.
-        end = self._end
+        end = self.end
         if (
             not (page.changes or page.reset)
             or not (await end.store.read(PAUSE)).version

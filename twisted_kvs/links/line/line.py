@@ -208,7 +208,8 @@ class Line:
             answer = await self.office.ask(call)
         except RequestTooLarge:
             if size > WINDOW_BYTES_MIN:
-                self._refused_bytes, self.up.is_measured = size, True
+                self._refused_bytes = size
+                self.up.refused()
                 self._refused_until = self.world.now() + REFUSAL_S
             raise self._proxy_refusal(size) from None
         except _FAILURES:

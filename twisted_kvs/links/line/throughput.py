@@ -61,6 +61,10 @@ class Throughput:
             # The line may have become much slower; if not, the window soon regrows.
             self._shrink(min(size / 2, self.window_bytes / 2, FIRST_BYTES))
 
+    def refused(self) -> None:
+        """Note that a proxy has refused a long message for its size."""
+        self.is_measured = True
+
     def _shrink(self, size: float) -> None:
         self.window_bytes = max(int(min(size, self.window_bytes)), WINDOW_BYTES_MIN)
         self._proven_bytes, self.is_measured = self.window_bytes, True

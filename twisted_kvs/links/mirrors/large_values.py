@@ -310,10 +310,15 @@ class LargeValues:
             waiting = self._waiting_after(change.name, has_arrived=True)
             await self._record.apply([], replace(self._record.progress, large=waiting))
 
+    def suspect(self, names: set[str]) -> None:
+        """Add keys to ``suspects``."""
+        self.suspects |= names
+
     async def _count_repair(self, name: str) -> None:
         transfer = self._transfer
         call = ReadKeys(transfer.rule, transfer.checkpoint, [name])
-        transfer.repaired += not (await transfer.source.ask(call)).changing
+        if not (await transfer.source.ask(call)).changing:
+            transfer.count_repair()
         self.suspects.discard(name)
 
     def _wait_for_feed(self, name: str) -> None:

@@ -395,7 +395,7 @@ class Mirror(Transfer):
         changes = [change for change in states.changes if not change.is_large]
         on_their_way = {*states.changing, *record.progress.large}
         await self._update(changes, replace(record.progress, large=large))
-        self._large.suspects |= suspects & large.keys()
+        self._large.suspect(suspects & large.keys())
         for name, want in wants.items():
             if wanted.due.pop(name, None) and name not in on_their_way:
                 self.repaired += want.is_repair
