@@ -26,10 +26,9 @@ _HELP_BY_FIELD = {
 class ConsumerGroupMetrics:
     """Collects the metrics of consumer groups; yields nothing if there are none."""
 
-    def __init__(self, consumer_lag: ConsumerLag) -> None:
-        self._consumer_lag = consumer_lag
-        self.shows_names = False
-        """Whether to label with names: the client of this scrape may read all keys."""
+    def __init__(self, consumer_lag: ConsumerLag, *, shows_names: bool) -> None:
+        """:param shows_names: whether to label with the names of streams and groups."""
+        self._consumer_lag, self._shows_names = consumer_lag, shows_names
 
     def metrics(self) -> Iterator[Metric]:
         if not (lags := self._consumer_lag.count()):
@@ -39,7 +38,7 @@ class ConsumerGroupMetrics:
             counts = [getattr(lag, field) for lag in lags]
             name = f"kvs_consumer_groups_{field}_entries"
             yield gauge(name, f"{help_text}; the sum of all.", sum(counts))
-            if not self.shows_names:
+            if not self._shows_names:
                 continue
             largest = nlargest(LABELLED_MAX, zip(counts, lags, strict=True))
             yield gauge(

@@ -24,7 +24,6 @@ from twisted_kvs.web.web_ui import CONTENT_TYPE, build_web_ui
 from .activity_api import ActivityApi
 from .conflicts_api import answer_conflicts
 from .console_api import RunCommand, answer_console
-from .consumer_group_metrics import ConsumerGroupMetrics
 from .metrics_api import MetricsApi
 
 
@@ -39,7 +38,8 @@ class OperatorApi:
     counts: GroupCounts
     activity_api: ActivityApi
     metrics_api: MetricsApi
-    consumer_groups: ConsumerGroupMetrics
+    metrics_with_names: MetricsApi
+    """For a client that may read all keys: it names streams and consumer groups."""
     client_gate: ClientGate | None
     """None if clients need no access token."""
     run_command: RunCommand | None
@@ -58,7 +58,8 @@ class OperatorApi:
     def metrics(self, request: HttpRequest) -> Answer:
         """Return all metrics, in the format that the client accepts."""
         gate = self.client_gate
-        self.consumer_groups.shows_names = gate is None or gate.reads_all(request)
+        if gate is None or gate.reads_all(request):
+            return self.metrics_with_names.answer(request)
         return self.metrics_api.answer(request)
 
     @app.route("/", methods=["GET"])
