@@ -339,8 +339,8 @@ MUTATIONS = (
     Mutation(
         "R45",
         "a script is refused after its first write",
-        "self.has_written = True",
-        "pass",
+        "    self._script_has_written = True",
+        "    pass",
         "tests.eviction.test_counting.FullTests.test_script_that_has_written",
     ),
     Mutation(

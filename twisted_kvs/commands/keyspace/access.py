@@ -43,9 +43,15 @@ class Access(Struct, gc=False):
     needs_room: bool = False
     """Whether a command that may add data has run at the cap (``maxmemory``), or for a
     mirror or a quota."""
-    has_written: bool | None = None
-    """Whether the running script has called a command that writes; None if no script is
-    running."""
+    _is_in_script: bool = False
+    _script_has_written: bool = False
+    """Whether the running script has called a command that writes."""
+
+    def begin_script(self) -> None:
+        self._is_in_script, self._script_has_written = True, False
+
+    def end_script(self) -> None:
+        self._is_in_script = self._script_has_written = False
 
     def note_command(self, command: Command[Any, Any]) -> None:
         """
@@ -54,9 +60,10 @@ class Access(Struct, gc=False):
         """
         rules = self._context.writes
         if command.writes and (rules.refusal or rules.for_mirror or rules.has_quota):
-            self.needs_room |= not (Trait.AT_CAP in command.traits or self.has_written)
-            if self.has_written is not None:
-                self.has_written = True
+            may_go_on = Trait.AT_CAP in command.traits or self._script_has_written
+            self.needs_room |= not may_go_on
+            if self._is_in_script:
+                self._script_has_written = True
 
     def note_growth(self) -> None:
         """Note that a command with ``Trait.AT_CAP`` adds data after all."""
