@@ -1,9 +1,9 @@
 """
 Where the other nodes are: their sites (R39), and the round trips to them (R40).
 
-A *site* is a set of nodes with the same ``KVS_SITE``.  The empty name stands for the
-whole cluster.  ``is_remote`` tells whether a peer is at another site, and ``is_far``
-whether its answers take longer than a write waits for a second copy.
+A *site* is a set of nodes with the same ``KVS_SITE``.  ``is_remote`` tells whether a
+peer is at another site, and ``is_far`` whether its answers take longer than a write
+waits for a second copy.
 
 Rules: R3, write; R39, sites; R40, round trips.
 """
@@ -18,6 +18,9 @@ from twisted_kvs.core.cluster.round_trip import RoundTrip
 
 from .runtime import Runtime
 
+WHOLE_CLUSTER = ""
+"""In place of a site, this asks for the primary of the whole cluster.  It equals the
+site of a node without ``KVS_SITE``, whose Redis clients use that primary."""
 ROUND_TRIP_MAX_S = 0.3
 """Each round trip to a peer extends a time limit by at most this many seconds."""
 CONNECT_TRIPS = 2
@@ -36,9 +39,9 @@ class Sites:
         settings = runtime.settings
         self.own = settings.site
         """The site whose primary orders the commands of this node's Redis clients."""
-        self.deciding = "" if settings.redis_local else self.own
+        self.deciding = WHOLE_CLUSTER if settings.redis_local else self.own
         """The site whose primary runs the conditional commands and scripts of this
-        node's Redis clients; empty: the primary of the whole cluster."""
+        node's Redis clients."""
         self.is_solitary = settings.redis_local and not self.own
         """Whether this node has ``KVS_REDIS_LOCAL`` and no site.  It then acts as a
         site of its own, and orders its Redis clients' commands without a primary."""

@@ -71,7 +71,7 @@ MUTATIONS = (
     Mutation(
         "R39",
         "each site runs its scripts in spite of KVS_REDIS_LOCAL",
-        '"" if settings.redis_local else self.own',
+        "WHOLE_CLUSTER if settings.redis_local else self.own",
         "self.own",
         "tests.resp.test_sites.LatencyTests.test_redis_local",
     ),

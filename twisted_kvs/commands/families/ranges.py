@@ -111,24 +111,25 @@ def _with_scores(args: Args, entries: list[bytes]) -> Shaped:
 
 
 def _select(
-    keyspace: Keyspace, args: Args, by: By | None, reverse: bool | None, *, stores: bool
+    keyspace: Keyspace, args: Args, by: By | None, *, reverse: bool, stores: bool
 ) -> tuple[list[bytes], bool]:
     """
     Parse and run a ZRANGE query.
 
-    :param by: the kind of the bounds; None if an option may choose it.
-    :param reverse: whether the order is descending; None if REV may choose it.
+    :param by: the kind of the bounds; None if options choose it and the order.
+    :param reverse: whether the order is descending without the option REV.
     :returns: the sort keys in the range, and whether WITHSCORES was given.
     """
     key, low, high = args.key(), args.take(), args.take()
     scored, skip, count = False, 0, -1
+    takes_rev = by is None
     while args:
         word = args.take().upper()
         if word == b"WITHSCORES" and not stores:
             scored = True
         elif word == b"LIMIT" and len(args) >= 2:
             skip, count = args.integer(), args.integer()
-        elif word == b"REV" and reverse is None:
+        elif word == b"REV" and takes_rev and not reverse:
             reverse = True
         elif word in {b"BYSCORE", b"BYLEX"} and by is None:
             by = By(word)
@@ -144,7 +145,7 @@ def _select(
         raise RedisError(
             f"{SYNTAX}, WITHSCORES not supported in combination with BYLEX"
         )
-    choose = _chooser(by, low, high, reverse=bool(reverse))
+    choose = _chooser(by, low, high, reverse=reverse)
     ranking = keyspace.ranking(key)
     ranks = choose(args, ranking)
     if by is not By.RANK:
@@ -153,17 +154,17 @@ def _select(
 
 
 def zrange(
-    keyspace: Keyspace, args: Args, *, by: By | None = None, reverse: bool | None = None
+    keyspace: Keyspace, args: Args, *, by: By | None = None, reverse: bool = False
 ) -> Reply:
     """ZRANGE and its older variants: return the members of a sorted set in a range."""
-    entries, scored = _select(keyspace, args, by, reverse, stores=False)
+    entries, scored = _select(keyspace, args, by, reverse=reverse, stores=False)
     return _with_scores(args, entries) if scored else as_array(args, names_in(entries))
 
 
 def zrangestore(keyspace: Keyspace, args: Args) -> Reply:
     """ZRANGESTORE: store a range of a sorted set under another key."""
     target = args.key()
-    entries, _ = _select(keyspace, args, None, None, stores=True)
+    entries, _ = _select(keyspace, args, None, reverse=False, stores=True)
     items = dict(zip(names_in(entries), texts_of(scores_in(entries)), strict=True))
     keyspace.replace(target, Content(ZSET, items))
     return len(entries)

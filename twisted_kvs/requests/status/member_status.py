@@ -12,6 +12,7 @@ from attrs import define
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.cluster.sites import WHOLE_CLUSTER
 from twisted_kvs.core.causality import Name
 from twisted_kvs.metrics import Metric, gauge
 from twisted_kvs.replication.catch_up.seed_join import SeedJoin
@@ -45,7 +46,7 @@ class MemberStatus:
             "standing": self._standing.level.name.lower(),
             "replica_count": members.k,
             "replicas": list(members.replicas()),
-            "primary": self._primary(""),
+            "primary": self._primary(WHOLE_CLUSTER),
             "no_primary_s": None if no_primary_s is None else round(no_primary_s, 1),
             "site": self._runtime.settings.site or None,
             "sites": {
@@ -88,7 +89,8 @@ class MemberStatus:
 
     def _primary(self, site: str) -> Name | None:
         """Return the primary of a site, or of the cluster; None if it is unknown."""
-        if site and site not in map(self._members.sites.of, self._members.alive()):
+        live_sites = map(self._members.sites.of, self._members.alive())
+        if site != WHOLE_CLUSTER and site not in live_sites:
             return None
         order = self._primary_order.of(site)
         return next(iter(order.queue()), None)

@@ -79,6 +79,8 @@ They are in the WAL and in the database before the old values go."""
 _BTRFS_START_SYNC, _BTRFS_WAIT_SYNC = 0x80089418, 0x40089416
 WAL_PINNED_S = 2.0
 """A write-ahead log that a reader has held for this long is not usable space."""
+NO_RESERVE = 0
+"""In place of the number of stores that share a disk: keep no reserve on it."""
 
 
 class Reserve:
@@ -87,7 +89,7 @@ class Reserve:
     _log = Logger()
 
     def __init__(self, writer: CommitWriter, database: Path, *, groups: int) -> None:
-        """:param groups: how many stores share the disk; 0: keep no reserve."""
+        """:param groups: how many stores share the disk, or ``NO_RESERVE``."""
         self._writer, self._space, self._groups = writer, writer.space, groups
         self._database = database
         self._wal_path = database.with_name(database.name + "-wal")
@@ -137,7 +139,7 @@ class Reserve:
 
     def tend(self) -> MaintenanceTask:
         """Measure the usable space, restore the ballast, and return the next task."""
-        if not self._groups:
+        if self._groups == NO_RESERVE:
             return self._writer.next_task
         if self.missing_bytes:
             self._sync_btrfs()
