@@ -83,10 +83,11 @@ class Deliveries:
         outbox = self._outbox
         outbox.put(replies[:1])
         outbox.send()
-        self._has_probed = outbox.is_paused = True
+        self._has_probed = True
+        outbox.pause()
 
         def release() -> None:
-            outbox.is_paused = False
+            outbox.resume()
             then()
 
         self._clock.callLater(RESET_S, release)

@@ -90,6 +90,21 @@ class Outbox:
             self._all_unread.used += len(answer)
             self._full_since = self._now()
 
+    def socket_filled(self) -> None:
+        self.full = True
+
+    def socket_emptied(self) -> None:
+        """Note that the send buffer is empty: the client has read all, or is gone."""
+        self.full = False
+        self.release_unread()
+
+    def pause(self) -> None:
+        self.is_paused = True
+
+    def resume(self) -> None:
+        """Let the next ``send`` send again."""
+        self.is_paused = False
+
     def release_unread(self) -> None:
         """Release the unread bytes: the client has read them, or has disconnected."""
         if self.unread_bytes:
