@@ -80,7 +80,7 @@ class ConnectedShards(Shards):
         """
         Return the nodes of each group; the result is cached for ``PROBE_CACHE_S``.
         """
-        now, number = self._node.runtime.now, self.slot_range.number
+        now, number = self.node.runtime.now, self.slot_range.number
         until, shards = self._shards_cache.get(reached) or (0.0, [])
         if now() < until:
             return shards
@@ -89,7 +89,7 @@ class ConnectedShards(Shards):
             lambda group: _with_port_offset(reached, group - number),
             wait_s=PROBE_TIMEOUT_S,
         )
-        own = await self._master.shard(reached)
+        own = await self.master.shard(reached)
         answers = zip(self._connections.by_group, await calls, strict=True)
         shards = [shard or self._guess(own, group) for group, shard in answers]
         shards.insert(number, own)
@@ -97,7 +97,7 @@ class ConnectedShards(Shards):
         return shards
 
     async def _own_shard(self, reached: Address) -> Shard:
-        return {} if self._master.obstacle() else await self._master.shard(reached)
+        return {} if self.master.obstacle() else await self.master.shard(reached)
 
     def _guess(self, own: Shard, group: int) -> Shard:
         """
@@ -106,7 +106,7 @@ class ConnectedShards(Shards):
         Every machine has a process of that group, and each such process takes the
         group's commands.
         """
-        others = [name for name in own if name != self._node.me]
+        others = [name for name in own if name != self.node.me]
         distance = group - self.slot_range.number
         return {name: _with_port_offset(own[name], distance) for name in others or own}
 
@@ -115,7 +115,7 @@ class ConnectedShards(Shards):
         # Publish in this group first, so that after an error no subscriber has the
         # message.
         own_count = super().publish(channel, text)
-        wait_s = self._node.settings.read_try_s
+        wait_s = self.node.settings.read_try_s
         calls = self._ask_all(PUBLISH, lambda _: (channel, text), wait_s=wait_s)
 
         async def add_up() -> int:
@@ -126,14 +126,14 @@ class ConnectedShards(Shards):
     async def count(self, question: CountSubscribers) -> Counter[bytes]:
         """Add up the subscribers of all groups that answer."""
         total = await super().count(question)
-        wait_s = self._node.settings.read_try_s
+        wait_s = self.node.settings.read_try_s
         calls = self._ask_all(SUBSCRIBERS, lambda _: question, wait_s=wait_s)
         for counts in await calls:
             total.update(counts)
         return total
 
     async def spread_libraries(self) -> None:
-        await spread_libraries(self._connections, self._node)
+        await spread_libraries(self._connections, self.node)
 
     def _ask_all(
         self,
@@ -163,7 +163,7 @@ class ConnectedShards(Shards):
         another call extends the wait, because that call may have been ahead in the
         queue.
         """
-        runtime, limit_s = self._node.runtime, wait_s + MARGIN_S
+        runtime, limit_s = self.node.runtime, wait_s + MARGIN_S
         waiting: Deferred[_R | None] = Deferred()
         timer = Timer(runtime.clock)
         is_sent = not call.called  # An overloaded connection refuses at once.

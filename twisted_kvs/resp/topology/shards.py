@@ -33,7 +33,7 @@ class Shards:
     """The slots of this process."""
 
     def __init__(self, node: NodeApi, master: Master, session: RedisSession) -> None:
-        self._node, self._master, self._session = node, master, session
+        self.node, self.master, self._session = node, master, session
 
     async def describe(self, reached: Address) -> list[Shard]:
         """
@@ -41,15 +41,15 @@ class Shards:
 
         :param reached: the local address of the client's connection.
         """
-        return [await self._master.shard(reached)]
+        return [await self.master.shard(reached)]
 
     def publish(self, channel: bytes, text: bytes) -> Awaitable[int]:
         """Publish a message to the subscribers at all nodes; return their number."""
-        return self._node.pubsub.publish(channel, text, self._session.past)
+        return self.node.pubsub.publish(channel, text, self._session.past)
 
     async def count(self, question: CountSubscribers) -> Counter[bytes]:
         """Count the subscribers at all nodes, by channel or pattern."""
-        return await self._node.pubsub.count(question)
+        return await self.node.pubsub.count(question)
 
     async def spread_libraries(self) -> None:
         """Bring the libraries of functions to the other groups, if there are any."""

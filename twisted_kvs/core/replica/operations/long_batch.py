@@ -38,7 +38,7 @@ class LongBatch:
         payload: Payload,
     ) -> None:
         """Freeze the snapshot: it no longer advances to the present."""
-        snapshot.is_fixed = True
+        snapshot.freeze()
         self._replica, self.snapshot, self._editor = replica, snapshot, editor
         self._writer, self._lamport = writer, payload.lamport
         self._minter = replace(writer)
@@ -80,7 +80,7 @@ class LongBatch:
             )
             # Use up the counters now: the store may keep the versions of a dropped
             # stage for a while.
-            self._writer.counter += count
+            self._writer.skip(count)
 
     def mint(
         self,
@@ -127,14 +127,12 @@ class LongBatch:
         replica, (stage, self._stage) = self._replica, (self._stage, None)
         lamport = max(replica.applied.lamport, self._lamport) + 1
         replica.hear_lamport(lamport)
-        self.snapshot.is_void = (
-            True  # So it does not keep the values that are replaced.
-        )
+        self.snapshot.void()  # So it does not keep the values that are replaced.
         if stage is None:
             replica.add_batch(self.versions)
         else:
             replica.validate(stage)
-        self._writer.counter, self._writer.upto = self.last[1], self._minter.upto
+        self._writer.continue_after(self.last[1], self._minter.upto)
         return Minted(
             version=self._version,
             created=False,

@@ -86,7 +86,7 @@ class ReturnedWrites:
         replica, writer = self._replica, self._new_writer()
         # Skip a counter: a peer then refuses a push of the seal, and pulls it together
         # with everything else that is here (R8).
-        writer.counter = 1
+        writer.skip(1)
         # Use ``NO_KEY``: at a client's key the seal would replace versions below the
         # floor.
         seal = writer.mint((NO_KEY, None, 0), ts=SEAL_TS, past=replica.applied.floor)

@@ -69,6 +69,14 @@ class StepSnapshot:
             for key in self._present.pending_keys():
                 self._keep_former(key, self._present.outline(key, durable=True))
 
+    def void(self) -> None:
+        """Make the snapshot invalid; it keeps no more former values."""
+        self.is_void = True
+
+    def freeze(self) -> None:
+        """Advance no more, because the step begins to create its versions."""
+        self.is_fixed = True
+
     def resume(self) -> None:
         """
         Advance to the present if possible; call this before each slice of the step.

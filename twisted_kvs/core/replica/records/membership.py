@@ -52,6 +52,9 @@ class Membership:
     def started_with_k(self) -> int | None:
         return self.record.started_with_k
 
+    def committed(self, record: ViewRecord) -> None:
+        self.durable = record
+
     def set_view(self, view: View, replica_count: ReplicaCount) -> None:
         if view != self.view or replica_count != self.replica_count:
             self.view = view

@@ -70,6 +70,14 @@ class Writer:
         self.upto = including(past, (actor, counter))
         return Version(actor, counter, key, value, ts, past, expires, evicted)
 
+    def skip(self, count: int) -> None:
+        """Use up counters without minting their versions here."""
+        self.counter += count
+
+    def continue_after(self, counter: int, upto: VersionVector) -> None:
+        """Take over the last counter and the past of writes that a copy has minted."""
+        self.counter, self.upto = counter, upto
+
 
 class Writers:
     """
