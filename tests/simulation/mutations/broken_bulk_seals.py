@@ -36,14 +36,14 @@ MUTATIONS = (
     Mutation(
         "R9",
         "a node below its floor takes a bulk seal",
-        " or not leq(floor, self._vv):",
+        " or not leq(floor, self.applied_vv):",
         ":",
         "tests.core.gc.test_bulk_seals.BulkSealTests.test_below_the_floor",
     ),
     Mutation(
         "R9",
         "a pushed bulk seal does not raise the floor",
-        "self._floor = join(floor, self._floor)",
+        "self.set_floor(join(floor, self.applied_floor))",
         "pass",
         "tests.core.gc.test_bulk_seals.BulkSealTests.test_passed_on",
     ),
@@ -64,7 +64,7 @@ MUTATIONS = (
     Mutation(
         "R9",
         "a bulk seal leaves no graves",
-        "self._graveyard.bury_bulk(only)",
+        "self.graveyard.bury_bulk(only)",
         "pass",
         "tests.protocol.test_seals.BulkSealTests.test_only_graves_are_left",
     ),

@@ -22,8 +22,8 @@ MUTATIONS = (
     Mutation(
         "R55",
         "the journal lacks pushed writes",
-        "self._commits.add_pushed_write(version)",
-        "self._commits.count_expired(0)",
+        "self.commits.add_pushed_write(version)",
+        "self.commits.set_expiry_cutoff(0)",
         "tests.resp.test_early_answers.FaultTests.test_kill_after_a_push",
     ),
     Mutation(

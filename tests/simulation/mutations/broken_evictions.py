@@ -247,8 +247,8 @@ MUTATIONS = (
     Mutation(
         "R45",
         "a lone seal is dropped without raising the floor",
-        "checked_upto, self._floor = upto, join(self._floor, upto)",
-        "checked_upto = upto",
+        "self.set_floor(join(self.applied_floor, upto))",
+        "pass",
         "tests.core.replica.test_replica.SealTests."
         "test_the_seals_of_a_slice_are_one_batch",
     ),

@@ -130,7 +130,7 @@ MUTATIONS = (
     Mutation(
         "R26",
         "a seal that is dropped by range leaves no grave",
-        "self._graveyard.bury(pasts.seals)",
+        "self.graveyard.bury(pasts.seals)",
         "pass",
         History(
             "put node=n0; advance milliseconds=200; "
@@ -157,8 +157,8 @@ MUTATIONS = (
     Mutation(
         "R26",
         "a full join does not raise the horizon",
-        "if stage.fence is not None:\n            self._graveyard.lose()",
-        "if stage.fence is not None:\n            assert self._graveyard",
+        "if stage.fence is not None:\n            self.graveyard.lose()",
+        "if stage.fence is not None:\n            assert self.graveyard",
         History("restore_deleted_key node=n0"),
     ),
     Mutation(
@@ -281,7 +281,7 @@ MUTATIONS = (
     Mutation(
         "R28",
         "VV covers lost writes, and nothing says so (H22)",
-        "self.cuts.give_up(lost, self._vv)",
+        "self.cuts.give_up(lost, self.applied_vv)",
         "assert self.cuts",
         "tests.protocol.test_lost_writes.ReturnTests.test_h22_the_old_disk_is_put_back",
     ),
@@ -303,8 +303,8 @@ MUTATIONS = (
     Mutation(
         "R28",
         "of several lost writes only one is given up (H24)",
-        "self._set_vv_and_floor(join(self._vv, heard_of), EMPTY)",
-        "self._set_vv_and_floor(including(self._vv, min(lost.items())), EMPTY)",
+        "self.set_vv_and_floor(join(self.applied_vv, heard_of), EMPTY)",
+        "self.set_vv_and_floor(including(self.applied_vv, min(lost.items())), EMPTY)",
         "tests.protocol.test_lost_writes.GivenUpTests."
         "test_h24_writes_are_given_up_with_their_past",
     ),

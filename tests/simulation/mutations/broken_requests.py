@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.simulation.mutations.mutation import History, Mutation
 
-_HERE = "return join(self._floor, *upto)"
+_HERE = "return join(self.applied_floor, *upto)"
 _NONE = "upto={} if is_covered else {},"
 _CLAIMS = "return self._delta(base, frontier, versions)"
 _READ_PAYLOAD = "vector = join(self.durable.floor, payload.vector, *upto)"
@@ -19,7 +19,7 @@ _LEAVES_SUM = """\
             self.live_hash ^= version_hash
 """
 _READ_L = """\
-        self._lamport = max(self._lamport, payload.lamport) + 1
+        self.tick(payload.lamport)
         vector = join("""
 _EMPTY_BASE = "base = peer_vv if replica.holds_all else restrict(peer_vv, actors)"
 _DIALS = "if name in members.peers and now - self._started_at.get(name, -1e9) >= wait:"
@@ -48,7 +48,7 @@ MUTATIONS = (
         "R13",
         "a write replaces versions that its node has only heard of",
         _HERE,
-        "return join(self._vv, self._clock)",
+        "return join(self.applied_vv, self.applied_clock)",
         "tests.core.replica.test_replica.WriteTests."
         "test_a_write_of_two_keys_replaces_the_versions_of_both",
     ),
@@ -109,8 +109,8 @@ MUTATIONS = (
     Mutation(
         "R14",
         "an answer that lacks writes from its payload is not flagged",
-        "_lamport),\n            fresh=is_fresh,\n",
-        "_lamport),\n",
+        "self.lamport),\n            fresh=is_fresh,\n",
+        "self.lamport),\n",
         "tests.core.replica.test_replica.ReadTests."
         "test_a_payload_that_is_not_covered_makes_the_answer_stale",
     ),
@@ -228,7 +228,7 @@ MUTATIONS = (
     Mutation(
         "R18",
         "a node ignores the L of its peers (H19)",
-        "if self._lamport < lamport < COUNTER_MAX:",
+        "if self.lamport < lamport < COUNTER_MAX:",
         "if not lamport:",
         "tests.protocol.test_payloads.PayloadTests.test_h19_nodes_send_their_l",
     ),
@@ -236,7 +236,7 @@ MUTATIONS = (
         "R18",
         "a read does not increase L",
         _READ_L,
-        _READ_L.replace(" + 1", ""),
+        _READ_L.replace("self.tick(", "self.hear_lamport("),
         "tests.core.replica.test_replica.ReadTests."
         "test_every_answer_is_later_than_what_was_asked_with",
     ),

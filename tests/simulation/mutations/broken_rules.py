@@ -9,7 +9,7 @@ _RANK = "return version.ts, name_order(version.origin), version.actor, version.c
 _KEEPS_ALL = "return (*[x for x in siblings if not dominates(version, x)], version)"
 _PAST = "past = join(self.replaced(write[0] for write in writes), payload.vector)"
 _CLAIMS = "return self._delta(base, frontier, versions)"
-_CHECKS_BASE = "if not self._holds_all or not leq(delta.base, self._vv):"
+_CHECKS_BASE = "if not self.holds_all or not leq(delta.base, self.applied_vv):"
 _DROPS_SEALS = """\
             if version.is_seal:
                 continue
@@ -31,9 +31,10 @@ MUTATIONS = (
         "test_every_start_has_an_actor_of_its_own",
         also=(
             (
-                "self.durable_commit = self._replayed_in = 0\n",
-                "self.durable_commit = self._replayed_in = 0\n"
-                "        self.writers.first.counter = self._vv.get(self.actor, 0)\n",
+                "self.durable_commit = 0\n",
+                "self.durable_commit = 0\n"
+                "        self.writers.first.counter = "
+                "self.applied_vv.get(self.actor, 0)\n",
             ),
         ),
     ),
@@ -57,7 +58,7 @@ MUTATIONS = (
     Mutation(
         "R3",
         "the clock ignores the pasts of received versions (H7)",
-        "self._clock = join(self._clock, version.upto)",
+        "self.hear_clock(version.upto)",
         "assert version",
         "tests.core.replica.test_replica.DeltaTests."
         "test_the_clock_takes_in_what_was_not_kept",
@@ -140,7 +141,7 @@ MUTATIONS = (
         "R7",
         "the base of a delta is not checked (H5)",
         _CHECKS_BASE,
-        "if not self._holds_all:",
+        "if not self.holds_all:",
         "tests.protocol.test_deltas.DeltaTests."
         "test_h05_a_delta_for_lost_data_leaves_no_hole",
     ),
@@ -163,7 +164,7 @@ MUTATIONS = (
     Mutation(
         "R7",
         "the clock ignores the pasts of versions received in parts",
-        "self._clock = join(self._clock, stage.upto)",
+        "self.hear_clock(stage.upto)",
         "assert stage",
         "tests.core.replica.test_staging.StageTests."
         "test_the_clock_moves_with_the_stage",
@@ -202,14 +203,14 @@ MUTATIONS = (
     Mutation(
         "R9",
         "a seal is written while the clock is ahead of VV (H18)",
-        "return leq(self._clock, self._vv)",
+        "return leq(self.applied_clock, self.applied_vv)",
         "return True",
         "tests.protocol.test_compaction.SealTests."
         "test_h18_no_seal_over_what_was_merely_heard_of",
         also=(
             (
-                "self.writers.begin(preceding, self._vv, writes=len(writes))",
-                "self.writers.first, join(self._vv, self._clock)",
+                "self.writers.begin(preceding, vv, writes=len(writes))",
+                "self.writers.first, join(self.applied_vv, self.applied_clock)",
             ),
         ),
     ),
@@ -255,15 +256,15 @@ MUTATIONS = (
     Mutation(
         "R10",
         "a node does not join the floors of its peers into its own",
-        "floor = join(self._floor, floor)\n        if vv",
-        "floor = self._floor\n        if vv",
+        "floor = join(self.applied_floor, floor)\n        if vv",
+        "floor = self.applied_floor\n        if vv",
         "tests.protocol.test_compaction.ReaderTests."
         "test_h16_the_payload_of_an_absent_key_covers_the_floor",
     ),
     Mutation(
         "R11",
         "pasts are forgotten without raising the floor",
-        "self._floor = join(self._floor, floor)\n                changed",
+        "self.set_floor(join(self.applied_floor, floor))\n                changed",
         "assert floor\n                changed",
         "tests.protocol.test_compaction.TombstoneTests."
         "test_a_stable_version_is_one_dot",
@@ -291,7 +292,10 @@ MUTATIONS = (
         "tests.replication.compaction.test_deletes.CompactionTests."
         "test_a_dead_member_holds_up_compaction_and_nothing_else",
         also=(
-            ("if leq(pasts.upto, meet(self.durable.floor, self._floor)):", "if pasts:"),
+            (
+                "if leq(pasts.upto, meet(self.durable.floor, self.applied_floor)):",
+                "if pasts:",
+            ),
         ),
     ),
     Mutation(
@@ -337,8 +341,8 @@ MUTATIONS = (
     Mutation(
         "R12",
         "a proxy reports what it has heard while an older write is not on disk (H20)",
-        "self._clock if self.idle else self.durable.clock",
-        "self._clock",
+        "self.applied_clock if self.idle else self.durable.clock",
+        "self.applied_clock",
         "tests.protocol.test_compaction.EarlierWriteTests."
         "test_h20_news_wait_for_the_disk",
     ),

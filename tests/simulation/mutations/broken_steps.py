@@ -137,8 +137,8 @@ MUTATIONS = (
     Mutation(
         "R31",
         "the past of a renewal exceeds VV",
-        "if is_derived and not leq(past, self._vv):",
-        "if is_derived and not self._vv:",
+        "if is_derived and not leq(past, self.applied_vv):",
+        "if is_derived and not self.applied_vv:",
         History("renew_deleted_value node=n0"),
     ),
     Mutation(

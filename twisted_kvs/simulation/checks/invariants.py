@@ -96,15 +96,15 @@ class Invariants:
             vv, clock, floor, durable = last
             if (
                 durable is replica.durable
-                and vv is replica._vv
-                and clock is replica._clock
-                and floor is replica._floor
+                and vv is replica.applied_vv
+                and clock is replica.applied_clock
+                and floor is replica.applied_floor
             ):
                 return False
         self._last_state[replica] = (
-            replica._vv,
-            replica._clock,
-            replica._floor,
+            replica.applied_vv,
+            replica.applied_clock,
+            replica.applied_floor,
             replica.durable,
         )
         pending = replica.antichains
