@@ -192,9 +192,7 @@ class Pulls:
                 # example with a full disk.
                 peer_vv = self.replica_set.of(peer).vv
                 messenger.learn_vv(peer, join(peer_vv, answer.delta.claim))
-                acked = None
-                if answer.header.whole or answer.dropped:
-                    acked = join(answer.delta.claim, answer.dropped, answer.early or {})
+                acked = answer.acknowledged()
                 self.replica_set.learn_writes(peer, asked_at, answer.delta.claim, acked)
                 return await self.delta_receiver.take(
                     peer, answer.delta, asked_at.steady_s

@@ -28,10 +28,8 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.view_changes import ViewChanges
 from twisted_kvs.core.causality import (
-    EMPTY,
     Name,
     VersionVector,
-    join,
     leq,
 )
 from twisted_kvs.core.cluster.gossip import PeerShuffle
@@ -230,15 +228,14 @@ class Exchanges:
             self._learn_equal_digest(
                 peer, mine, hello.header, vv, view, asked_at=moment.steady_s
             )
-            acked_vv = join(vv, hello.early or EMPTY) if hello.header.whole else None
-            self.replica_set.learn_writes(peer, moment, vv, acked_vv)
+            self.replica_set.learn_writes(peer, moment, vv, hello.acknowledged(vv))
             self.idle_peers.exchanged(peer, self._started_at[peer], hello.header.digest)
             return Outcome.EQUAL
         if self._is_wiped_ex_member(peer, View(hello.vectors.view)):
             return Outcome.REFUSED
         if self._learn(peer, hello.vectors):
             peer_vv = hello.vectors.vv
-            acked_vv = join(peer_vv, hello.vectors.dropped, hello.early or EMPTY)
+            acked_vv = hello.acknowledged(vv)
             self.replica_set.learn_writes(peer, moment, peer_vv, acked_vv)
         # Skip the deltas if nothing has changed: the digests of a proxy and a replica
         # differ even if both are idle.  But a peer that cannot connect to this node
