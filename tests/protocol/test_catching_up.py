@@ -219,7 +219,7 @@ class CatchUpTests(ClusterCase):
         self.begin(k=3)
         node = self.node(2)
         held = self.patch(node.delta_receiver, "may_take", lambda *_: False)
-        deaf = self.patch(node.exchanges.view_changes, "adopt", lambda *_: None)
+        deaf = self.patch(node.view_changes, "adopt", lambda *_: None)
         self.change_view(0, "remove", node.me)
         self.client().put(self.names[0], "key", "new")
         self.change_view(0, "add", node.me)

@@ -157,7 +157,9 @@ class ClonedMachineTests(ClusterCase):
             wanted = "paid" if key == "order" else "kept"
             shown = {self.client().get(at, key) for at in self.names}
             self.assertEqual(shown, {wanted}, key)
-        self.assertFalse(any(node.exchanges.hash_mismatches for node in self.nodes()))
+        self.assertFalse(
+            any(node.peer_vectors.hash_mismatches for node in self.nodes())
+        )
 
 
 class NameTests(SynchronousTestCase):

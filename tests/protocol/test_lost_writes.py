@@ -227,7 +227,9 @@ class ReturnTests(LostWriteCase):
         self.assertFalse(self.flags(client))
         self.put_back(disk)
         self.assertEqual(self.shown("key"), {"new"})
-        self.assertFalse(any(node.exchanges.hash_mismatches for node in self.nodes()))
+        self.assertFalse(
+            any(node.peer_vectors.hash_mismatches for node in self.nodes())
+        )
 
     def test_h22_also_after_a_split(self) -> None:
         """The store of each group keeps the cuts (G8)."""

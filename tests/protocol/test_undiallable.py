@@ -195,7 +195,7 @@ class BacklogTests(PrimaryCase):
     def test_a_slow_answer(self) -> None:
         """The first part takes longer than a dialled peer may be silent."""
         self.spread("aa", 0, delta_part_versions_max=50)
-        polls, clock = self.node(1).exchanges.polls, self.cluster.clock
+        polls, clock = self.node(1).polls, self.cluster.clock
         self.patch(polls, "_answer", partial(deferLater, clock, 3, polls._answer))
         self.simulation.injector.partition(1)
         self.lines[1].ask("MSET", *[word for key in self.keys for word in (key, key)])
@@ -210,7 +210,7 @@ class BacklogTests(PrimaryCase):
         self.spread("aa", 0)
         self.patch(polls.Polls, "poll", lambda *_: Deferred())
         hide(self.simulation, 1)
-        asking = self.node(0).exchanges.polls.ask(
+        asking = self.node(0).polls.ask(
             self.names[1], NextPart(session=0, index=1), connect_s=1, total_s=30
         )
         self.assertRaises(

@@ -469,11 +469,11 @@ class GossipTests(ClusterCase):
         self.start(2, k=2)
         self.client().put(self.names[0], "k0", "v")
         self.cluster.advance(3)
-        self.assertEqual(self.node(0).exchanges.hash_mismatches, 0)
+        self.assertEqual(self.node(0).peer_vectors.hash_mismatches, 0)
         self.cluster.disks[self.names[1]].flip_checksum()
         self.client().put(self.names[0], "k1", "v")
         self.cluster.advance(3)
-        self.assertGreater(self.node(0).exchanges.hash_mismatches, 0)
+        self.assertGreater(self.node(0).peer_vectors.hash_mismatches, 0)
         self.flushLoggedErrors()
 
     def test_a_node_that_stops_finishes_what_it_took(self) -> None:

@@ -102,7 +102,7 @@ class CatchingUpTests(RedisCase):
         self.begin(2, k=2)
         hello = Hello(self.node(0).messenger.header())
         self.miss_a_write()
-        self.node(1).exchanges.heard_hello(self.names[0], hello)
+        self.node(1).gossip.heard_hello(self.names[0], hello)
         self.assert_catches_up()
 
     def test_late_delta(self) -> None:
@@ -112,10 +112,10 @@ class CatchingUpTests(RedisCase):
         exchange = Exchange(
             header=peer.messenger.header(),
             vectors=peer.messenger.vectors(name),
-            delta=peer.exchanges.delta_sender.make(name, {}, one_part=True),
+            delta=peer.delta_sender.make(name, {}, one_part=True),
         )
         self.miss_a_write()
-        answering = self.node(1).exchanges.answer_exchange(peer.me, exchange)
+        answering = self.node(1).gossip.answer_exchange(peer.me, exchange)
         self.cluster.wait(ensureDeferred(answering))
         self.assert_catches_up()
 

@@ -166,7 +166,7 @@ class GossipService(Service):
     """
     Starts a gossip round every interval, with random jitter.
 
-    A round is ``Node.beat``, in which ``gossip/exchange.py`` picks the peer.
+    A round is ``Node.beat``, in which ``gossip/rounds.py`` picks the peer.
 
     The first round starts after a random part of the interval, so that nodes that were
     started together do not gossip at the same moments.  If a round raises, the

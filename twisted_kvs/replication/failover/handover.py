@@ -41,7 +41,7 @@ from twisted_kvs.core.messages.peer import (
     TryCommit,
 )
 from twisted_kvs.core.replica.replica import Replica
-from twisted_kvs.replication.gossip.exchange import Exchanges
+from twisted_kvs.replication.gossip.running import Exchanges
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.messaging.probes import Probes
 from twisted_kvs.replication.places import BACK, awaits_failback, falls_behind

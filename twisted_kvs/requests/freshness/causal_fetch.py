@@ -36,7 +36,7 @@ from twisted_kvs.core.gc.retired_actors import has_marker
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.metrics import Metric, counter
 from twisted_kvs.replication.catch_up.pulls import Pulls
-from twisted_kvs.replication.gossip.exchange import Exchanges
+from twisted_kvs.replication.gossip.running import Exchanges
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.committer import Committer
 

@@ -10,12 +10,14 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from twisted_kvs.cluster.members import Members
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.messages.peer import Hello, HelloAnswer, Pull, PullAnswer
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.catch_up.delta_sender import DeltaSender
 from twisted_kvs.replication.failover.takeover import Takeover
-from twisted_kvs.replication.gossip.exchange import Exchanges
+from twisted_kvs.replication.gossip.exchange import Gossip
+from twisted_kvs.replication.gossip.running import Exchanges
 from twisted_kvs.replication.messaging.answerers import Answerers, Asker
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.requests.early_answers.for_peers import AcknowledgedWrites
@@ -28,10 +30,13 @@ from .forwarded import ForwardedRequests
 class IncomingHellos:
     """
     Answers ``Hello``, which opens gossip and also carries news for other parts: a
-    takeover, recent reads, and the forwarded requests that its sender waits for.
+    takeover, recent reads, work that will block its sender's event loop, and the
+    forwarded requests that its sender waits for.
     """
 
+    members: Members
     replica: Replica
+    gossip: Gossip
     exchanges: Exchanges
     takeover: Takeover
     keepalive: KeepAlive
@@ -47,9 +52,14 @@ class IncomingHellos:
         # made as the primary.
         peer, takeover = asker.name, self.takeover.of(hello.site)
         has_objection = hello.takes_over and await takeover.objects(peer)
-        answer = self.exchanges.answer_hello(peer, hello)
+        answer = self.gossip.answer_hello(peer, hello)
         answer = self.acknowledged.cover_in_hello(answer)
-        self.exchanges.heard_hello(peer, hello)
+        self.members.heard_gossip(peer)
+        if hello.blocks:
+            self.members.expect_silence(peer)
+        if not hello.awaits:
+            self.exchanges.pass_on_signs_of_life(peer)
+        self.gossip.heard_hello(peer, hello)
         if self.replica.recent_reads:
             self.replica.recent_reads.known.add(hello.reads)
         if has_objection or hello.awaits:

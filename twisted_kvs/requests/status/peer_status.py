@@ -12,7 +12,7 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector, leq
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.metrics import Metric, gauge
-from twisted_kvs.replication.gossip.exchange import Exchanges
+from twisted_kvs.replication.gossip.vectors import PeerVectors
 from twisted_kvs.replication.replica_set import ReplicaSet
 
 
@@ -24,7 +24,7 @@ class PeerStatus:
     _members: Members
     _replica_set: ReplicaSet
     _replica: Replica
-    _exchanges: Exchanges
+    _peer_vectors: PeerVectors
 
     def lags_s(self) -> dict[str, float]:
         """
@@ -38,7 +38,7 @@ class PeerStatus:
     def comparison(self) -> dict[str, object]:
         """Return the fields of the status that compare the peers with this node."""
         return {
-            "hash_mismatches": self._exchanges.hash_mismatches,
+            "hash_mismatches": self._peer_vectors.hash_mismatches,
             "peers": {peer: self._peer(peer) for peer in sorted(self._members.peers)},
         }
 

@@ -15,7 +15,7 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector, join, leq, own_writes
 from twisted_kvs.core.messages.peer import RedisAddress
 from twisted_kvs.core.replica.replica import Replica
-from twisted_kvs.replication.gossip.exchange import Exchanges
+from twisted_kvs.replication.gossip.running import Exchanges
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.messaging.probes import Probes
 from twisted_kvs.replication.pushes.sender import Pushes

@@ -1,0 +1,103 @@
+"""
+Decides which writes travel within a gossip exchange, and applies those that arrive.
+
+A delta stays out of the exchange if it is too large: its receiver then pulls it.  It is
+not sent at all while a push is bringing a large value that it would repeat.
+
+Rules: R12, stable; R41, links between sites.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import (
+    Name,
+)
+from twisted_kvs.core.errors import (
+    ValueDamaged,
+)
+from twisted_kvs.core.messages.peer import (
+    Delta,
+    Header,
+    Standing,
+    Vectors,
+)
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.replication.catch_up.delta_receiver import DeltaReceiver
+from twisted_kvs.replication.catch_up.delta_sender import DeltaSender
+from twisted_kvs.replication.catch_up.pulls import Pulls
+from twisted_kvs.replication.messaging.peer_problems import PeerProblems
+from twisted_kvs.replication.own_standing import OwnStanding
+from twisted_kvs.replication.pushes.large_values import LargeValues
+from twisted_kvs.replication.replica_set import ReplicaSet
+
+
+@dataclass(eq=False, repr=False)
+class GossipDeltas:
+    """Makes and takes the deltas of gossip exchanges."""
+
+    runtime: Runtime
+    members: Members
+    replica_set: ReplicaSet
+    replica: Replica
+    standing: OwnStanding
+    delta_sender: DeltaSender
+    delta_receiver: DeltaReceiver
+    pulls: Pulls
+    large_values: LargeValues
+    problems: PeerProblems
+
+    def delta_for(
+        self, peer: Name, header: Header, vectors: Vectors
+    ) -> tuple[Delta | None, bool]:
+        """
+        Make the delta that a peer lacks, if it fits into one part.
+
+        :returns: the delta, and whether the peer should pull it instead, as it is too
+            large.
+        """
+        if not header.holds_all or self.awaits_push(header, vectors):
+            return None, False
+        try:
+            delta = self.delta_sender.offer(peer, vectors.vv, one_part=True)
+        except ValueDamaged as error:
+            self.problems.warn(peer, error)
+            return None, False
+        return delta, delta is None
+
+    def awaits_push(self, header: Header, vectors: Vectors) -> bool:
+        """Whether a delta would repeat a large value that is being pushed to a peer."""
+        is_serving = header.standing is Standing.SERVING
+        return is_serving and self.large_values.is_under_way(vectors.vv)
+
+    async def apply_delta(
+        self, peer: Name, delta: Delta, vectors: Vectors, asked_at: float | None
+    ) -> None:
+        """Apply a peer's delta, then take its vectors as its report (R12)."""
+        boot_id = self.members.peer(peer).boot_id
+        await self.delta_receiver.take(peer, delta, asked_at)
+        # Ignore the report if the peer has restarted since: it may have lost its data.
+        if self.members.peer(peer).boot_id == boot_id:
+            self.replica_set.learn_report(peer, vectors)
+
+    def pull_large(self, peer: Name, vectors: Vectors) -> None:
+        """
+        Pull a delta that a peer at another site has withheld, and then take the peer's
+        vectors as its report of the writes that it has (R12).  Gossip with the peer
+        goes on meanwhile (R41).
+        """
+        members, replica_set = self.members, self.replica_set
+        if not (self.replica.holds_all and self.standing.pulling):
+            return
+        state = replica_set.of(peer)
+        before = members.last_loss, state.reported_at
+
+        def on_pulled(_: bool) -> None:
+            if (members.last_loss, state.reported_at) == before:
+                replica_set.learn_report(peer, vectors)
+
+        connect_s = self.runtime.settings.gossip_connect_s
+        self.pulls.pull(peer, connect_s=connect_s, large=True).addCallback(on_pulled)
