@@ -102,7 +102,7 @@ class CatchingUpTests(RedisCase):
         self.begin(2, k=2)
         hello = Hello(self.node(0).messenger.header())
         self.miss_a_write()
-        self.node(1).gossip.heard_hello(self.names[0], hello)
+        self.node(1).peer_vectors.learn_hello(self.names[0], hello)
         self.assert_catches_up()
 
     def test_late_delta(self) -> None:

@@ -22,7 +22,7 @@ _READ_L = """\
         self.tick(payload.lamport)
         vector = join("""
 _EMPTY_BASE = "base = peer_vv if replica.holds_all else restrict(peer_vv, actors)"
-_DIALS = "if name in members.peers and now - self._started_at.get(name, -1e9) >= wait:"
+_DIALS = "if name in members.peers and now - self.exchanges.started_at(name) >= wait:"
 
 MUTATIONS = (
     Mutation(

@@ -8,7 +8,7 @@ MUTATIONS = (
     Mutation(
         "R41",
         "all nodes of a site fetch a large delta at once",
-        "may_object and self.pulls.site_lock.objects(peer)",
+        "may_object and self.site_lock.objects(peer)",
         "False",
         "tests.replication.test_site_links.CatchUpTests.test_once",
     ),

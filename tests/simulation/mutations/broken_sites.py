@@ -19,14 +19,14 @@ MUTATIONS = (
     Mutation(
         "R15",
         "a Hello that this node has not asked for ends the catching up",
-        "vv, view, asked_at=None\n            )",
-        "vv, view, asked_at=float('inf'))",
+        "hello.header, asked_at=None)",
+        "hello.header, asked_at=float('inf'))",
         "tests.resp.test_catching_up.CatchingUpTests.test_late_hello",
     ),
     Mutation(
         "R15",
         "a delta that this node has not asked for ends the catching up",
-        "request.vectors, asked_at=None\n                )",
+        "request.vectors, asked_at=None)",
         "request.vectors, asked_at=float('inf'))",
         "tests.resp.test_catching_up.CatchingUpTests.test_late_delta",
     ),
@@ -223,15 +223,15 @@ MUTATIONS = (
     Mutation(
         "R23",
         "an undiallable member does not poll",
-        "if hello.poll_me:",
+        "if answer.poll_me:",
         "if False:",
         "tests.protocol.test_undiallable.BacklogTests.test_it_arrives",
     ),
     Mutation(
         "R23",
         "an undiallable member takes the link for idle while its peer lags",
-        " and not hello.poll_me:",
-        ":",
+        "is_unchanged and not answer.poll_me",
+        "is_unchanged",
         "tests.protocol.test_undiallable.BacklogTests.test_an_empty_replica",
     ),
     Mutation(

@@ -60,13 +60,13 @@ class Pulls:
     messenger: Messenger
     polls: Polls
     delta_receiver: DeltaReceiver
+    site_lock: SiteFetchLock
 
     def __post_init__(self) -> None:
         self._running: dict[Name, Waiters[bool]] = {}
         self._queued: dict[Name, Waiters[bool]] = {}
         self._unanswered_at: dict[Name, float] = {}
         self.pulls = 0
-        self.site_lock = SiteFetchLock(self.runtime, self.members, self.messenger)
 
     @property
     def receiving(self) -> bool:

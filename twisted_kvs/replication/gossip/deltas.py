@@ -17,10 +17,12 @@ from twisted_kvs.core.causality import (
     Name,
 )
 from twisted_kvs.core.errors import (
+    KVSError,
     ValueDamaged,
 )
 from twisted_kvs.core.messages.peer import (
     Delta,
+    Exchange,
     Header,
     Standing,
     Vectors,
@@ -30,9 +32,25 @@ from twisted_kvs.replication.catch_up.delta_receiver import DeltaReceiver
 from twisted_kvs.replication.catch_up.delta_sender import DeltaSender
 from twisted_kvs.replication.catch_up.pulls import Pulls
 from twisted_kvs.replication.messaging.peer_problems import PeerProblems
+from twisted_kvs.replication.messaging.site_routes import crosses_sites
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.pushes.large_values import LargeValues
 from twisted_kvs.replication.replica_set import ReplicaSet
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Offer:
+    """What the node that starts an exchange sends, and what it asks for in return."""
+
+    delta: Delta | None
+    """The writes that the peer lacks, if they travel in the exchange."""
+    is_too_large: bool
+    """Whether the peer should pull these writes instead."""
+    wants_delta: bool
+    wants_one_part: bool
+    """Whether the peer should withhold a delta that needs several messages."""
+    pulls_withheld_delta: bool
+    """Whether this node pulls such a delta at once, and not in a later exchange."""
 
 
 @dataclass(eq=False, repr=False)
@@ -50,7 +68,39 @@ class GossipDeltas:
     large_values: LargeValues
     problems: PeerProblems
 
-    def delta_for(
+    def offer(self, peer: Name, header: Header, vectors: Vectors) -> Offer:
+        """Make the offer to a peer that has sent this header and these vectors."""
+        is_cross_site = crosses_sites(self.members, peer)
+        delta, is_too_large = self._delta_for(peer, header, vectors)
+        return Offer(
+            delta=delta,
+            is_too_large=is_too_large,
+            wants_delta=self.replica.holds_all and self.standing.pulling,
+            wants_one_part=is_cross_site or not self.delta_receiver.wants_parts,
+            pulls_withheld_delta=is_cross_site,
+        )
+
+    async def take_offered(self, peer: Name, request: Exchange) -> None:
+        """Apply the delta that a peer has sent, or begin to pull a larger one."""
+        if request.delta is not None:
+            try:
+                await self.apply(peer, request.delta, request.vectors, asked_at=None)
+            except KVSError as error:
+                self.problems.warn(peer, error)
+        if request.pull_me and crosses_sites(self.members, peer):
+            self.pull_large(peer, request.vectors)
+        elif request.pull_me:
+            self.pulls.pull_soon(peer)
+
+    def make_wanted(self, peer: Name, request: Exchange) -> Delta | None:
+        """Make the delta that a peer asks for; None if it gets none now."""
+        if not request.wants or self._awaits_push(request.header, request.vectors):
+            return None
+        return self.delta_sender.offer(
+            peer, request.vectors.vv, one_part=request.one_part
+        )
+
+    def _delta_for(
         self, peer: Name, header: Header, vectors: Vectors
     ) -> tuple[Delta | None, bool]:
         """
@@ -59,7 +109,7 @@ class GossipDeltas:
         :returns: the delta, and whether the peer should pull it instead, as it is too
             large.
         """
-        if not header.holds_all or self.awaits_push(header, vectors):
+        if not header.holds_all or self._awaits_push(header, vectors):
             return None, False
         try:
             delta = self.delta_sender.offer(peer, vectors.vv, one_part=True)
@@ -68,15 +118,19 @@ class GossipDeltas:
             return None, False
         return delta, delta is None
 
-    def awaits_push(self, header: Header, vectors: Vectors) -> bool:
+    def _awaits_push(self, header: Header, vectors: Vectors) -> bool:
         """Whether a delta would repeat a large value that is being pushed to a peer."""
         is_serving = header.standing is Standing.SERVING
         return is_serving and self.large_values.is_under_way(vectors.vv)
 
-    async def apply_delta(
+    async def apply(
         self, peer: Name, delta: Delta, vectors: Vectors, asked_at: float | None
     ) -> None:
-        """Apply a peer's delta, then take its vectors as its report (R12)."""
+        """
+        Apply a peer's delta, then take its vectors as its report (R12).
+
+        :param asked_at: when this node asked for the delta, if it did.
+        """
         boot_id = self.members.peer(peer).boot_id
         await self.delta_receiver.take(peer, delta, asked_at)
         # Ignore the report if the peer has restarted since: it may have lost its data.

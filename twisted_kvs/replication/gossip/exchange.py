@@ -1,35 +1,27 @@
 """
-Anti-entropy by gossip: exchanges that bring this node and one peer up to date with each
-other (R19).
+Anti-entropy by gossip: one exchange, which brings two nodes up to date with each other.
 
-1. Each round starts an exchange with a random peer (``round``).
-2. The two nodes compare their version vectors: first only a hash of them, and the
-   vectors if the hashes differ (``_exchange_with``, ``answer_hello``).
-3. Each sends a delta: the writes that the other node lacks (``_swap_deltas``,
-   ``answer_exchange``).
+In each round a node starts an exchange with a random peer (``rounds.py``).  Suppose
+that A has the version vector ``{A: 5, B: 2}``, and B has ``{A: 3, B: 4}``:
 
-One exchange is under way per peer.  The caller starts exchanges and does not wait for
-them.
+1. A sends ``Hello`` with a digest: a hash of its version vector and its view.
+2. B has another digest, so it answers with its version vector.  If the digests were
+   equal, the exchange would end here, as most exchanges of an idle cluster do.
+3. A sends ``Exchange`` with its own version vector, and pushes a delta: the writes
+   that B lacks, ``A:4`` and ``A:5``.
+4. B applies them, and answers with the writes that A lacks, ``B:3`` and ``B:4``.
+5. A applies these pulled writes.  Both now have ``{A: 5, B: 4}``.
 
-Rules: R12, stable; R15, roles; R16, view; R17, self-check; R19, gossip;
-R28, lost writes; R34, garbage collection in CRDTs; R41, links between sites.
+Rule: R19, gossip.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
-from twisted.internet.defer import ensureDeferred
-
-from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.core.causality import (
-    Name,
-)
+from twisted_kvs.core.causality import Name
 from twisted_kvs.core.cluster.view import View
-from twisted_kvs.core.errors import (
-    KVSError,
-)
 from twisted_kvs.core.messages.peer import (
     Exchange,
     ExchangeAnswer,
@@ -39,110 +31,80 @@ from twisted_kvs.core.messages.peer import (
     PeerAnswer,
     Vectors,
 )
-from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.metrics import Outcome
-from twisted_kvs.replication.catch_up.delta_receiver import DeltaReceiver
-from twisted_kvs.replication.catch_up.delta_sender import DeltaSender
-from twisted_kvs.replication.catch_up.pulls import Pulls
 from twisted_kvs.replication.messaging.answerers import Answerers
 from twisted_kvs.replication.messaging.messenger import Messenger
-from twisted_kvs.replication.messaging.peer_problems import PeerProblems
-from twisted_kvs.replication.messaging.polls import Polls
-from twisted_kvs.replication.messaging.site_routes import (
-    IdleRemotePeers,
-    crosses_sites,
-)
-from twisted_kvs.replication.own_standing import OwnStanding
-from twisted_kvs.replication.replica_set import ReplicaSet
-from twisted_kvs.storage.committer import Committer
 
 from .deltas import GossipDeltas
+from .routes import GossipRoutes
 from .vectors import PeerVectors
 
 
 @dataclass(eq=False, repr=False)
 class Gossip:
-    """Both sides of an exchange."""
+    """Both sides of an exchange; the numbers refer to the steps above."""
 
     runtime: Runtime
-    members: Members
-    replica_set: ReplicaSet
-    replica: Replica
-    committer: Committer
-    standing: OwnStanding
     messenger: Messenger
-    delta_sender: DeltaSender
-    delta_receiver: DeltaReceiver
-    pulls: Pulls
-    polls: Polls
     peer_vectors: PeerVectors
     gossip_deltas: GossipDeltas
-    problems: PeerProblems
-    idle_peers: IdleRemotePeers
+    gossip_routes: GossipRoutes
+
+    # The node that starts the exchange.
 
     async def exchange_with(self, peer: Name) -> Outcome:
-        messenger, replica = self.messenger, self.replica
-        mine, vv = messenger.header(), replica.durable.vv
-        view = self.members.reported_view
-        moment = self.runtime.moment()
-        hello = await self._ask(peer, Hello(mine))
-        if not isinstance(hello, HelloAnswer):
+        """
+        Compare version vectors with a peer, and swap the writes that either one lacks.
+
+        :raises PeerError: if the peer does not answer properly.
+        :raises DiskFull: if this node cannot store the peer's writes.
+        """
+        # Step 1.  Note the own state first: it may change before the answer arrives.
+        mine = self.peer_vectors.own_state()
+        answer = await self._ask(peer, Hello(mine.header))
+        if not isinstance(answer, HelloAnswer):
             return Outcome.REFUSED
-        if hello.poll_me:
-            ensureDeferred(self.polls.poll(peer))
-        if hello.vectors is None:
-            self.peer_vectors.learn_equal_digest(
-                peer, mine, hello.header, vv, view, asked_at=moment.steady_s
-            )
-            self.replica_set.learn_writes(peer, moment, vv, hello.acknowledged(vv))
-            self.idle_peers.exchanged(peer, moment.steady_s, hello.header.digest)
-            return Outcome.EQUAL
-        if self.peer_vectors.is_wiped_ex_member(peer, View(hello.vectors.view)):
-            return Outcome.REFUSED
-        if self.peer_vectors.learn(peer, hello.vectors):
-            peer_vv = hello.vectors.vv
-            acked_vv = hello.acknowledged(vv)
-            self.replica_set.learn_writes(peer, moment, peer_vv, acked_vv)
-        # Skip the deltas if nothing has changed: the digests of a proxy and a replica
-        # differ even if both are idle.  But a peer that cannot connect to this node
-        # learns only from an exchange which writes it lacks.
-        if self.idle_peers.has_no_news(peer, hello.header.digest) and not hello.poll_me:
+        self.gossip_routes.heard_answer(peer, answer)
+
+        if answer.vectors is None:
+            self.peer_vectors.learn_equal_answer(peer, mine, answer)
             outcome = Outcome.EQUAL
+        elif self.peer_vectors.is_wiped_ex_member(peer, View(answer.vectors.view)):
+            outcome = Outcome.REFUSED
         else:
-            outcome = await self._swap_deltas(peer, hello.header, hello.vectors)
+            self.peer_vectors.learn_different_answer(peer, mine, answer)
+            if self.gossip_routes.has_no_news(peer, answer):
+                outcome = Outcome.EQUAL
+            else:
+                outcome = await self._push_and_pull(peer, answer.header, answer.vectors)
+
         if outcome is not Outcome.REFUSED:
-            self.idle_peers.exchanged(peer, moment.steady_s, hello.header.digest)
+            self.gossip_routes.exchanged(peer, mine.at.steady_s, answer)
         return outcome
 
-    async def _swap_deltas(
-        self, peer: Name, header: Header, vectors: Vectors
+    async def _push_and_pull(
+        self, peer: Name, header: Header, theirs: Vectors
     ) -> Outcome:
-        """
-        Send a peer the writes that it lacks, and take the writes that this node lacks.
-        """
-        messenger, replica = self.messenger, self.replica
-        is_cross_site = crosses_sites(self.members, peer)
-        delta, is_too_large = self.gossip_deltas.delta_for(peer, header, vectors)
+        # Step 3.
+        offer = self.gossip_deltas.offer(peer, header, theirs)
         asked_at = self.runtime.now()
-        answer = await self._ask(
-            peer,
-            Exchange(
-                header=messenger.header(),
-                vectors=messenger.vectors(peer),
-                delta=delta,
-                pull_me=is_too_large,
-                one_part=is_cross_site or not self.delta_receiver.wants_parts,
-                wants=replica.holds_all and self.standing.pulling,
-            ),
+        request = Exchange(
+            header=self.messenger.header(),
+            vectors=self.messenger.vectors(peer),
+            delta=offer.delta,
+            pull_me=offer.is_too_large,
+            wants=offer.wants_delta,
+            one_part=offer.wants_one_part,
         )
+        answer = await self._ask(peer, request)
         if not isinstance(answer, ExchangeAnswer):
             return Outcome.REFUSED
+
+        # Step 5.
         self.peer_vectors.learn(peer, answer.vectors)
         if answer.delta is not None:
-            await self.gossip_deltas.apply_delta(
-                peer, answer.delta, answer.vectors, asked_at
-            )
-        elif is_cross_site:
+            await self.gossip_deltas.apply(peer, answer.delta, answer.vectors, asked_at)
+        elif offer.pulls_withheld_delta:
             self.gossip_deltas.pull_large(peer, answer.vectors)
         return Outcome.EXCHANGED
 
@@ -155,59 +117,36 @@ class Gossip:
             total_s=settings.gossip_total_s,
         )
 
-    def register(self, answerers: Answerers) -> None:
-        """Answer ``Exchange``."""
-        answerers.add(
-            Exchange, lambda asker, request: self.answer_exchange(asker.name, request)
-        )
+    # The node that answers.
 
-    def answer_hello(self, peer: Name, request: Hello) -> HelloAnswer:
+    def answer_hello(self, peer: Name, hello: Hello) -> HelloAnswer:
         """Compare the digests, and send the vectors only if they differ."""
+        # Step 2.
         header = self.messenger.header()
-        is_equal = request.header.digest == header.digest
-        vectors = None if is_equal else self.messenger.vectors(peer)
-        # A node with a full disk does not compete for the site's lock: it would fetch
-        # in vain, and hold up its site.
-        may_object = request.fetches and not self.committer.falls_behind
-        objects = may_object and self.pulls.site_lock.objects(peer)
-        return HelloAnswer(header, vectors, objects, poll_me=self.polls.expects(peer))
-
-    def heard_hello(self, peer: Name, request: Hello) -> None:
-        """
-        Learn from a ``Hello``.  If the digests are equal, the sender has the same data
-        as this node.
-        """
-        mine = self.messenger.header()
-        if request.header.digest == mine.digest:
-            vv, view = self.replica.durable.vv, self.members.reported_view
-            self.peer_vectors.learn_equal_digest(
-                peer, mine, request.header, vv, view, asked_at=None
-            )
+        is_equal = hello.header.digest == header.digest
+        return HelloAnswer(
+            header,
+            vectors=None if is_equal else self.messenger.vectors(peer),
+            objects=self.gossip_routes.objects_to_fetch(peer, hello),
+            poll_me=self.gossip_routes.wants_polls(peer),
+        )
 
     async def answer_exchange(self, peer: Name, request: Exchange) -> ExchangeAnswer:
         """
         Apply the writes that the peer has sent, and return the writes that it lacks.
         """
-        messenger = self.messenger
+        # Step 4.
         self.peer_vectors.learn(peer, request.vectors)
-        if request.delta is not None:
-            try:
-                await self.gossip_deltas.apply_delta(
-                    peer, request.delta, request.vectors, asked_at=None
-                )
-            except KVSError as error:
-                self.problems.warn(peer, error)
-        if request.pull_me and crosses_sites(self.members, peer):
-            self.gossip_deltas.pull_large(peer, request.vectors)
-        elif request.pull_me:
-            self.pulls.pull_soon(peer)
-        delta = None
-        if request.wants and not self.gossip_deltas.awaits_push(
-            request.header, request.vectors
-        ):
-            delta = self.delta_sender.offer(
-                peer, request.vectors.vv, one_part=request.one_part
-            )
+        await self.gossip_deltas.take_offered(peer, request)
+        delta = self.gossip_deltas.make_wanted(peer, request)
         return ExchangeAnswer(
-            header=messenger.header(), vectors=messenger.vectors(peer), delta=delta
+            header=self.messenger.header(),
+            vectors=self.messenger.vectors(peer),
+            delta=delta,
+        )
+
+    def register(self, answerers: Answerers) -> None:
+        """Answer ``Exchange``.  ``IncomingHellos`` calls ``answer_hello``."""
+        answerers.add(
+            Exchange, lambda asker, request: self.answer_exchange(asker.name, request)
         )

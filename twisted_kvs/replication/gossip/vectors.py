@@ -11,11 +11,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.cluster.runtime import Moment, Runtime
 from twisted_kvs.cluster.view_changes import ViewChanges
 from twisted_kvs.core.causality import (
     Name,
@@ -25,6 +26,8 @@ from twisted_kvs.core.cluster.view import View
 from twisted_kvs.core.gc.retired_actors import Retired
 from twisted_kvs.core.messages.peer import (
     Header,
+    Hello,
+    HelloAnswer,
     Vectors,
 )
 from twisted_kvs.core.replica.replica import Replica
@@ -35,6 +38,15 @@ from twisted_kvs.replication.messaging.peer_problems import PeerProblems
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.committer import Committer
+
+
+class OwnState(NamedTuple):
+    """The header of this node at one moment, and what went into its digest."""
+
+    header: Header
+    vv: VersionVector
+    view: View
+    at: Moment
 
 
 @dataclass(eq=False, repr=False)
@@ -58,6 +70,38 @@ class PeerVectors:
         self.hash_mismatches = 0
         """How often the self-check found a peer with the same version vector but
         different data (R17)."""
+
+    def own_state(self) -> OwnState:
+        """Return the present state of this node, to compare a peer's digest with."""
+        return OwnState(
+            self.messenger.header(),
+            self.replica.durable.vv,
+            self.members.reported_view,
+            self.runtime.moment(),
+        )
+
+    def learn_hello(self, peer: Name, hello: Hello) -> None:
+        """Record that a peer has the same data as this node, if the digests say so."""
+        mine = self.own_state()
+        if hello.header.digest == mine.header.digest:
+            self._learn_equal_digest(peer, mine, hello.header, asked_at=None)
+
+    def learn_equal_answer(
+        self, peer: Name, mine: OwnState, answer: HelloAnswer
+    ) -> None:
+        """Record that a peer had the same writes as this node in the state ``mine``."""
+        self._learn_equal_digest(peer, mine, answer.header, asked_at=mine.at.steady_s)
+        acked_vv = answer.acknowledged(mine.vv)
+        self.replica_set.learn_writes(peer, mine.at, mine.vv, acked_vv)
+
+    def learn_different_answer(
+        self, peer: Name, mine: OwnState, answer: HelloAnswer
+    ) -> None:
+        """Record the vectors with which a peer has answered the digest of ``mine``."""
+        assert answer.vectors is not None
+        if self.learn(peer, answer.vectors):
+            acked_vv = answer.acknowledged(mine.vv)
+            self.replica_set.learn_writes(peer, mine.at, answer.vectors.vv, acked_vv)
 
     def is_wiped_ex_member(self, peer: Name, peer_view: View) -> bool:
         """
@@ -103,30 +147,31 @@ class PeerVectors:
             replica.hear_clock(vectors.vv)
         return True
 
-    def learn_equal_digest(
-        self,
-        peer: Name,
-        mine: Header,
-        theirs: Header,
-        vv: VersionVector,
-        view: View,
-        *,
-        asked_at: float | None,
+    def _learn_equal_digest(
+        self, peer: Name, mine: OwnState, theirs: Header, *, asked_at: float | None
     ) -> None:
         """
         Record that a peer's digest equals the digest of this node: the peer has exactly
-        the writes ``vv``, which counts as an empty delta.
+        the writes ``mine.vv``, which counts as an empty delta.
 
-        :param view: the view that went into the digest; the peer may not know a later
-            one (R15).
         :param asked_at: when this node asked for the peer's digest, if it did.
         """
-        replica_set = self.replica_set
-        self.members.peer(peer).view = view
+        replica_set, vv = self.replica_set, mine.vv
+        # Take the view that went into the digest: the peer may not know a later one
+        # (R15).
+        self.members.peer(peer).view = mine.view
         self.messenger.learn_vv(peer, vv)
         # Check ``keeps``, because this node may have just begun to drop its data.
         if theirs.whole and replica_set.keeps(vv):
             replica_set.of(peer).reported(vv, self.runtime.now())
+        self._check_same_data(peer, mine.header, theirs)
+        # With K=1 accept a proxy, too: no other member stores the data, but every
+        # member knows which node is first in the view.
+        if self.replica.holds_all and (theirs.holds_all or self.members.k == 1):
+            self.standing.delta_applied(peer, theirs.standing, asked_at)
+
+    def _check_same_data(self, peer: Name, mine: Header, theirs: Header) -> None:
+        """Report a peer that has the same writes, but other data (R17)."""
         is_checkable = mine.live_hash is not None and theirs.live_hash is not None
         if is_checkable and mine.live_hash != theirs.live_hash:
             self.hash_mismatches += 1
@@ -138,10 +183,6 @@ class PeerVectors:
                     "it; the cluster then loses what only that node has",
                     peer=peer,
                 )
-        # With K=1 accept a proxy, too: no other member stores the data, but every
-        # member knows which node is first in the view.
-        if self.replica.holds_all and (theirs.holds_all or self.members.k == 1):
-            self.standing.delta_applied(peer, theirs.standing, asked_at)
 
     def metrics(self) -> Iterator[Metric]:
         yield counter(

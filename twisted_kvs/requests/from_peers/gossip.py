@@ -18,6 +18,7 @@ from twisted_kvs.replication.catch_up.delta_sender import DeltaSender
 from twisted_kvs.replication.failover.takeover import Takeover
 from twisted_kvs.replication.gossip.exchange import Gossip
 from twisted_kvs.replication.gossip.running import Exchanges
+from twisted_kvs.replication.gossip.vectors import PeerVectors
 from twisted_kvs.replication.messaging.answerers import Answerers, Asker
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.requests.early_answers.for_peers import AcknowledgedWrites
@@ -37,6 +38,7 @@ class IncomingHellos:
     members: Members
     replica: Replica
     gossip: Gossip
+    peer_vectors: PeerVectors
     exchanges: Exchanges
     takeover: Takeover
     keepalive: KeepAlive
@@ -59,7 +61,7 @@ class IncomingHellos:
             self.members.expect_silence(peer)
         if not hello.awaits:
             self.exchanges.pass_on_signs_of_life(peer)
-        self.gossip.heard_hello(peer, hello)
+        self.peer_vectors.learn_hello(peer, hello)
         if self.replica.recent_reads:
             self.replica.recent_reads.known.add(hello.reads)
         if has_objection or hello.awaits:
