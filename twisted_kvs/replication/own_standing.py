@@ -72,7 +72,7 @@ class OwnStanding:
         self.pulling = True
         """Whether this node pulls from peers; False once a demoted replica has stopped
         pulling."""
-        self.exchange_requests: DeferredQueue[ExchangeRequest] = DeferredQueue()
+        self._exchange_requests: DeferredQueue[ExchangeRequest] = DeferredQueue()
         """Requests for immediate gossip exchanges; ``Exchanges`` takes and starts
         them."""
         self.was_replica: bool | None = None
@@ -467,8 +467,12 @@ class OwnStanding:
 
     def _request_gossip(self, peers: frozenset[Name]) -> Deferred[None]:
         ended: Deferred[None] = Deferred()
-        self.exchange_requests.put(ExchangeRequest(sorted(peers), ended))
+        self._exchange_requests.put(ExchangeRequest(sorted(peers), ended))
         return ended
+
+    def next_exchange_request(self) -> Deferred[ExchangeRequest]:
+        """Wait until this node wants to gossip ahead of the next round."""
+        return self._exchange_requests.get()
 
     @property
     def is_searching(self) -> bool:

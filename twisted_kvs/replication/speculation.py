@@ -129,8 +129,12 @@ class SpeculativeWrites:
     _replica: Replica
 
     def __attrs_post_init__(self) -> None:
-        self.last_push: AppliedPush | None = None
+        self._last_push: AppliedPush | None = None
         self._shown = EMPTY
+
+    def note_applied(self, push: AppliedPush) -> None:
+        """Record the speculative push that this node has just applied."""
+        self._last_push = push
 
     def awaited_write(self) -> Dot | None:
         """
@@ -138,7 +142,7 @@ class SpeculativeWrites:
         for: this node still commits it, and its sender, which has left the failover
         order, may have lost it (R38).
         """
-        push, limit_s = self.last_push, 2 * self._runtime.settings.dead_after_s
+        push, limit_s = self._last_push, 2 * self._runtime.settings.dead_after_s
         if push is None or push.commit <= self._replica.durable_commit:
             return None
         is_recent = self._runtime.now() < push.applied_at + limit_s
@@ -171,6 +175,6 @@ class SpeculativeWrites:
         The primary's own speculative push is left out.  Otherwise all reads would wait
         for the primary's disk.
         """
-        vv, push = self._replica.durable.closed, self.last_push
+        vv, push = self._replica.durable.closed, self._last_push
         is_last = push and push.sender == primary and vv == push.after
         return push.before if push and is_last else vv

@@ -152,8 +152,8 @@ MUTATIONS = (
     Mutation(
         "R15",
         "equal hashes confirm a view that has changed since",
-        "peer(peer).view = mine.view",
-        "peer(peer).view = self.members.view",
+        "record_view(peer, mine.view)",
+        "record_view(peer, self.members.view)",
         "tests.cluster.test_splits_and_moves.MoveTests."
         "test_equal_hashes_from_before_a_move_confirm_nothing",
     ),

@@ -22,7 +22,7 @@ MUTATIONS = (
     Mutation(
         "R8",
         "the push to a replica that has forwarded the write is paced",
-        "if peer in self.forwarders]",
+        "if peer in self._forwarders]",
         "if False]",
         "tests.resp.test_write_copies.TwoCopiesTests.test_forwarded",
     ),

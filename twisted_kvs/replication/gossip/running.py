@@ -60,10 +60,10 @@ class Exchanges:
         """For each exchange that this node runs: the Deferreds to fire at its end."""
         self.exchanges = 0
         self.outcomes = dict.fromkeys(Outcome, 0)
-        self.standing.exchange_requests.get().addCallback(self._start_requested)
+        self.standing.next_exchange_request().addCallback(self._start_requested)
 
     def _start_requested(self, request: ExchangeRequest) -> None:
-        self.standing.exchange_requests.get().addCallback(self._start_requested)
+        self.standing.next_exchange_request().addCallback(self._start_requested)
         started = gatherResults([self.start(peer) for peer in request.peers])
         started.addCallback(lambda _: request.ended.callback(None))
 

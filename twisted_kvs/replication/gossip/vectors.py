@@ -113,7 +113,7 @@ class PeerVectors:
         members = self.members
         if peer in members.peers or peer_view.shares_name(members.view):
             return False
-        members.peer(peer).view = peer_view
+        members.record_view(peer, peer_view)
         return True
 
     def learn(self, peer: Name, vectors: Vectors) -> bool:
@@ -124,7 +124,8 @@ class PeerVectors:
             writes are lost (R28).
         """
         replica_set, replica, view = self.replica_set, self.replica, View(vectors.view)
-        known_view, self.members.peer(peer).view = self.members.peer(peer).view, view
+        known_view = self.members.peer(peer).view
+        self.members.record_view(peer, view)
         if vectors.retired:
             known = replica.applied.retired
             replica.retire(Retired.decode(vectors.retired, known=known))
@@ -134,7 +135,7 @@ class PeerVectors:
             if self.members.view.removed(peer):
                 # Keep the peer's old view: its removal counts as confirmed only when
                 # its last version vector is known (R34).
-                self.members.peer(peer).view = known_view
+                self.members.record_view(peer, known_view)
             return False
         replica_set.of(peer).heard_clock(vectors)
         self.standing.heard_dropped(peer, vectors.dropped)
@@ -159,7 +160,7 @@ class PeerVectors:
         replica_set, vv = self.replica_set, mine.vv
         # Take the view that went into the digest: the peer may not know a later one
         # (R15).
-        self.members.peer(peer).view = mine.view
+        self.members.record_view(peer, mine.view)
         self.messenger.learn_vv(peer, vv)
         # Check ``keeps``, because this node may have just begun to drop its data.
         if theirs.whole and replica_set.keeps(vv):

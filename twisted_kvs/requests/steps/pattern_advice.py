@@ -10,7 +10,7 @@ Rule: R48, ordered keys and ids.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from attrs import define
 from twisted.logger import Logger
@@ -41,8 +41,8 @@ class PatternAdvice:
     _settings: Settings
     _members: Members
     _replica_set: ReplicaSet
-    _gossiped: list[str]
-    """The keys of which this node tells its peers."""
+    _tell_peers: Callable[[str], None]
+    """Called with each key of which this node has warned."""
 
     def __attrs_post_init__(self) -> None:
         settings = self._settings
@@ -96,7 +96,7 @@ class PatternAdvice:
             for key in keys:
                 found = len(key) <= _KEY_LENGTH_MAX and _MARKERS(key, is_encoded(key))
                 if found and _is_certain(found, keys) and self._warn(found):
-                    self._gossiped.append(key)
+                    self._tell_peers(key)
 
     def metrics(self) -> Iterator[Metric]:
         yield gauge(
