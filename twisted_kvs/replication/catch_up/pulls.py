@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 from dataclasses import dataclass
+from enum import Enum, auto
 
 from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.logger import Logger
@@ -40,6 +41,17 @@ from twisted_kvs.storage.committer import Committer
 from twisted_kvs.waiters import Waiters
 
 from .delta_receiver import DeltaReceiver
+
+
+class _Answered(Enum):
+    """How one request for a delta has ended."""
+
+    DONE = auto()
+    """The peer has sent all that it has, or asking it again is useless for now."""
+    NOT_APPLIED = auto()
+    """The peer has refused, or this node cannot apply its delta now."""
+    WITHHELD = auto()
+    """The peer has sent no delta, usually because it needs several parts."""
 
 
 @dataclass(eq=False, repr=False)
@@ -133,10 +145,17 @@ class Pulls:
         waiters.wake(is_done)
 
     async def _pull(self, peer: Name, connect_s: float, *, large: bool) -> bool:
+        total_s = self.runtime.settings.gossip_progress_s
         if not crosses_sites(self.members, peer):
-            return bool(await self._ask(peer, connect_s, one_part=self.receiving))
-        is_done = None if large else await self._ask(peer, connect_s, one_part=True)
-        return await self._pull_with_lock(peer) if is_done is None else is_done
+            answered = await self._ask(
+                peer, connect_s, total_s, one_part=self.receiving
+            )
+            return answered is _Answered.DONE
+        if not large:
+            answered = await self._ask(peer, connect_s, total_s, one_part=True)
+            if answered is not _Answered.WITHHELD:
+                return answered is _Answered.DONE
+        return await self._pull_with_lock(peer)
 
     async def _pull_with_lock(self, peer: Name) -> bool:
         """
@@ -155,22 +174,18 @@ class Pulls:
             # Use the long timeout: over a slow network even the first part may take
             # seconds.
             total_s = settings.gossip_total_s
-            return bool(
-                await self._ask(peer, connect_s, one_part=False, total_s=total_s)
-            )
+            answered = await self._ask(peer, connect_s, total_s, one_part=False)
+            return answered is _Answered.DONE
         finally:
             self.site_lock.release()
 
     async def _ask(
-        self, peer: Name, connect_s: float, *, one_part: bool, total_s: float = 0.0
-    ) -> bool | None:
-        """
-        Pull once; return the result that ``pull`` describes, or None if the peer has
-        withheld the delta.
-        """
+        self, peer: Name, connect_s: float, total_s: float, *, one_part: bool
+    ) -> _Answered:
+        """Ask a peer once for a delta, and apply it."""
         replica, messenger = self.replica, self.messenger
         if not replica.holds_all:
-            return True
+            return _Answered.DONE
         asked_at = self.runtime.moment()
         try:
             answer = await self.polls.ask(
@@ -181,28 +196,29 @@ class Pulls:
                     one_part=one_part or self.committer.pauses_deltas,
                 ),
                 connect_s=connect_s,
-                total_s=total_s or self.runtime.settings.gossip_progress_s,
+                total_s=total_s,
             )
             if isinstance(answer, PullAnswer):
                 if answer.delta is None:
-                    return None
+                    return _Answered.WITHHELD
                 if not self.delta_receiver.may_take(peer, answer.delta):
-                    return False
+                    return _Answered.NOT_APPLIED
                 # Record what the peer has even if the delta cannot be applied, for
                 # example with a full disk.
                 peer_vv = self.replica_set.of(peer).vv
                 messenger.learn_vv(peer, join(peer_vv, answer.delta.claim))
                 acked = answer.acknowledged()
                 self.replica_set.learn_writes(peer, asked_at, answer.delta.claim, acked)
-                return await self.delta_receiver.take(
+                if await self.delta_receiver.take(
                     peer, answer.delta, asked_at.steady_s
-                )
+                ):
+                    return _Answered.DONE
         except PeerError as error:
             self._log.debug("pull from {peer} failed: {error}", peer=peer, error=error)
             self.members.skip(peer)
             if not self.members.peer(peer).refused:
                 self._unanswered_at[peer] = self.runtime.now()
-            return True
+            return _Answered.DONE
         except DiskFull:
             self._log.debug("no disk space for the data that {peer} sent", peer=peer)
-        return False
+        return _Answered.NOT_APPLIED
