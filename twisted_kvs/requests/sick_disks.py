@@ -26,9 +26,7 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.replies import pack_reply
 from twisted_kvs.commands.steps import ALONE
 from twisted_kvs.core.causality import (
-    EMPTY,
     Name,
-    VersionVector,
     join,
     leq,
     meet,
@@ -118,8 +116,8 @@ class SickDisks:
         """
         # Drop the payload: it may name writes of other keys, which no one replica has.
         request = replace(request, payload=EMPTY_PAYLOAD)
-        # Do not let each replica finish a long read.  A result without replies names
-        # its writes, too, and the caller repeats the read once with that payload.
+        # Do not let each replica finish a long read.  A result that needs more time
+        # names its writes, too, and the caller repeats the read once with that payload.
         request = request.with_attempt(patient=False)
         sites, peers = self.members.sites, self.replica_set.serving_peers()
         requests = [self._ask(request, [n]) for n in peers if not sites.is_distant(n)]
@@ -130,7 +128,9 @@ class SickDisks:
         answers = [answer for answer in results if isinstance(answer, Replied | Listed)]
         answers = [answer for answer in answers if answer.fresh]
         for answer in (first, *answers):
-            if answer.fresh and all(leq(_seen(one), _seen(answer)) for one in answers):
+            if answer.fresh and all(
+                leq(one.shown_vv, answer.shown_vv) for one in answers
+            ):
                 return answer
         if not answers or len(request.keys) == 1:
             return first
@@ -149,8 +149,3 @@ class SickDisks:
 def _unordered(request: KeyRequest) -> KeyRequest:
     # Drop the staleness bound, too: a distant site would make each answer stale.
     return request.with_options(max_staleness_s=None).with_placement(ordered=False)
-
-
-def _seen(result: Result) -> VersionVector:
-    early = result.early if isinstance(result, Replied) else None
-    return join(result.payload.vector, early or EMPTY)

@@ -8,7 +8,7 @@ MUTATIONS = (
     Mutation(
         "R54",
         "a former primary answers a direct read",
-        "self.primary_order.of(site).is_primary and ",
+        "self.primary_order.of(read.site).is_primary\n            and ",
         "",
         "tests.resp.test_direct_reads.DeclineTests.test_no_longer_the_primary",
     ),

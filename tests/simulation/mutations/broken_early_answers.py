@@ -99,8 +99,8 @@ MUTATIONS = (
     Mutation(
         "R55",
         "the feed hides that early writes cannot be committed",
-        "committer.is_failing and committer.early.pending",
-        "False",
+        "is_stale = self.committer.cannot_commit_acknowledged",
+        "is_stale = False",
         "tests.client.test_backup.EarlyAnswerTests.test_full_disk",
     ),
 )

@@ -49,8 +49,8 @@ MUTATIONS = (
     Mutation(
         "R24",
         "a page counts as fresh without what its writes depend on",
-        'fresh = not replica.lacks("", vector)',
-        'fresh = not replica.lacks("", request.payload.vector)',
+        "fresh = not replica.lacks(SEVERAL_KEYS, vector)",
+        "fresh = not replica.lacks(SEVERAL_KEYS, request.payload.vector)",
         "tests.requests.local.test_queries.ListTests."
         "test_page_that_lacks_what_its_writes_depend_on_is_stale",
     ),

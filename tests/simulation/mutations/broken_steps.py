@@ -54,8 +54,8 @@ MUTATIONS = (
     Mutation(
         "R55",
         "a lone read misses an early answer",
-        "applied=bool(state)",
-        "applied=False",
+        "queries.reply(call, state)",
+        "queries.reply(call, type(state).DURABLE)",
         "tests.resp.test_open_values.EarlyTests.test_uncommitted",
     ),
     Mutation(

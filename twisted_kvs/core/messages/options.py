@@ -13,11 +13,14 @@ from __future__ import annotations
 import msgspec
 from msgspec.structs import replace
 
-from twisted_kvs.core.causality import Dot, Name
+from twisted_kvs.core.causality import EMPTY, Dot, Name, VersionVector
 from twisted_kvs.core.formats.wire import WireVector
 
 from .quotas import Quota, UsageQuestion
 from .requests import ALL_KEYS, EVERYTHING, Hidden, Selection, Step, WatchOptions
+
+WHOLE_CLUSTER = ""
+"""In place of a site: the request is for the primary of the whole cluster (R39)."""
 
 
 class ReadOptions(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -45,8 +48,8 @@ class Placement(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     that Redis clients see one order of commands (R30)."""
     decided: bool = False
     """Whether the steps have a condition, so that only the primary runs them (R23)."""
-    site: str = ""
-    """The site whose primary is meant; empty: the primary of the cluster (R39)."""
+    site: str = WHOLE_CLUSTER
+    """The site whose primary is meant, or ``WHOLE_CLUSTER``."""
     once: bool = False
     """Whether the steps change a CRDT and must run at most once: if a replica got them
     and is silent, they are not simply run at another node (R33)."""
@@ -120,13 +123,24 @@ class RequestOptions(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     origin: Name | None = None
     """For steps that may pop: the client's node, which confirms the pops (R43)."""
     early: WireVector | None = None
-    """If set, the primary may answer before its commit.  The vector covers the writes
-    that clients have seen in such answers; a replica that lacks them rejects the
-    request (R55)."""
+    """``unsettled`` if the request ``accepts_early``, and else None, as on the wire."""
     read: ReadOptions = ReadOptions()
     placement: Placement = Placement()
     attempt: Attempt = Attempt()
     link: LinkOptions = LinkOptions()
+
+    @property
+    def accepts_early(self) -> bool:
+        """Whether the primary may answer before its commit (R55)."""
+        return self.early is not None
+
+    @property
+    def unsettled(self) -> VersionVector:
+        """
+        The writes that clients have seen in early answers.  A replica that lacks them
+        rejects the request (R55).
+        """
+        return self.early or EMPTY
 
     def with_selection(self, selection: Selection) -> RequestOptions:
         """Return these options for a listing of other keys."""

@@ -19,7 +19,7 @@ from twisted_kvs.commands.node_state.list_reads import ListReads, RequestReads
 from twisted_kvs.commands.patterns.key_patterns import KeyPatterns, compiled
 from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.causality import Dot, VersionVector, covers, leq
-from twisted_kvs.core.messages.options import RequestOptions
+from twisted_kvs.core.messages.options import WHOLE_CLUSTER, RequestOptions
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.replication.own_standing import OwnStanding
@@ -69,9 +69,8 @@ class SiteRules:
         """
         Return the keys that a site's primary must pass on to the cluster's primary.
         """
-        return (
-            self._configured_keys if options.placement.site and options.steps else None
-        )
+        is_for_site = options.placement.site != WHOLE_CLUSTER
+        return self._configured_keys if is_for_site and options.steps else None
 
     def id_offset(self) -> int | None:
         """

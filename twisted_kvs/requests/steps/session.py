@@ -34,12 +34,15 @@ from twisted_kvs.core.messages.results import (
 )
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.replica.records.cuts import below
-from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.requests.door import Door
 from twisted_kvs.requests.freshness.session_past import SessionPast
+from twisted_kvs.requests.read_state import (
+    DECLINED,
+    Declined,
+)
 from twisted_kvs.requests.reads import ReadRequests
 from twisted_kvs.requests.request import ClientLeft, KeyRequest
-from twisted_kvs.requests.shortcuts.direct_reads import DECLINED, DirectReads
+from twisted_kvs.requests.shortcuts.direct_reads import DirectReads, found_by_get
 from twisted_kvs.requests.write.writes import WriteRequests
 
 from .sending import Routing, StepBatch, StepRequests
@@ -79,7 +82,7 @@ class RedisSession(SessionPast):
         self._unsettled.on_settled.append(self._learn_settled)
         self._unsettled.on_lost += self._forget_written, on_lost
         is_early = bool(runtime.settings.redis_commit_ms)
-        self._gets: list[tuple[str, Callable[[bytes], None]]] = []
+        self._gets: list[tuple[str, Callable[[bytes | Declined | None], None]]] = []
         """The GETs for the primary: those under way, then those of the next message."""
         self._direct_routing = Routing(_READS, True, site=runtime.settings.site)
         """The routing of the steps that may be a direct read."""
@@ -203,11 +206,13 @@ class RedisSession(SessionPast):
         """Return the node that may get a single GET as a direct read, if any."""
         return self._direct_reads.primary() if self._door.is_plain(key) else None
 
-    def get(self, primary: Name, key: str, done: Callable[[bytes], None]) -> None:
+    def get(
+        self, primary: Name, key: str, done: Callable[[bytes | Declined | None], None]
+    ) -> None:
         """
         Ask the primary for a key's value with a direct read (R54).
 
-        :param done: gets the stored value; empty if the key has none, and ``DAMAGED``
+        :param done: gets the stored value; None if the key has none, and ``DECLINED``
             if the GET must be routed.
         """
         self._gets.append((key, done))
@@ -217,10 +222,11 @@ class RedisSession(SessionPast):
     def _send_gets(self, primary: Name | None) -> None:
         gets = self._gets[: GETS_MAX if primary else None]
 
-        def answered(answer: DirectAnswer) -> None:
-            values = self._replies(answer)
-            if len(values) != len(gets):
-                values = [DAMAGED] * len(gets)
+        def answered(answer: DirectAnswer | Declined) -> None:
+            replies = self._replies(answer)
+            values: list[bytes | Declined | None] = [DECLINED] * len(gets)
+            if replies is not DECLINED and len(replies) == len(gets):
+                values = list(map(found_by_get, replies))
             del self._gets[: len(gets)]
             if self._gets:
                 self._send_gets(self._direct_reads.primary())
@@ -233,9 +239,11 @@ class RedisSession(SessionPast):
             keys = [key for key, _ in gets]
             self._direct_reads.ask(primary, self.past, keys, (), answered)
 
-    def _replies(self, answer: DirectAnswer) -> list[bytes]:
+    def _replies(self, answer: DirectAnswer | Declined) -> list[bytes] | Declined:
+        if answer is DECLINED:
+            return DECLINED
         self.learn(self._replica.durable.expand(Payload(answer.vector, answer.lamport)))
-        return answer.replies
+        return DECLINED if answer.is_declined else answer.replies
 
     def _postpone(self, call: Callable[[], None]) -> bool:
         # Postpone even if this node is idle: the steps may go to another node, and then
@@ -255,8 +263,8 @@ class RedisSession(SessionPast):
                 plans, routing, self.past, client_left, early=True
             ).addCallback(self.outcomes)
 
-        def answered(answer: DirectAnswer) -> None:
-            if not (replies := self._replies(answer)):
+        def answered(answer: DirectAnswer | Declined) -> None:
+            if (replies := self._replies(answer)) is DECLINED:
                 request().chainDeferred(outcomes)
             elif sum(map(len, replies)) > LONG_REPLY_BYTES:
                 ensureDeferred(self._unpack_long(replies)).chainDeferred(outcomes)

@@ -15,6 +15,10 @@ from twisted.python.failure import Failure
 from twisted_kvs.commands.replies import Reply
 from twisted_kvs.core.errors import KeyLocked, Overloaded
 from twisted_kvs.metrics import Kind
+from twisted_kvs.requests.read_state import (
+    DECLINED,
+    Declined,
+)
 from twisted_kvs.requests.steps.shared_requests import Part
 from twisted_kvs.resp.client import RedisClient
 from twisted_kvs.resp.fast_path import WRITTEN, Answered, lone_command, reply_to_get
@@ -124,26 +128,27 @@ class LoneCommands:
 
     def _get_here(self, data: bytes, key: str, began: float, wall_us: int) -> bool:
         """Answer a GET from this node's store; return False if that is not allowed."""
-        if not self._door.may_get(self._session, readonly=self._client.readonly):
+        state = self._door.state_for_gets(self._session, readonly=self._client.readonly)
+        if state is DECLINED:
             return False
         try:
             self._state.answers.check(1)
         except Overloaded:
             return False
-        reply = reply_to_get(self._door.show(key, wall_us))
-        if reply is None:
+        stored = self._door.show(key, wall_us, state)
+        reply = NIL[self._client.protocol] if stored is None else reply_to_get(stored)
+        if reply is DECLINED:
             return False
-        status = 200 if reply else 404
-        reply = reply or NIL[self._client.protocol]
+        status = 404 if stored is None else 200
         self._connection.reply_at_once(data, reply, status, began)
         return True
 
-    def _finish_get(self, data: bytes, value: bytes) -> None:
-        reply = reply_to_get(value) if value else NIL[self._client.protocol]
-        if reply is None:
+    def _finish_get(self, data: bytes, stored: bytes | Declined | None) -> None:
+        reply = NIL[self._client.protocol] if stored is None else reply_to_get(stored)
+        if reply is DECLINED:
             self._connection.run_as_step(data)
         else:
-            status = 200 if value else 404
+            status = 404 if stored is None else 200
             self._connection.finish_alone(Answered(reply, [(Kind.GET, status)]))
 
     def _finish_set(self, data: bytes, outcomes: list[Reply] | Failure) -> None:

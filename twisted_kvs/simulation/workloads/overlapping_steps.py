@@ -125,7 +125,7 @@ class OverlappingSteps(ScriptedClients):
         """Also write if the primary has begun a commit, and let the next one linger."""
         super().on_time_step()
         for process in self._cluster.processes:
-            readers = process.node.reads._queries._long_steps.running
+            readers = process.node.queries._long_steps.running
             for step in *readers, *process.node.long_steps.running:
                 if step._has_begun and not step.snapshot.is_fixed:
                     self._check_snapshot(step.snapshot)

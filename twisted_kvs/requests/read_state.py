@@ -1,0 +1,38 @@
+"""
+The answers of the door to a read: the state that it may show, or that it is declined.
+
+Rule: R55, early answers.
+"""
+
+from __future__ import annotations
+
+import enum
+from typing import Final
+
+
+class ReadState(enum.Enum):
+    """Which state of this node's store a read may show, in this turn of the reactor."""
+
+    DURABLE = enum.auto()
+    """The committed writes.  Nearly all reads show this state."""
+    APPLIED = enum.auto()
+    """Also the writes that wait for their commit.  A GET needs them if it follows a SET
+    of its pipeline, and so does a read that follows an early answer (R55)."""
+    UNCHANGED = enum.auto()
+    """The keys that have no uncommitted write, so that both other states agree.  A read
+    of any other key raises ``RunLater``."""
+
+
+class Declined(enum.Enum):
+    """The type of ``DECLINED``."""
+
+    DECLINED = enum.auto()
+
+
+DECLINED: Final = Declined.DECLINED
+"""A shortcut does not answer this request, which must take the next slower way.  It is
+no error, and nothing was changed.  Compare it with ``is``."""
+# Attributes of an enum are slow before Python 3.12.
+DURABLE: Final = ReadState.DURABLE
+APPLIED: Final = ReadState.APPLIED
+UNCHANGED: Final = ReadState.UNCHANGED
