@@ -426,7 +426,7 @@ class OneWriterTests(SitesCase):
         self.patch(sequence, "pack_context", lambda history, writer: b"")
         self.read_two()
         self.run_each("RPUSH r a b", "LRANGE r 0 1", "DEL r")
-        reads = self.node(2).steps.rules.list_reads
+        reads = self.node(2).site_rules.list_reads
         for key, record in reads.of("pqr").items():
             reads.keep({key: replace(record, late_until=None, dots=None)})
         self.cluster.advance(30)

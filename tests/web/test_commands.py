@@ -128,7 +128,7 @@ class CommandTests(KindCase):
         for at, limit in (PROXY, 1000), (REPLICA, 2000):
             token = AccessToken("app", frozenset({"read", "write"}), "", limit)
             step = Step([(b"incr", [b"n"], 0)], limit, token=token)
-            running = self.node(at).steps.run_for_http(
+            running = self.node(at).http_steps.run(
                 StepPlan(step, ["n"], StepKind.MERGES),
                 (),
                 EMPTY_PAYLOAD,

@@ -44,7 +44,5 @@ async def spread_libraries(connections: GroupConnections, node: NodeApi) -> None
 async def _run(node: NodeApi, command: Command[Any, Any], *words: str) -> Reply:
     site = node.members.sites.deciding
     # After a failover, the next primary may have to pull the change first.
-    [outcome] = await node.steps.run_for_node(
-        command, [[*words]], site=site, recent=True
-    )
+    [outcome] = await node.node_steps.run(command, [[*words]], site=site, recent=True)
     return only_reply(outcome)

@@ -113,7 +113,7 @@ MUTATIONS = (
     Mutation(
         "R39",
         "a far decision is answered before its writes are at the site",
-        "await self.bring_to_site(result.payload)",
+        "await self._barriers.bring_to_site(result.payload)",
         "pass",
         "tests.protocol.test_sites.LocalReplyTests."
         "test_plain_command_after_a_far_decision",
@@ -172,7 +172,7 @@ MUTATIONS = (
     Mutation(
         "R39",
         "a step leaves for the cluster's primary without the barrier of its site",
-        "payload = await self.barrier(payload) or payload",
+        "payload = await self._barriers.barrier(payload) or payload",
         "pass",
         "tests.resp.test_sites.OrderTests.test_a_condition_sees_its_site",
     ),

@@ -220,7 +220,7 @@ class LinkStore:
             needs=StepKind.DECISION if only_if else planned.needs,
         )
         options = self._write_options(for_mirror=for_mirror)
-        result, _ = await self.node.steps.run_for_http(planned, only_if, past, options)
+        result, _ = await self.node.http_steps.run(planned, only_if, past, options)
         done = result if isinstance(result, Replied) else _expect(result, WriteOutcome)
         # Accept empty replies: the node may not keep them for a retried write, and
         # callers use only the replies of reads.

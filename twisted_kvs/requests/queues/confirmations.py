@@ -50,8 +50,8 @@ class Confirmations:
     _log = Logger()
 
     _runtime: Runtime
-    _remove: Callable[[list[str]], Awaitable[object]]
-    """Deletes receipts, after the writes of ``past``."""
+    _remove: Callable[[list[str], Callable[[], Payload]], Awaitable[object]]
+    """Deletes receipts: ``ReceiptRemover.remove`` in ``steps/receipt_removal.py``."""
 
     def __attrs_post_init__(self) -> None:
         self._open_requests: dict[int, float] = {}
@@ -125,7 +125,7 @@ class Confirmations:
         with suppress(KVSError):
             for _ in range(0, len(self._to_remove), WRITES_MAX):
                 if keys := list(islice(self._to_remove, WRITES_MAX)):
-                    await self._remove(keys)
+                    await self._remove(keys, lambda: self.past)
                 for key in keys:
                     self._to_remove.pop(key, None)
         if not (self._to_remove or self._receipts_in_transit):

@@ -45,8 +45,11 @@ from twisted_kvs.requests.request import ClientLeft, KeyRequest
 from twisted_kvs.requests.shortcuts.direct_reads import DirectReads, found_by_get
 from twisted_kvs.requests.write.writes import WriteRequests
 
-from .sending import Routing, StepBatch, StepRequests
+from .barriers import Barriers
+from .routes import StepRoutes
+from .sending import Routing, StepBatch
 from .shared_requests import Done, HasLeft, Part, SharedRequests
+from .step_requests import StepRequests
 
 LONG_REPLY_BYTES = 128 * 1024
 """Longer replies are decoded in a turn that has time for them."""
@@ -65,6 +68,8 @@ class RedisSession(SessionPast):
         reads: ReadRequests,
         writes: WriteRequests,
         steps: StepRequests,
+        routes: StepRoutes,
+        barriers: Barriers,
         direct: DirectReads,
     ) -> None:
         """:param on_lost: closes all connections, because early answers were lost."""
@@ -73,6 +78,7 @@ class RedisSession(SessionPast):
         self._door = door
         self._reads, self._writes = reads, writes
         self._requests, self._direct_reads = steps, direct
+        self._routes, self._barriers = routes, barriers
         self.written: VersionVector = EMPTY
         """For WAIT: a vector that covers the writes of the clients' commands, whichever
         node has made them."""
@@ -91,7 +97,7 @@ class RedisSession(SessionPast):
             postpone=self._postpone,
             send=self._send,
             is_eager=is_early,
-            again=steps.again,
+            again=routes.again,
         )
         self.sets: SharedRequests[None, Write] = SharedRequests(
             runtime.now,
@@ -122,7 +128,7 @@ class RedisSession(SessionPast):
         payload, members = self._replica.durable.expand(packed), self._door.members
         if members.sites.own or not members.is_replica:
             # Wait before joining the payload, or the node's other clients would wait.
-            arrived = await self._requests.barrier(payload)
+            arrived = await self._barriers.barrier(payload)
             self.learn(payload)
             return arrived is not None
         self.learn(payload)
@@ -162,9 +168,9 @@ class RedisSession(SessionPast):
         is_write = routing.needs is not _READS
         if is_write and has_left():
             return fail(ClientLeft())
-        is_local_read = not (is_write or self._requests.goes_elsewhere(routing))
+        is_local_read = not (is_write or self._routes.goes_elsewhere(routing))
         # Share a message if other requests are running: waiting for them costs less.
-        should_share = self._door.in_flight.count and self._requests.goes_elsewhere(
+        should_share = self._door.in_flight.count and self._routes.goes_elsewhere(
             routing
         )
         if (
@@ -358,7 +364,7 @@ class RedisSession(SessionPast):
             max_staleness_s=0.0 if routing.recent else None,
             read=ReadOptions(selection=selection),
             placement=Placement(
-                ordered=routing.ordered and self._requests.goes_elsewhere(routing),
+                ordered=routing.ordered and self._routes.goes_elsewhere(routing),
                 site=routing.site,
             ),
         )

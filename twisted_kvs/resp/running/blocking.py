@@ -70,7 +70,7 @@ class BlockingCommand:
     def serve(self, outcome: bytes, past: Payload) -> None:
         """Take the outcome that the primary has sent."""
         if self._received is None:
-            pop_id = self._node.steps.confirmations.begin(self._began)
+            pop_id = self._node.confirmations.begin(self._began)
             self._received = outcome, past, pop_id
             self.wake()
 
@@ -101,7 +101,7 @@ class BlockingCommand:
             client.input_at = self._node.runtime.now()
             self._node.blocked.remove(self._wait_id)
             if self._received is not None:
-                self._node.steps.confirmations.end(self._received[2])
+                self._node.confirmations.end(self._received[2])
         if outcome is not None:
             return outcome[0] if isinstance(outcome, list) else outcome
         client.closes_after_reply |= self._must_close
@@ -170,7 +170,7 @@ class BlockingCommand:
         if needs is StepKind.READS:
             routing = client.routing(needs, batch.plans)
         else:
-            rules, recent = node.steps.rules, not client.has_used_keys
+            rules, recent = node.site_rules, not client.has_used_keys
             is_global = self._call.command.writes or rules.is_ordered(planned)
             site = "" if is_global else node.members.sites.own
             majority = rules.needs_majority(planned)
@@ -189,7 +189,7 @@ class BlockingCommand:
             return None
         outcome, past, _ = self._received
         if self._node.members.sites.own:
-            await self._node.steps.bring_to_site(past)
+            await self._node.barriers.bring_to_site(past)
         self._client.shared.session.learn(past)
         return self._accept(self._node.steps.hand_out(self, unpack_reply(outcome)))
 

@@ -196,7 +196,7 @@ class Tracking:
         if left is not None and left():
             raise ClientLeft
         # Avoid a shared request, where one version holds the writes of many clients.
-        result = await self._node.steps.request(plans, routing, past, left)
+        result = await self._node.step_requests.request(plans, routing, past, left)
         pending = session.outcomes(result)
         outcomes = pending if isinstance(pending, list) else await pending
         if tracker.noloop and overwrites and isinstance(result, WriteOutcome):

@@ -188,9 +188,7 @@ class NodeTarget:
         self, command: Command[Any, Any], words: list[bytes], options: RequestOptions
     ) -> Reply:
         step = plan([RedisCall(command, words, 0, 0)], {}, None)
-        result, _ = await self._node.steps.run_for_http(
-            step, (), self._payload, options
-        )
+        result, _ = await self._node.http_steps.run(step, (), self._payload, options)
         if isinstance(result, Rejected):
             raise result.error
         assert isinstance(result, Replied | WriteOutcome), result

@@ -1,0 +1,74 @@
+"""
+Waits until the primary of this site has writes that were made at another site.
+
+A barrier is a query without steps: it reads nothing, and is answered when the replica
+has the writes of its payload.
+
+Rule: R39, sites.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from attrs import define
+from twisted.internet.task import deferLater
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.cluster.sites import Sites
+from twisted_kvs.core.errors import (
+    KVSError,
+)
+from twisted_kvs.core.messages.options import (
+    Placement,
+    RequestOptions,
+)
+from twisted_kvs.core.messages.results import Replied
+from twisted_kvs.core.payload import Payload
+from twisted_kvs.requests.reads import ReadRequests
+from twisted_kvs.requests.routing.policy import RETRY_S
+
+
+@define(eq=False, repr=False, slots=False)
+class Barriers:
+    """Sends barriers to the primary of this site."""
+
+    _runtime: Runtime
+    _sites: Sites
+    _reads: ReadRequests
+
+    async def bring_to_site(self, past: Payload) -> None:
+        """
+        Wait until this site has the writes of a step that the cluster's primary has
+        run, even if a disk is slow.  Give up if that primary cannot supply them (R39).
+        """
+        runtime, at_primary = (
+            self._runtime,
+            RequestOptions(placement=Placement(ordered=True)),
+        )
+        until = runtime.now() + runtime.settings.failover_s
+        while not await self.barrier(past) and runtime.now() < until:
+            if not await self._send_barrier(past, at_primary):
+                return
+            await deferLater(runtime.clock, RETRY_S)
+
+    async def barrier(self, past: Payload) -> Payload | None:
+        """
+        Wait until the primary of this site has the writes of a payload (R39).
+
+        :returns: a payload with all that the primary has; None if writes are missing.
+        """
+        options = RequestOptions(
+            placement=Placement(
+                ordered=not self._sites.is_solitary, site=self._sites.own
+            )
+        )
+        return await self._send_barrier(past, options)
+
+    async def _send_barrier(
+        self, past: Payload, options: RequestOptions
+    ) -> Payload | None:
+        with suppress(KVSError):
+            found = await self._reads.barrier(past, options)
+            return found.payload if isinstance(found, Replied) and found.fresh else None
+        return None

@@ -1,0 +1,82 @@
+"""
+Runs the steps that a node makes itself, such as the one that undoes a pop.
+
+Rule: R45, eviction.
+"""
+
+from __future__ import annotations
+
+from itertools import groupby
+from typing import Any
+
+from attrs import define
+from msgspec.structs import replace
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.cluster.sites import Sites
+from twisted_kvs.commands.command import Command, RedisCall
+from twisted_kvs.commands.replies import Reply, unpack_reply
+from twisted_kvs.commands.steps import MAJORITY, StepPlan
+from twisted_kvs.commands.steps import plan as plan_step
+from twisted_kvs.commands.table import DROP_EXPIRED, KEEP
+from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.core.settings import Settings
+from twisted_kvs.requests.local.site_rules import SiteRules
+
+from .sending import Routing
+from .step_requests import StepRequests
+
+
+@define(eq=False, repr=False, slots=False)
+class NodeSteps:
+    """Runs the ``NODE_COMMANDS`` at a primary."""
+
+    _runtime: Runtime
+    _sites: Sites
+    _site_rules: SiteRules
+    _step_requests: StepRequests
+
+    async def run(
+        self,
+        command: Command[Any, Any],
+        calls: list[list[str]],
+        *,
+        recent: bool = False,
+        site: str = "",
+        majority: bool = False,
+    ) -> list[Reply]:
+        """
+        Run calls of one of the ``NODE_COMMANDS`` at the primary of the cluster or a
+        site, each as a step; return the outcomes of those that have run.
+        """
+        plans = [plan_own(command, call, self._runtime.settings) for call in calls]
+        routing = Routing(plans[0].needs, True, recent, site, majority=majority)
+        # Fields also expire in the target of a mirror, even while its link is down.
+        routing = replace(routing, is_owner=command is DROP_EXPIRED)
+        result = await self._step_requests.request(plans, routing, EMPTY_PAYLOAD)
+        if unpack_reply(result.replies[0]) == MAJORITY:
+            routing = replace(routing, site="", majority=True)
+            result = await self._step_requests.request(plans, routing, EMPTY_PAYLOAD)
+        return list(map(unpack_reply, result.replies))
+
+    async def renew_keys(self, keys: list[str]) -> None:
+        """Renew keys with their present TTLs, each at its primary (R45)."""
+        ordered = self._site_rules.ordered_keys or ()
+        # Skip majority keys, which could delay the other keys until the partition ends.
+        keys = [
+            key for key in keys if key not in (self._site_rules.majority_keys or ())
+        ]
+        for is_ordered, batch in groupby(keys, ordered.__contains__):
+            calls = [[key] for key in batch]
+            site = "" if is_ordered else self._sites.own
+            while calls:
+                del calls[: len(await self.run(KEEP, calls, site=site))]
+
+
+def plan_own(
+    command: Command[Any, Any], call: list[str], settings: Settings
+) -> StepPlan:
+    """Return the step for one call of one of the ``NODE_COMMANDS``."""
+    limit = settings.value_bytes_max
+    words = [word.encode() for word in call]
+    return plan_step([RedisCall(command, words, limit, 0)], {}, None)

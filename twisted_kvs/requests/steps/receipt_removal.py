@@ -1,0 +1,96 @@
+"""
+Makes the write that confirms pops: it removes their receipts.
+
+Rules: R43, pops; R55, early answers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+
+from attrs import define
+from twisted.internet.defer import Deferred
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.cluster.sites import Sites
+from twisted_kvs.commands.table import CONFIRM
+from twisted_kvs.core.causality import leq
+from twisted_kvs.core.errors import (
+    KVSError,
+    NotServing,
+    Removed,
+)
+from twisted_kvs.core.messages.options import (
+    RequestOptions,
+)
+from twisted_kvs.core.messages.requests import (
+    Operation,
+    StepKind,
+)
+from twisted_kvs.core.messages.results import Result
+from twisted_kvs.core.payload import Payload
+from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.requests.early_answers.unsettled import UnsettledWrites
+from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.requests.routing.forwarding import Forwarder
+
+from .node_steps import plan_own
+from .sending import Routing, StepSender
+
+
+@define(eq=False, repr=False, slots=False)
+class ReceiptRemover:
+    """Removes receipts at a replica, after the pops that have written them."""
+
+    _runtime: Runtime
+    _primary_order: PrimaryOrder
+    _sites: Sites
+    _forwarder: Forwarder
+    _step_sender: StepSender
+    _unsettled: UnsettledWrites
+
+    async def remove(self, receipts: list[str], pops: Callable[[], Payload]) -> None:
+        """
+        Remove the receipts of answered pops, even at a removed node (R43).
+
+        :param pops: returns a payload that covers the pops; it may grow meanwhile.
+        """
+        limit_s = self._runtime.settings.request_s
+        options = RequestOptions(
+            steps=(plan_own(CONFIRM, receipts, self._runtime.settings).step,)
+        )
+        seen, order = self._unsettled.vector, self._primary_order
+
+        # Bypass ``StepRequests``, whose barriers would wait for other writes.
+        def send() -> Deferred[Result]:
+            until, past = self._runtime.now() + limit_s, pops()
+            routing = Routing(StepKind.WRITES, True)
+            return self._step_sender.send(
+                (), routing, past, options, until=until, waits=True
+            )
+
+        with suppress(Removed):
+            await self._forwarder.ready()
+            # The primary that has answered early has the receipts, committed or not.
+            is_same = not seen or order.first == order.of(self._sites.own).first
+            if not (is_same and leq(seen, (await send()).payload.vector)):
+                # A replica that lacks the receipts must replace them all the same.
+                await self._unsettled.settle(self._unsettled.vector)
+                await send()
+            return
+        request = KeyRequest(
+            operation=Operation.STEPS,
+            keys=(),
+            options=options,
+            payload=pops(),
+            deadline=self._runtime.now() + limit_s,
+        )
+        # Only the primary has the receipts of early answers.
+        primary = self._primary_order.first
+        for name in sorted(self._forwarder.targets(), key=lambda one: one != primary):
+            with suppress(KVSError):
+                with_id = self._forwarder.with_id(request)
+                if (await self._forwarder.ask(name, with_id, limit_s)).fresh:
+                    return
+        raise NotServing("no replica has taken the confirmation of pops")

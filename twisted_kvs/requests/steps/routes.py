@@ -1,0 +1,62 @@
+"""
+Predicts where steps will run, so that a node can decide which of them share a request.
+
+Rules: R30, one order for Redis clients; R59, shared requests.
+"""
+
+from __future__ import annotations
+
+from attrs import define
+from msgspec.structs import replace
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.cluster.sites import Sites
+from twisted_kvs.core.messages.requests import (
+    StepKind,
+)
+from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.requests.door import Door
+from twisted_kvs.requests.routing.policy import RoutingPolicy
+
+from .sending import Routing
+
+
+@define(eq=False, repr=False, slots=False)
+class StepRoutes:
+    """Answers questions about a ``Routing``, from the present state of the cluster."""
+
+    _runtime: Runtime
+    _primary_order: PrimaryOrder
+    _door: Door
+    _sites: Sites
+    _policy: RoutingPolicy
+
+    def goes_elsewhere(self, routing: Routing) -> bool:
+        """Return whether steps with this routing will probably go to another node."""
+        if routing.majority:
+            return True
+        if routing.ordered or routing.needs is StepKind.DECISION:
+            order = self._primary_order.of(routing.site)
+            return not (order.is_primary and self._door.serves)
+        return not self._door.serves
+
+    def may_mix(self) -> bool:
+        """
+        Return whether conditional steps may share a request with others: a primary
+        answers, so the request will probably not be refused.
+        """
+        return self._primary_order.of(self._sites.own).has_primary
+
+    def again(self, routing: Routing, began: float) -> Routing:
+        """
+        Return the routing for steps that a replica has sent back without running them.
+
+        Their waits count once: the replica has just pulled from the members, and the
+        wait for a primary shortens the next request.
+
+        :param began: when the earlier request began.
+        """
+        waited_s = routing.waited_s + self._policy.waited_s(routing.site, began)
+        # Leave the time in which another replica can answer.
+        waited_s = min(waited_s, self._runtime.settings.handover_s)
+        return replace(routing, recent=False, waited_s=waited_s)
