@@ -16,6 +16,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator
 
+from attrs import define
 from twisted.internet.interfaces import IReactorTime
 
 from twisted_kvs.core.errors import Overloaded
@@ -48,14 +49,15 @@ for the disk, its answer takes less than the promised second."""
 assert 2 * VALUE_BYTES_MAX < ANSWER_BYTES_MAX
 
 
+@define(eq=False)
 class BoundedCounter:
     """Counts the use of a resource, and raises ``Overloaded`` above its limit."""
 
-    def __init__(self, limit: int, unit: str) -> None:
-        """:param unit: names the unit in the error message."""
-        self._limit = limit
-        self._unit = unit
-        self.used = 0
+    _limit: int
+    _unit: str
+    """Names the unit in the error message."""
+    used: int = 0
+    """A caller adds to this directly if it has checked before, or must not fail."""
 
     def check(self, amount: int) -> None:
         """Raise ``Overloaded`` if ``amount`` would exceed the limit."""

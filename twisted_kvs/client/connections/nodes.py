@@ -105,6 +105,10 @@ class Nodes:
         self._timed_out_at: dict[NodeAddress, float] = {}
         self.group_ports = {node.url: GroupPorts(node.url) for node in given}
 
+    def note_answer(self) -> None:
+        """Note that a node has answered."""
+        self.has_answered = True
+
     @property
     def first(self) -> NodeAddress:
         """The node to try next."""

@@ -196,7 +196,7 @@ class ChangeFeed:
                 raise answer
             session.accept(answer)
             raise BadResponse(f"answers {response.status}")
-        session.nodes.has_answered = True
+        session.nodes.note_answer()
         self._node = node
 
     def _receive(self, limit_s: float) -> StreamActions[bool]:

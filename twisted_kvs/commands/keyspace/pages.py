@@ -319,7 +319,7 @@ class PagedDraft(PagedItems):
         """Write or remove some items."""
         self._change_pages(self._by_path(names), change)
         self._record_in_head(adds=adds)
-        self.draft.only_renewed = False
+        self.draft.note_item_change()
 
     def _change_pages(self, by_path: dict[str, list[bytes]], change: _Change) -> None:
         """
@@ -352,11 +352,8 @@ class PagedDraft(PagedItems):
         Write a new timestamp into the head.  This tells a change of items from a change
         of only the TTL (R36).
         """
-        only_renewed = self.draft.only_renewed
-        tree = {self.trees[0]: self.draft.new_tag()[:8]}
-        self.draft.put(tree | {ADDED: b""} if adds else tree)
         # A renewal that also moves pages keeps the timestamp of its version (R31).
-        self.draft.only_renewed = only_renewed
+        self.draft.put_timestamp(self.trees[0], {ADDED: b""} if adds else {})
 
     def _set_pages(self, path: str, pages: list[State]) -> None:
         if path not in self._changed:

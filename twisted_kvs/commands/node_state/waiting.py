@@ -185,6 +185,11 @@ class WaitingRoom:
         self._outcomes[waiter.ticket] = until, outcome
         self.served.append((waiter.ticket, outcome))
 
+    def take_served(self) -> dict[Ticket, bytes]:
+        """Return the outcomes of the current request, and forget them."""
+        served, self.served = dict(self.served), []
+        return served
+
     def outcome(self, ticket: Ticket) -> bytes | None:
         """Return the answer to a retry of a finished command; otherwise None."""
         return self._outcomes.get(ticket, (0, None))[1]

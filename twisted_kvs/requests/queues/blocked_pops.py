@@ -73,7 +73,7 @@ class BlockedPopServer:
 
         :returns: the callback for the request's result, which sends or revokes them.
         """
-        served, self.room.served = dict(self.room.served), []
+        served = self.room.take_served()
         self._sending_since.update(dict.fromkeys(served, self._runtime.now()))
 
         ended: Deferred[Result | None] = Deferred()
