@@ -291,10 +291,11 @@ class Node:
         return Client(self.listens or self.address)
 
     def stop(self) -> float:
-        """End it in order; tells how long that took."""
+        """End it in order, if it runs; return how long that took."""
         began = time.monotonic()
         try:
-            self.process.stop()
+            if self.process.is_running:
+                self.process.stop()
         except AssertionError as error:
             raise RunFailed(str(error)) from None
         return time.monotonic() - began
