@@ -10,7 +10,7 @@ from tests.selection import slow
 from twisted_kvs.core.errors import PeerTimedOut
 from twisted_kvs.core.messages.forwards import Forward
 from twisted_kvs.core.messages.peer import PeerRequest
-from twisted_kvs.requests.steps.shared_requests import UNSHARED_MAX
+from twisted_kvs.requests.session.shared_requests import UNSHARED_MAX
 from twisted_kvs.requests.write import executor
 
 from .long_steps import LongStepCase

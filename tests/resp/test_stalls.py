@@ -28,7 +28,7 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.crdt.contents import Items
 from twisted_kvs.core.settings import PageSize, Settings
 from twisted_kvs.replication.compaction import row_sweeper
-from twisted_kvs.requests.steps import session
+from twisted_kvs.requests.session import steps as session_steps
 from twisted_kvs.requests.write import long_writes
 from twisted_kvs.resp import client, wire
 from twisted_kvs.resp.commands import multi
@@ -54,7 +54,7 @@ _LIMITS = {
     command: "ARGUMENTS_MAX UNPAUSED_ARGUMENTS_MAX FEW_ARGUMENTS_MAX",
     meter: "SHORT_US_MAX NOTICE_US STEP_US_MAX",
     items: "ITEMS_MAX",
-    session: "LONG_REPLY_BYTES",
+    session_steps: "LONG_REPLY_BYTES",
     long_writes: "APPLIED_MAX",
     client: "MANY_WORDS",
     interpreter: "MANY_WORDS",

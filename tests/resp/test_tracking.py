@@ -254,13 +254,13 @@ class ClusterTests(TrackingCase):
 
     def test_a_change_before_the_reply(self) -> None:
         """An invalidation follows a late reply with the older value."""
-        line, session = self.track(1), self.port_of(1).shared.session
-        outcomes, clock = session.outcomes, self.node(1).runtime.clock
+        line, steps = self.track(1), self.port_of(1).shared.session.steps
+        outcomes, clock = steps.outcomes, self.node(1).runtime.clock
 
         def late(result: Replied | WriteOutcome) -> object:
             return deferLater(clock, 0.2, outcomes, result)
 
-        self.patch(session, "outcomes", late)
+        self.patch(steps, "outcomes", late)
         line.send("GET", "k")
         self.cluster.advance(0.1)
         self.ask("SET", "k", 1)
@@ -318,5 +318,5 @@ class PastTests(TrackingCase):
         self.cluster.advance(1)
         line.send("GET", "k")
         self.cluster.advance(2)
-        past = self.port_of(0).shared.session.past
+        past = self.port_of(0).shared.session.past.payload
         self.assertEqual(past.vector, self.node(0).replica.durable.clock)

@@ -21,7 +21,7 @@ from twisted_kvs.core.errors import TooLarge, Unanswered
 from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.core.messages.peer import CountSubscribers
 from twisted_kvs.requests.api import NodeApi
-from twisted_kvs.requests.steps.session import RedisSession
+from twisted_kvs.requests.session_past import SessionPast
 from twisted_kvs.resp.topology.master import (
     PROBE_CACHE_S,
     PROBE_TIMEOUT_S,
@@ -60,7 +60,7 @@ class ConnectedShards(Shards):
         connections: GroupConnections,
         node: NodeApi,
         master: Master,
-        session: RedisSession,
+        session: SessionPast,
     ) -> None:
         super().__init__(node, master, session)
         self._connections, self.slot_range = connections, connections.slot_range
@@ -202,7 +202,7 @@ class ConnectedShards(Shards):
 
 def shards_of(
     connections: GroupConnections | None,
-) -> Callable[[NodeApi, Master, RedisSession], Shards]:
+) -> Callable[[NodeApi, Master, SessionPast], Shards]:
     """Return the factory of a Redis port's ``Shards``; without groups, pass None."""
     return partial(ConnectedShards, connections) if connections else Shards
 

@@ -22,7 +22,7 @@ MUTATIONS = (
     Mutation(
         "R51",
         "a read need not see what the feed has passed",
-        "session.learn(Payload(self._seen, 0))",
+        "session.past.learn(Payload(self._seen, 0))",
         "pass",
         "tests.resp.test_tracking.ClusterTests.test_a_primary_behind_the_feed",
     ),
@@ -43,7 +43,7 @@ MUTATIONS = (
     Mutation(
         "R51",
         "a feed that lacks what clients have read is trusted",
-        "leq(session.without_lost(expected), reported)",
+        "leq(session.past.without_lost(expected), reported)",
         "leq(EMPTY, reported)",
         "tests.resp.test_tracking.ClusterTests.test_a_feed_that_is_behind",
     ),

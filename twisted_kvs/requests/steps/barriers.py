@@ -16,13 +16,8 @@ from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import Sites
-from twisted_kvs.core.errors import (
-    KVSError,
-)
-from twisted_kvs.core.messages.options import (
-    Placement,
-    RequestOptions,
-)
+from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.messages.options import Placement, RequestOptions
 from twisted_kvs.core.messages.results import Replied
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.requests.reads import ReadRequests

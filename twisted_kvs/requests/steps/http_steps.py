@@ -17,13 +17,8 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import Sites
 from twisted_kvs.commands.replies import Popped, Reply, unpack_reply
 from twisted_kvs.commands.steps import StepPlan
-from twisted_kvs.core.messages.options import (
-    RequestOptions,
-)
-from twisted_kvs.core.messages.requests import (
-    StepKind,
-    Write,
-)
+from twisted_kvs.core.messages.options import RequestOptions
+from twisted_kvs.core.messages.requests import StepKind, Write
 from twisted_kvs.core.messages.results import Replied, Result, WriteOutcome
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.requests.local.site_rules import SiteRules

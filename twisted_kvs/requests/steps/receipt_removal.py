@@ -16,18 +16,9 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import Sites
 from twisted_kvs.commands.table import CONFIRM
 from twisted_kvs.core.causality import leq
-from twisted_kvs.core.errors import (
-    KVSError,
-    NotServing,
-    Removed,
-)
-from twisted_kvs.core.messages.options import (
-    RequestOptions,
-)
-from twisted_kvs.core.messages.requests import (
-    Operation,
-    StepKind,
-)
+from twisted_kvs.core.errors import KVSError, NotServing, Removed
+from twisted_kvs.core.messages.options import RequestOptions
+from twisted_kvs.core.messages.requests import Operation, StepKind
 from twisted_kvs.core.messages.results import Result
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.replication.primary import PrimaryOrder

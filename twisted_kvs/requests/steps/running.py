@@ -21,14 +21,8 @@ from twisted.python.failure import Failure
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.replies import Popped, Reply
 from twisted_kvs.commands.steps import ALONE, LEAVE_SITE, MAJORITY, NOT_READY
-from twisted_kvs.core.errors import (
-    Overloaded,
-    Unanswered,
-    WritesLost,
-)
-from twisted_kvs.core.messages.requests import (
-    StepKind,
-)
+from twisted_kvs.core.errors import Overloaded, Unanswered, WritesLost
+from twisted_kvs.core.messages.requests import StepKind
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.requests.queues.confirmations import Confirmations, OnReplySent
 from twisted_kvs.requests.request import ClientLeft

@@ -18,10 +18,7 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import Sites
 from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.causality import EMPTY, VersionVector
-from twisted_kvs.core.messages.options import (
-    LinkOptions,
-    RequestOptions,
-)
+from twisted_kvs.core.messages.options import LinkOptions, RequestOptions
 from twisted_kvs.core.messages.results import Rejected, Replied, Result, WriteOutcome
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.replication.primary import PrimaryOrder

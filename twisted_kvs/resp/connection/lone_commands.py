@@ -19,7 +19,7 @@ from twisted_kvs.requests.read_state import (
     DECLINED,
     Declined,
 )
-from twisted_kvs.requests.steps.shared_requests import Part
+from twisted_kvs.requests.session.shared_requests import Part
 from twisted_kvs.resp.client import RedisClient
 from twisted_kvs.resp.fast_path import WRITTEN, Answered, lone_command, reply_to_get
 from twisted_kvs.resp.reader import parse_short
@@ -66,7 +66,8 @@ class LoneCommands:
         self._connection, self._client = connection, client
         self._interpreter, self._overload_wait = interpreter, overload_wait
         shared = client.shared
-        self._state, self._session = shared.state, shared.session
+        self._state, self._past = shared.state, shared.session.past
+        self._gets, self._sets = shared.session.gets, shared.session.sets
         self._door, self._runtime = shared.node.door, shared.node.runtime
 
     def take(self, data: bytes) -> bool:
@@ -90,20 +91,19 @@ class LoneCommands:
             self._overload_wait.check_room()
         except Overloaded:
             return False
-        session = self._session
         if isinstance(command, str):
-            if not client.readonly and (primary := session.primary_for(command)):
+            if not client.readonly and (primary := self._gets.primary_for(command)):
                 self._connection.begin_alone(began, data)
-                session.get(primary, command, partial(self._finish_get, data))
+                self._gets.get(primary, command, partial(self._finish_get, data))
                 return True
         elif (
             command is not None
-            and (sets := session.sets_for(command))
+            and (sets := self._sets.sets_for(command))
             and not client.has_left()
         ):
             self._connection.begin_alone(began, data)
             done = partial(self._finish_set, data)
-            session.set(sets, Part((command,), 1, len(data), client.has_left, done))
+            self._sets.set(sets, Part((command,), 1, len(data), client.has_left, done))
             return True
         short = parse_short(data, 0, state.settings.body_bytes_max)
         if short is None or short[1] != len(data):
@@ -128,7 +128,7 @@ class LoneCommands:
 
     def _get_here(self, data: bytes, key: str, began: float, wall_us: int) -> bool:
         """Answer a GET from this node's store; return False if that is not allowed."""
-        state = self._door.state_for_gets(self._session, readonly=self._client.readonly)
+        state = self._door.state_for_gets(self._past, readonly=self._client.readonly)
         if state is DECLINED:
             return False
         try:

@@ -190,7 +190,7 @@ class BlockingCommand:
         outcome, past, _ = self._received
         if self._node.members.sites.own:
             await self._node.barriers.bring_to_site(past)
-        self._client.shared.session.learn(past)
+        self._client.shared.session.past.learn(past)
         return self._accept(self._node.steps.hand_out(self, unpack_reply(outcome)))
 
     def _accept(self, outcome: Reply) -> Reply:
@@ -218,7 +218,7 @@ class BlockingCommand:
 
     def send(self, batch: StepBatch, routing: Routing) -> Deferred[list[Reply]]:
         # Send even if the client has left: the last try takes it out of the queue.
-        return self._client.shared.session.send(batch, routing, lambda: False)
+        return self._client.shared.session.steps.send(batch, routing, lambda: False)
 
     def takes_pops(self) -> bool:
         self._client.token()  # Check the access token again; it may expire.

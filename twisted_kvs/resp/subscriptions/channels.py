@@ -17,7 +17,7 @@ from twisted_kvs.commands.replies import Pushed, RedisError, Reply
 from twisted_kvs.core.messages.peer import CountSubscribers, SubscriberCounts
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.requests.api import NodeApi
-from twisted_kvs.requests.steps.session import RedisSession
+from twisted_kvs.requests.session_past import SessionPast
 
 from .notifications import Notifications
 
@@ -35,7 +35,7 @@ Deliver = Callable[[Reply], None]
 class Channels:
     """The pub/sub channels and patterns at one node, with their subscribers."""
 
-    def __init__(self, node: NodeApi, session: RedisSession, turn: TurnBudget) -> None:
+    def __init__(self, node: NodeApi, session: SessionPast, turn: TurnBudget) -> None:
         self._session, self._turn = session, turn
         self._names: dict[bytes, dict[Deliver, None]] = {}
         self._patterns: dict[bytes, dict[Deliver, None]] = {}

@@ -35,8 +35,8 @@ from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.versions import etag
 from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.requests.request import ClientLeft
+from twisted_kvs.requests.session.parts import RedisSession
 from twisted_kvs.requests.steps.sending import Routing, StepBatch
-from twisted_kvs.requests.steps.session import RedisSession
 from twisted_kvs.timer import Timer
 
 from .feed_reader import FeedReader
@@ -190,14 +190,17 @@ class Tracking:
         running.written.update(dict.fromkeys(written))
         if is_tracked := tracker.caching == (tracker.mode is TrackingMode.OPTIN):
             # Make the read see the feed's writes: another replica may be behind.
-            session.learn(Payload(self._seen, 0))
+            session.past.learn(Payload(self._seen, 0))
             plans = list(map(_with_used_keys, plans))
-        past, left = session.past, None if routing.needs is StepKind.READS else has_left
+        past, left = (
+            session.past.payload,
+            None if routing.needs is StepKind.READS else has_left,
+        )
         if left is not None and left():
             raise ClientLeft
         # Avoid a shared request, where one version holds the writes of many clients.
         result = await self._node.step_requests.request(plans, routing, past, left)
-        pending = session.outcomes(result)
+        pending = session.steps.outcomes(result)
         outcomes = pending if isinstance(pending, list) else await pending
         if tracker.noloop and overwrites and isinstance(result, WriteOutcome):
             _record_own_writes(tracker, result)
@@ -293,9 +296,9 @@ class Tracking:
         """
         session = self._session
         reported, self._reported = self._reported, None
-        self._timer.start(CHECK_S, self._check, session.known_writes())
+        self._timer.start(CHECK_S, self._check, session.past.known_writes())
         # Do not expect lost writes, which checkpoints leave out (R28).
-        if reported is None or not leq(session.without_lost(expected), reported):
+        if reported is None or not leq(session.past.without_lost(expected), reported):
             self._drop_all()
 
     def _drop_all(self) -> None:

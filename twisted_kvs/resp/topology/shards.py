@@ -12,7 +12,7 @@ from collections.abc import Awaitable
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.messages.peer import CountSubscribers
 from twisted_kvs.requests.api import NodeApi
-from twisted_kvs.requests.steps.session import RedisSession
+from twisted_kvs.requests.session_past import SessionPast
 from twisted_kvs.slots import WHOLE
 
 from .master import Address, Master
@@ -32,7 +32,7 @@ class Shards:
     slot_range = WHOLE
     """The slots of this process."""
 
-    def __init__(self, node: NodeApi, master: Master, session: RedisSession) -> None:
+    def __init__(self, node: NodeApi, master: Master, session: SessionPast) -> None:
         self.node, self.master, self._session = node, master, session
 
     async def describe(self, reached: Address) -> list[Shard]:
@@ -45,7 +45,7 @@ class Shards:
 
     def publish(self, channel: bytes, text: bytes) -> Awaitable[int]:
         """Publish a message to the subscribers at all nodes; return their number."""
-        return self.node.pubsub.publish(channel, text, self._session.past)
+        return self.node.pubsub.publish(channel, text, self._session.payload)
 
     async def count(self, question: CountSubscribers) -> Counter[bytes]:
         """Count the subscribers at all nodes, by channel or pattern."""

@@ -21,13 +21,13 @@ from msgspec import Struct
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
+from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.replies import Reply
 from twisted_kvs.core.errors import CapReached, ScriptBusy, ValueDamaged
 from twisted_kvs.core.messages.requests import WRITES_MAX
 from twisted_kvs.requests.request import ClientLeft
-from twisted_kvs.requests.write.coalescer import LONG_WAIT_S
-
-from .sending import SHARED_BYTES_MAX
+from twisted_kvs.requests.steps.sending import SHARED_BYTES_MAX
+from twisted_kvs.requests.write.coalescer import LONG_WAIT_S, WriteCoalescer
 
 FEW_PARTS, UNSHARED_MAX = 2, 16
 """A request with at most ``FEW_PARTS`` parts shows that few clients are active.  Then
@@ -173,3 +173,15 @@ class SharedRequests(Generic[_Route, _Item]):
         began = self._now()
         sending = maybeDeferred(self._send, route, items, any_has_left)
         sending.addCallbacks(answered, failed)
+
+
+def postpone_always(
+    runtime: Runtime, coalescer: WriteCoalescer, call: Callable[[], None]
+) -> bool:
+    """
+    Arrange a call at the end of the turn, even if this node is idle: the commands may
+    go to another node, and then sharing a request pays.
+    """
+    if not coalescer.call_before_flush(call):
+        runtime.clock.callLater(0, call)
+    return True

@@ -1,0 +1,6 @@
+"""
+The session that all Redis clients of a node share, since they send no causal payload.
+
+Each client sees what any of them has seen or written, even if another node answers.
+Clients that keep a pool of connections need that.
+"""

@@ -1,0 +1,44 @@
+"""
+Lists keys for a node's Redis clients, as for ``SCAN`` and ``DBSIZE``.
+
+Rule: R24, lists.
+"""
+
+from __future__ import annotations
+
+from attrs import define
+
+from twisted_kvs.core.messages.options import Placement, ReadOptions, RequestOptions
+from twisted_kvs.core.messages.requests import Operation, Selection
+from twisted_kvs.core.messages.results import Listed
+from twisted_kvs.requests.reads import ReadRequests
+from twisted_kvs.requests.session_past import SessionPast
+from twisted_kvs.requests.steps.routes import StepRoutes
+from twisted_kvs.requests.steps.sending import Routing
+
+
+@define(eq=False, repr=False, slots=False)
+class SessionListings:
+    """Reads the pages of listings after all that the session has seen."""
+
+    _past: SessionPast
+    _reads: ReadRequests
+    _step_routes: StepRoutes
+
+    async def page(self, selection: Selection, routing: Routing) -> Listed:
+        """Return a page of a listing that includes all writes seen by clients (R24)."""
+        options = RequestOptions(
+            max_staleness_s=0.0 if routing.recent else None,
+            read=ReadOptions(selection=selection),
+            placement=Placement(
+                ordered=routing.ordered and self._step_routes.goes_elsewhere(routing),
+                site=routing.site,
+            ),
+        )
+        await self._past.settle()
+        page = await self._reads.route_read(
+            Operation.KEYS, "", self._past.payload, options, waits=True
+        )
+        self._past.learn_result(page)
+        assert isinstance(page, Listed), page
+        return page

@@ -1,0 +1,153 @@
+"""
+Sends the steps of a node's Redis clients.
+
+A step is a command or transaction that a replica runs atomically.  The commands of one
+turn of the reactor share a request if they write, or go to another node (R59).
+
+Rules: R49, late elements; R54, direct reads; R59, shared requests.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import cast
+
+from attrs import define
+from twisted.internet.defer import Deferred, ensureDeferred, fail
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.replies import Reply, unpack_in_slices, unpack_reply
+from twisted_kvs.commands.steps import StepPlan
+from twisted_kvs.core.messages.forwards import DirectAnswer
+from twisted_kvs.core.messages.requests import StepKind
+from twisted_kvs.core.messages.results import Replied, WriteOutcome
+from twisted_kvs.requests.door import Door
+from twisted_kvs.requests.in_flight import InFlight
+from twisted_kvs.requests.read_state import DECLINED, Declined
+from twisted_kvs.requests.request import ClientLeft
+from twisted_kvs.requests.session_past import SessionPast
+from twisted_kvs.requests.shortcuts.direct_reads import DirectReads
+from twisted_kvs.requests.steps.routes import StepRoutes
+from twisted_kvs.requests.steps.sending import Routing, StepBatch
+from twisted_kvs.requests.steps.step_requests import StepRequests
+from twisted_kvs.requests.write.coalescer import WriteCoalescer
+
+from .shared_requests import Done, HasLeft, Part, SharedRequests, postpone_always
+
+LONG_REPLY_BYTES = 128 * 1024
+"""Longer replies are decoded in a turn that has time for them."""
+_READS = StepKind.READS  # Attributes of an enum are slow before Python 3.12.
+
+
+@define(eq=False, repr=False, slots=False)
+class SessionSteps:
+    """Sends steps alone, in a shared request, or as a direct read."""
+
+    _runtime: Runtime
+    _past: SessionPast
+    _door: Door
+    _in_flight: InFlight
+    _coalescer: WriteCoalescer
+    _step_requests: StepRequests
+    _step_routes: StepRoutes
+    _direct_reads: DirectReads
+
+    def __attrs_post_init__(self) -> None:
+        runtime = self._runtime
+        self._direct_routing = Routing(_READS, True, site=runtime.settings.site)
+        """The routing of the steps that may be a direct read."""
+        self._steps: SharedRequests[Routing, StepPlan] = SharedRequests(
+            runtime.now,
+            postpone=partial(postpone_always, runtime, self._coalescer),
+            send=self._send,
+            is_eager=bool(runtime.settings.redis_commit_ms),
+            again=self._step_routes.again,
+        )
+
+    def send(
+        self, batch: StepBatch, routing: Routing, has_left: Callable[[], bool]
+    ) -> Deferred[list[Reply]]:
+        """
+        Send one client's steps, which run in their order, at least the first one.
+
+        It is no coroutine, because that would add a tenth to the cost of a step.
+
+        :param has_left: returns whether the client may have given up.
+        :returns: the outcome of each step that has run; see ``run_steps``.
+        """
+        is_write = routing.needs is not _READS
+        if is_write and has_left():
+            return fail(ClientLeft())
+        is_local_read = not (is_write or self._step_routes.goes_elsewhere(routing))
+        # Share a message if other requests are running: waiting for them costs less.
+        should_share = self._in_flight.count and self._step_routes.goes_elsewhere(
+            routing
+        )
+        if (
+            routing.alone
+            or is_local_read
+            or not self._door.has_shortcuts
+            or (not should_share and self._steps.sends_alone(routing))
+        ):
+            return self._send(routing, batch.plans, has_left if is_write else None)
+        outcomes: Deferred[list[Reply]] = Deferred()
+        # A Deferred takes a failure for a result, too.
+        done = cast(Done, outcomes.callback)
+        left = has_left if is_write else None
+        self._steps.add(routing, Part(batch.plans, batch.keys, batch.size, left, done))
+        return outcomes
+
+    def _send(
+        self,
+        routing: Routing,
+        plans: Sequence[StepPlan],
+        client_left: HasLeft | None = None,
+    ) -> Deferred[list[Reply]]:
+        def request() -> Deferred[list[Reply]]:
+            return self._step_requests.request(
+                plans, routing, self._past.payload, client_left, early=True
+            ).addCallback(self.outcomes)
+
+        def answered(answer: DirectAnswer | Declined) -> None:
+            if (replies := self._past.learn_direct(answer)) is DECLINED:
+                request().chainDeferred(outcomes)
+            elif sum(map(len, replies)) > LONG_REPLY_BYTES:
+                ensureDeferred(self._unpack_long(replies)).chainDeferred(outcomes)
+            else:
+                outcomes.callback(list(map(unpack_reply, replies)))
+
+        is_direct = routing == self._direct_routing
+        primary = self._direct_reads.primary() if is_direct else None
+        if primary is None or not all(map(_is_simple, plans)):
+            return request()
+        outcomes: Deferred[list[Reply]] = Deferred()
+        keys, steps = [one.keys[0] for one in plans], [one.step for one in plans]
+        self._direct_reads.ask(
+            primary, self._past.payload, keys, tuple(steps), answered
+        )
+        return outcomes
+
+    def outcomes(
+        self, result: Replied | WriteOutcome
+    ) -> list[Reply] | Deferred[list[Reply]]:
+        """Add the result of a request to the session, and return its outcomes."""
+        self._past.learn_result(result)
+        if sum(map(len, result.replies)) > LONG_REPLY_BYTES:
+            return ensureDeferred(self._unpack_long(result.replies))
+        return list(map(unpack_reply, result.replies))
+
+    async def _unpack_long(self, replies: list[bytes]) -> list[Reply]:
+        await self._runtime.turn.wait_for_time()
+        return await self._runtime.in_slices(
+            lambda pause: [unpack_in_slices(one, pause) for one in replies]
+        )
+
+
+def _is_simple(plan: StepPlan) -> bool:
+    """Whether a step reads one key, and leaves no record of that (R49)."""
+    if len(plan.keys) != 1 or plan.uses_indexes():
+        return False
+    # Exclude GET: it gets here only if its direct read was declined, or if it shares
+    # the cost of routing with other commands.
+    return all(name != b"get" for name, _, _ in plan.step.commands)

@@ -1,0 +1,107 @@
+"""
+The causal payload that a node keeps for its Redis clients, which send none.
+
+Rule: R28, lost writes.
+"""
+
+from __future__ import annotations
+
+from twisted.internet.defer import Deferred
+
+from twisted_kvs.core.causality import EMPTY, VersionVector, including, join, leq
+from twisted_kvs.core.messages.forwards import DirectAnswer
+from twisted_kvs.core.messages.results import Rejected, Result, WriteOutcome
+from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
+from twisted_kvs.core.replica.outcomes import Frontier
+from twisted_kvs.core.replica.records.cuts import below
+from twisted_kvs.core.replica.replica import Replica
+
+from .early_answers.unsettled import UnsettledWrites
+from .read_state import DECLINED, Declined
+
+
+class SessionPast:
+    """All writes that the Redis clients of this node have seen or made."""
+
+    def __init__(self, replica: Replica, unsettled: UnsettledWrites) -> None:
+        self._replica, self._unsettled = replica, unsettled
+        self.payload: Payload = EMPTY_PAYLOAD
+        """Covers the durable ones among these writes."""
+        self.written: VersionVector = EMPTY
+        """For WAIT: a vector that covers the writes of the clients' commands, whichever
+        node has made them."""
+        self._covering: Frontier | None = None
+        """A durable state that covers ``payload``; while it is current, reads compare
+        no version vectors."""
+        unsettled.on_settled.append(self._learn_settled)
+        unsettled.on_lost.append(self._forget_written)
+
+    def advance(self) -> bool:
+        """
+        Count this node's whole store as seen by the clients.  Return False, and change
+        nothing, if the store lacks a write that they have seen or that a stored write
+        depends on.
+        """
+        durable = self._replica.durable
+        if durable is not self._covering:
+            # A causally closed version vector covers all that this turn shows.
+            if durable.closed is not durable.vv or not leq(
+                self.payload.vector, durable.vv
+            ):
+                return False
+            self.payload = Payload(durable.vv, durable.lamport)
+            self._covering = durable
+        return True
+
+    def learn(self, payload: Payload) -> None:
+        """
+        Join a causal payload into the session, so that later reads see its writes.
+        """
+        covering = self._covering
+        if covering is None or not leq(payload.vector, covering.vv):
+            vector, lamport = self.payload
+            self.payload = Payload(
+                join(vector, payload.vector), max(lamport, payload.lamport)
+            )
+            self._covering = None
+
+    def learn_result(self, result: Result) -> None:
+        """Join the result of a request into the session; raise a rejection."""
+        self.learn(result.payload)
+        if isinstance(result, Rejected):
+            raise result.error
+        if isinstance(result, WriteOutcome) and result.executed and not result.early:
+            self.written = including(self.written, result.executed.last)
+
+    def learn_direct(self, answer: DirectAnswer | Declined) -> list[bytes] | Declined:
+        """Join the answer to a direct read into the session; return its replies."""
+        if answer is DECLINED:
+            return DECLINED
+        self.learn(self._replica.durable.expand(Payload(answer.vector, answer.lamport)))
+        return DECLINED if answer.is_declined else answer.replies
+
+    def known_writes(self) -> VersionVector:
+        """Return the writes that this node has stored, or has shown to its clients."""
+        durable = self._replica.durable
+        return join(durable.expand(self.payload).vector, durable.vv)
+
+    def without_lost(self, vector: VersionVector) -> VersionVector:
+        """Leave out the writes that the cluster has given up (R28)."""
+        return below(vector, self._replica.durable.cuts)
+
+    async def settle(self) -> None:
+        """Wait until ``payload`` covers all writes that clients have seen."""
+        await self._unsettled.settle(self._unsettled.vector)
+
+    def settle_within(self, limit_s: float) -> Deferred[bool]:
+        """
+        Wait until all writes that clients have seen are durable; False on timeout.
+        """
+        return self._unsettled.settle_within(limit_s)
+
+    def _learn_settled(self, vector: VersionVector) -> None:
+        self.learn(Payload(vector, 0))
+        self.written = join(self.written, vector)
+
+    def _forget_written(self) -> None:
+        self.written = EMPTY  # The clients that wrote are disconnected.
