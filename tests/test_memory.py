@@ -20,7 +20,7 @@ from twisted_kvs.core.keys.validation import stored_key
 from twisted_kvs.core.replica import pending
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.metrics import WriteAges
-from twisted_kvs.requests.write import executor
+from twisted_kvs.requests.write import retries
 from twisted_kvs.resp.port import RedisPort
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
 from twisted_kvs.simulation.world.redis_client import (
@@ -114,7 +114,7 @@ class MemoryTests(SynchronousTestCase):
     def test_steady_load(self) -> None:
         """Nothing is kept for each command, key, channel or connection."""
         self.patch(pending, "CACHE_BYTES_MAX", SMALL_BYTES)
-        self.patch(executor, "UNWRITTEN_BYTES_MAX", SMALL_BYTES)
+        self.patch(retries, "UNWRITTEN_BYTES_MAX", SMALL_BYTES)
         self.patch(WriteAges, "INTERVAL_S", math.inf)
         load = SteadyLoad(Path(self.mktemp()))
         self.addCleanup(load.close)

@@ -239,7 +239,7 @@ class DemotionTests(RedisCase):
         self.line = self.connect(0)
 
     def increment_during_move(self) -> None:
-        coalescer = self.node(0).writes.coalescer
+        coalescer = self.node(0).coalescer
         held = self.patch(coalescer, "flush", lambda: None)
         self.line.send("INCR", "id")
         self.cluster.advance(0.05)

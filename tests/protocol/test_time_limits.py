@@ -78,7 +78,7 @@ class ReplyTimeTests(FailoverCase):
         late: Deferred[None] = deferLater(clock, 0.8)
         self.patch(self.node(3).forwarder, "ready", lambda: late)
         self.patch(Forwarder, "is_ready", False)
-        self.patch(self.node(self.first).writes, "execute", execute)
+        self.patch(self.node(self.first).replica_writes, "execute", execute)
         began = clock.seconds()
         self.lines[3].send("SET", "k", "v", "EX", 9)  # A plain SET would be no step.
         self.assertTrue(self.cluster.advance(1, until=lambda: bool(deadlines)))

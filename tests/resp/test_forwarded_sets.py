@@ -11,7 +11,7 @@ from twisted_kvs.core.errors import PeerTimedOut
 from twisted_kvs.core.messages.forwards import Forward
 from twisted_kvs.core.messages.peer import PeerRequest
 from twisted_kvs.requests.session.shared_requests import UNSHARED_MAX
-from twisted_kvs.requests.write import executor
+from twisted_kvs.requests.write import step_writes
 
 from .long_steps import LongStepCase
 
@@ -22,7 +22,7 @@ class ForwardedSetTests(LongStepCase):
 
     def test_no_step(self) -> None:
         """From replicas and from a proxy."""
-        self.patch(executor, "run_steps", lambda *_, **__: self.fail("a step ran"))
+        self.patch(step_writes, "run_steps", lambda *_, **__: self.fail("a step ran"))
         for at, line in enumerate(self.lines):
             self.assertEqual(line.ask("SET", "k", at), "OK")
             self.assertEqual(self.lines[0].ask("GET", "k"), b"%d" % at)

@@ -11,7 +11,7 @@ from twisted_kvs.commands import meter
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.replication.failover import handover
-from twisted_kvs.requests.write import long_writes
+from twisted_kvs.requests.write import staged_copies
 from twisted_kvs.simulation.world.redis_client import (
     SimulatedRedisClient,
     encode_command,
@@ -275,7 +275,7 @@ class HandoverTests(LongStepCase):
 
     def test_pop_with_a_late_reply(self) -> None:
         """It is not undone, although the primary cannot ask the stopping node."""
-        self.patch(long_writes, "_PULLED_S", 0.05)
+        self.patch(staged_copies, "_PULLED_S", 0.05)
         self.lines[0].ask("RPUSH", "jobs", "job")
         self.slow_down(0.25)
         send_together(

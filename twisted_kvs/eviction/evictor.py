@@ -27,7 +27,6 @@ from twisted_kvs.core.crdt.field_ttls import key_expiry
 from twisted_kvs.core.crdt.sequences.consumer_groups import cursors_of
 from twisted_kvs.core.crdt.sequences.lanes import lanes_of
 from twisted_kvs.core.errors import CapReached, Overloaded, StorageFull
-from twisted_kvs.core.messages.options import RequestOptions
 from twisted_kvs.core.messages.peer import Cap
 from twisted_kvs.core.queries.linked_keys import LinkedKeys
 from twisted_kvs.core.replica.operations.eviction import (
@@ -209,15 +208,6 @@ class Evictor:
             "keys, or change KVS_DATA_BYTES_MAX or KVS_EVICTION_POLICY"
         )
 
-    def claim(self, growth: int, options: RequestOptions) -> None:
-        """Admit a write of a link, or raise as ``Room.claim`` does."""
-        if options.link.quota:
-            self.quotas.check(options.link.quota, growth)
-        if options.link.for_mirror:
-            self.room.claim(growth)
-        if options.link.quota:
-            self.quotas.note(options.link.quota, growth)
-
     def may_have_evicted(self, siblings: Antichain) -> bool:
         """Whether a key without a value may have one at a node that has renewed it."""
         # An expired value whose bytes were freed counts as evicted, too (R46).
@@ -262,12 +252,10 @@ class Evictor:
             raise Overloaded("writes come faster than this node can evict; try again")
         self._unfreed_bytes += size
 
-    def before_early_answer(
-        self, writes: Iterable[tuple[str, bytes | None, int]]
-    ) -> None:
+    def count_freed_rows(self, writes: Iterable[tuple[str, bytes | None, int]]) -> None:
         """
-        Record which rows these writes may free.  After an early answer, their client
-        may use the freed space at once.
+        Record which rows these writes may free, so that the rows stop counting for the
+        cap before the writes are committed.
         """
         for key, _, _ in writes if self._cap else ():
             if any(map(has_rows, self.replica.antichains.outline(key))):

@@ -87,7 +87,7 @@ async def _ask(
         quotas = tuple(_quota_of(store, one) for one in shops[start:][:SHOPS_MAX])
         for poll in range(polls + 1):
             question = UsageQuestion(quotas, IDLE_AGE_MAX_S if poll else age_max_s)
-            usages = await store.node.writes.usage(question)
+            usages = await store.node.link_questions.usage(question)
             for quota, usage in zip(quotas, usages, strict=True):
                 if usage.bytes is not None:
                     sizes[quota.shop] = usage.bytes

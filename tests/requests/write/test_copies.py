@@ -78,5 +78,5 @@ class CopyTests(OrderCase):
         disk.delay_s = usual
         self.simulation.injector.full(self.first, False)
         self.cluster.advance(10)
-        unwritten = self.node(self.first).writes._executor._unwritten
+        unwritten = self.node(self.first).retries._unwritten
         self.assertIsNone(unwritten.get(self.forwards[0][1].options.id))

@@ -8,7 +8,7 @@ MUTATIONS = (
     Mutation(
         "R55",
         "the rows of a deleted list count for the cap until its commit",
-        "self._evictor.before_early_answer(accepted.values)",
+        "self._evictor.count_freed_rows(accepted.values)",
         "pass",
         "tests.resp.test_early_answers_together.CapTests.test_no_eviction",
     ),

@@ -115,7 +115,7 @@ MUTATIONS = (
     Mutation(
         "R52",
         "a staged batch is acknowledged without a copy",
-        "return self._await_copy(answer, batch) if is_staged else answer",
+        "return self._staged_copies.wait(answer, batch) if is_staged else answer",
         "return answer",
         "tests.resp.test_long_steps.FaultTests.test_reply_waits_for_a_copy",
     ),

@@ -50,8 +50,8 @@ MUTATIONS = (
     Mutation(
         "R8",
         "ids leave before their commit",
-        "one.has_ids or ",
-        "",
+        "if has_ids or ",
+        "if ",
         "tests.protocol.test_speculation.HealthyTests.test_ids_and_majority_keys",
     ),
     Mutation(

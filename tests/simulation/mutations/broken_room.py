@@ -17,8 +17,8 @@ MUTATIONS = (
     Mutation(
         "links",
         "the writes of several mirrors get the same room",
-        "if self._needs_growth(options):",
-        "if False:",
+        "is_measured=is_measured",
+        "is_measured=False",
         f"{_ROOM}.LimitTests.test_many_mirrors_at_once_cannot_overshoot",
     ),
     Mutation(

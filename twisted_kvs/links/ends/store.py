@@ -165,13 +165,15 @@ class LinkStore:
         Return by about how many bytes a mirror, or another writer, may still grow the
         data.  A stored value takes its key and a few more bytes for each item.
         """
-        return int(min(await self.node.writes.room(for_mirror=for_mirror), UNLIMITED))
+        return int(
+            min(await self.node.link_questions.room(for_mirror=for_mirror), UNLIMITED)
+        )
 
     async def quota_room(self) -> Room:
         """Return what the quota has left."""
         if self.quota is None:
             return Room(UNLIMITED)
-        left = await self.node.writes.quota_room(self.quota)
+        left = await self.node.link_questions.quota_room(self.quota)
         return Room(int(min(left, UNLIMITED)), self.quota.reason)
 
     async def least_room(self, *, for_mirror: bool) -> Room:

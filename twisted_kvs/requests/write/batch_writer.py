@@ -14,8 +14,7 @@ from typing import TypeAlias
 
 from msgspec.structs import replace
 
-from twisted_kvs.core.causality import EMPTY, covers, join, leq
-from twisted_kvs.core.formats.wire import WireVector
+from twisted_kvs.core.causality import VersionVector, covers, join, leq
 from twisted_kvs.core.messages.requests import (
     CREATED,
     DONE,
@@ -32,12 +31,14 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.versions import Antichain
 from twisted_kvs.replication.own_standing import OwnStanding
-from twisted_kvs.requests.early_answers.at_primary import EarlyAnswers
+from twisted_kvs.requests.accepted import Accepted
 from twisted_kvs.requests.in_flight import InFlight
+from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.storage.committer import Committer
 
 from .acks import PendingAcks
-from .batch import Accepted, OpenBatch, fail_all, with_unusable
+from .batch import OpenBatch, fail_all, with_unusable
+from .retries import NO_DIGEST
 
 OnMinted: TypeAlias = Callable[[OpenBatch, Mapping[str, Antichain]], None]
 """A hook that is called with each batch whose versions were just created, and with the
@@ -53,19 +54,27 @@ class BatchWriter:
     standing: OwnStanding
     pending_acks: PendingAcks
     in_flight: InFlight
-    early_answers: EarlyAnswers
     on_minted: OnMinted | None = None
 
-    def mint(self, batch: OpenBatch) -> None:
-        """Mint the versions of a non-empty batch; answer after the commit."""
+    def mint(
+        self, batch: OpenBatch, seen: VersionVector
+    ) -> tuple[list[Executed], Minted]:
+        """
+        Create the versions of a non-empty batch.
+
+        :param seen: the writes that its clients have seen, beyond their payload.
+        :returns: the record of each request, and the last write.
+        """
         replica, committer = self.replica, self.committer
         first = batch.accepted[0].request
-        seen, site = first.options.early, first.options.placement.site
-        watched = batch.values if self.on_minted else ()
-        before = {key: replica.antichains.applied(key) for key, _, _ in watched}
+        before: dict[str, Antichain] = {}
+        if self.on_minted:
+            before = {
+                key: replica.antichains.applied(key) for key, _, _ in batch.values
+            }
         written = replica.put_together(
             batch.values,
-            Payload(join(batch.vector, first.upto, seen or EMPTY), batch.lamport),
+            Payload(join(batch.vector, first.upto, seen), batch.lamport),
             wall_us=batch.wall_us,
             renewed=batch.renewed,
             edited=batch.edited,
@@ -84,35 +93,7 @@ class BatchWriter:
             written += hidden
         if self.on_minted:
             self.on_minted(batch, before)
-        # The first request decides: a request with commands shares no batch.
-        is_allowed = not batch.accepted[0].needs_commit
-        early = None
-        if seen is not None:
-            early = self.early_answers.for_write(site, is_allowed=is_allowed)
-        if not early:
-            self._confirm(batch, records, written[-1])
-            return
-        for accepted, executed in zip(batch.accepted, records, strict=True):
-            self.answer_early(accepted, executed, early, fresh=batch.was_fresh)
-
-    def answer_early(
-        self,
-        accepted: Accepted,
-        executed: Executed | None,
-        early: WireVector,
-        *,
-        fresh: bool,
-    ) -> None:
-        """Answer a request before the commit of the state that it has used (R55)."""
-        outcome = WriteOutcome(
-            executed=executed,
-            payload=accepted.request.payload,
-            fresh=fresh,
-            replies=accepted.replies or [],
-            list_reads=accepted.list_reads,
-            early=early,
-        )
-        accepted.result.callback(outcome)
+        return records, written[-1]
 
     def apply_long(self, batch: OpenBatch, long: LongBatch) -> None:
         """Apply the versions of a long step, and answer after the commit (R52)."""
@@ -126,9 +107,12 @@ class BatchWriter:
             replica.executed.add(executed)
         if self.on_minted:
             self.on_minted(batch, before)
-        self._confirm(batch, [executed], last)
+        self.answer_when_durable(batch, [executed], last)
 
-    def _confirm(self, batch: OpenBatch, records: list[Executed], last: Minted) -> None:
+    def answer_when_durable(
+        self, batch: OpenBatch, records: list[Executed], last: Minted
+    ) -> None:
+        """Answer the requests of a minted batch when it is on disk and replicated."""
         first = batch.accepted[0].request
         is_derived = first.options.steps or batch.edited
         if is_derived and not leq(batch.vector, last.payload.vector):
@@ -136,14 +120,15 @@ class BatchWriter:
             # versions must not replace.
             batch.unusable = join(batch.unusable, batch.vector)
         is_pushed = batch.long_batch is None or bool(batch.long_batch.versions)
-        requests = [one.request for one in batch.accepted]
-        # Do not push before the commit if the batch has generated ids or uses majority
-        # keys: both depend on this node's own disk (R53).
-        needs_own_disk = any(
-            one.has_ids or one.request.options.placement.majority
-            for one in batch.accepted
-        )
-        speculative = 0 if needs_own_disk or batch.long_batch else len(batch.values)
+        requests: list[KeyRequest] = []
+        speculative = 0 if batch.long_batch else len(batch.values)
+        for one in batch.accepted:
+            requests.append(one.request)
+            # Do not push before the commit if the batch has generated ids or uses
+            # majority keys: both depend on this node's own disk (R53).
+            has_ids = one.makes_ids or one.makes_entry_ids
+            if has_ids or one.request.options.placement.majority:
+                speculative = 0
         copies = self.pending_acks.confirmed(
             last, requests, is_pushed=is_pushed, speculative=speculative
         )
@@ -160,7 +145,8 @@ class BatchWriter:
         is_large = batch.size > LARGE_BYTES
         replica = self.replica
         for accepted, executed in zip(batch.accepted, records, strict=True):
-            if executed.digest and not covers(replica.durable.vv, executed.first):
+            has_client_id = executed.digest != NO_DIGEST
+            if has_client_id and not covers(replica.durable.vv, executed.first):
                 # Restore the id, which the rollback has dropped: peers have the write.
                 replica.executed.add_forwarded(executed, last.payload.vector)
             outcome = WriteOutcome(
@@ -168,7 +154,7 @@ class BatchWriter:
                 payload=payload,
                 fresh=fresh,
                 copies=copies,
-                replies=accepted.replies or [],
+                replies=accepted.replies,
                 list_reads=accepted.list_reads,
             )
             request = accepted.request
@@ -192,7 +178,7 @@ def _executed(accepted: Accepted, written: list[Minted], wall_us: int) -> Execut
     """
     request, first = accepted.request, written[0].version
     request_id, dot = request.options.id, (first.actor, first.counter)
-    if accepted.replies is not None:
+    if request.options.steps:
         # The reply of a script or a pop may be the only copy of a job.
         may_be_job = request.conditional
         replies = shortened(accepted.replies, LONG_BYTES_MAX if may_be_job else 0)

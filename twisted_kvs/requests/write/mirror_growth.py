@@ -23,10 +23,11 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.values import EMPTIED, merges
 from twisted_kvs.core.versions import visible
 from twisted_kvs.eviction.evictor import has_rows
+from twisted_kvs.requests.accepted import Accepted, NewValue
 from twisted_kvs.storage.api import OUTLINES_MAX
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 
-from .batch import Accepted, NewValue, OpenBatch
+from .batch import OpenBatch
 
 ROWS_MAX = 8 * OUTLINES_MAX
 """Limit for the freed rows that are counted for one batch; each takes time to read."""
@@ -48,7 +49,7 @@ class MirrorGrowth:
         growth = sum([self._of_value(one, batch) for one in values])
         written, rows_left = {key for key, _, _ in values}, ROWS_MAX
         # A value that is replaced as a whole frees its rows, although they go later.
-        for write in [w for w in accepted.request.wire_writes if w.key in written]:
+        for write in [w for w in accepted.request.writes if w.key in written]:
             siblings = self._replica.antichains.outline(write.key)
             shown = visible(siblings, wall_us=batch.wall_us)
             if shown and has_rows(shown) and not is_appended(write.value):

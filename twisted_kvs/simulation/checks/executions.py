@@ -14,7 +14,7 @@ from twisted_kvs.commands.table import DROP_EXPIRED
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.keys.rows import is_internal
 from twisted_kvs.core.versions import Version
-from twisted_kvs.requests.write.batch import Accepted
+from twisted_kvs.requests.accepted import Accepted
 from twisted_kvs.simulation.model.collection_replies import READS
 from twisted_kvs.simulation.model.linearizability import Words
 from twisted_kvs.simulation.violation import Violation, checking
@@ -82,7 +82,7 @@ def commands_of(accepted: Accepted, key: str) -> list[tuple[Words, object]]:
     their replies.  An HTTP write counts as SET or DEL.
     """
     request = accepted.request
-    if accepted.replies is None:
+    if not request.options.steps:
         value = next(write.value for write in request.writes if write.key == key)
         commands = ("SET", key, value.strip(b'"').decode()) if value else ("DEL", key)
         return [(commands, None)]

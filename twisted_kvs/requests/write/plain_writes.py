@@ -1,0 +1,115 @@
+"""
+Checks and batches the writes that a request names itself: those of a PUT, a DELETE, a
+batch, or plain Redis SETs.  Steps make the same checks while their commands run.
+
+Rules: R3, write; R9, delete; R42, sequences and rows; R45, eviction; R52, long steps.
+"""
+
+from __future__ import annotations
+
+from attrs import define
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.list_chunks import write_chunks
+from twisted_kvs.core.errors import (
+    KeyLocked,
+    KVSError,
+    StorageFull,
+)
+from twisted_kvs.core.gc.usage import readable_bytes, value_bytes
+from twisted_kvs.core.keys.link_rules import is_record
+from twisted_kvs.core.queries.linked_keys import LinkedKeys
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.eviction.evictor import Evictor
+from twisted_kvs.requests.accepted import Accepted
+from twisted_kvs.requests.local.long_steps import LongSteps
+from twisted_kvs.requests.request import KeyRequest
+
+from .batcher import Batcher
+from .deletes import Deletes
+from .link_writes import NO_LINK, LinkWrites
+from .step_contexts import StepContexts
+
+
+@define(eq=False, repr=False, slots=False)
+class PlainWrites:
+    """Turns ``KeyRequest.writes`` into the values of a batch."""
+
+    _runtime: Runtime
+    _replica: Replica
+    _linked_keys: LinkedKeys
+    _evictor: Evictor
+    _long_steps: LongSteps
+    _step_contexts: StepContexts
+    _deletes: Deletes
+    _link_writes: LinkWrites
+    _batcher: Batcher
+
+    def refusal(self, request: KeyRequest) -> KVSError | None:
+        """
+        Return the error for a write to a key of a link, or for which there is no room.
+
+        :raises StorageFull: if the disk is full, and another replica may have room.
+        """
+        if self._linked_keys.any and (forbidden := self._check_links(request)):
+            return forbidden
+        may_add = self._evictor.refuses and any(one.value for one in request.writes)
+        if may_add and (full := self._evictor.refusal()) and self._grows_data(request):
+            if isinstance(full, StorageFull) and not request.needs_primary:
+                raise full
+            return full
+        return None
+
+    def _check_links(self, request: KeyRequest) -> KVSError | None:
+        """Return the error for a write to a key of a link; steps check this later."""
+        if request.options.steps or request.options.link.is_owner:
+            return None
+        for write in request.writes:
+            if not write.checks_only and (
+                error := self._linked_keys.refusal(write.key)
+            ):
+                # A proxy knows no links, and may have sent the SETs of several clients.
+                # So refuse these as for a locked key.
+                is_shared = request.is_forwarded and request.is_plain_set
+                return KeyLocked(str(error)) if is_shared else error
+        return None
+
+    def _grows_data(self, request: KeyRequest) -> bool:
+        """Whether the writes of a request take more space than they free (R45)."""
+        if request.options.link.for_mirror:
+            return False  # ``Room`` decides, once the chunks are in stored form.
+        outline = self._replica.antichains.outline
+        wall_us = self._runtime.wall_us()
+        growths = (
+            value_bytes(write.key, len(write.value or b""))
+            - readable_bytes(outline(write.key), wall_us)
+            for write in request.writes
+            if not write.checks_only
+            and not (request.options.link.is_owner and is_record(write.key))
+        )
+        return request.has_lists or sum(growths) > 0
+
+    def add(self, accepted: Accepted) -> bool:
+        """Add the writes of a request to a batch; return whether it has any."""
+        request, values = accepted.request, accepted.values
+        batch = self._batcher.open_batch or self._batcher.begin(request)
+        # Large HTTP requests wait, too, but are outside the order of Redis clients.
+        if self._long_steps.running and (
+            request.needs_primary or (request.waits and not request.transfer_s)
+        ):
+            for write in request.writes:
+                if not write.checks_only:
+                    self._long_steps.check_unlocked(write.key)
+        for write in request.writes:
+            if write.value is not None or self._deletes.needs_tombstone(write, request):
+                values.append((write.key, write.value, write.expires_at(batch.wall_us)))
+        if request.has_lists:
+            edits = write_chunks(self._step_contexts.of(request, batch), values)
+            # The rows come last: the answer numbers the versions by the writes.
+            merged = {key: (value, expires) for key, value, expires in values}
+            merged |= {key: edit.held or (None, 0) for key, edit in edits.items()}
+            accepted.values = [(key, *held) for key, held in merged.items()]
+            batch.classify(edits.items())
+        if request.options.link != NO_LINK:
+            self._link_writes.claim_values(accepted, batch)
+        return self._batcher.add(batch, accepted)

@@ -1,0 +1,73 @@
+"""
+Gets a staged batch to another replica before its long step is answered.  No push
+carries such a batch, so the replicas have to pull it (R52).
+
+Rules: R3, write; R52, long steps.
+"""
+
+from __future__ import annotations
+
+from itertools import filterfalse
+
+from attrs import define
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred, ensureDeferred
+from twisted.internet.task import deferLater
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.messages.results import Result, WriteOutcome
+from twisted_kvs.core.settings import transfer_s
+from twisted_kvs.replication.gossip.running import Exchanges
+from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.requests.in_flight import InFlight
+
+from .acks import POLL_MAX_S, POLL_S
+from .batch import OpenBatch
+
+_PULLED_S = 0.0005
+"""How long the answer may wait for a copy, for each staged version."""
+
+
+@define(eq=False, repr=False, slots=False)
+class StagedCopies:
+    """Tells replicas of a staged batch, and waits until one has it."""
+
+    _runtime: Runtime
+    _members: Members
+    _replica_set: ReplicaSet
+    _exchanges: Exchanges
+    _in_flight: InFlight
+
+    async def wait(self, answer: Deferred[Result], batch: OpenBatch) -> Result:
+        """Wait until a near replica has pulled a staged batch, or time is up."""
+        runtime, replica_set, result = self._runtime, self._replica_set, await answer
+        if not (
+            batch.accepted and isinstance(result, WriteOutcome) and result.executed
+        ):
+            return result
+        for name in replica_set.serving_peers():
+            ensureDeferred(self._announce(name))
+        settings, dot, wait_s = runtime.settings, result.executed.last, POLL_S
+        wanted = max(settings.write_copies, batch.accepted[0].request.options.copies)
+        until = runtime.now() + settings.push_ack_s + transfer_s(batch.size)
+        until += _PULLED_S * len(batch.values)
+        while replica_set.copies(dot) < wanted and runtime.now() < until:
+            lacking = set(replica_set.serving_peers()) - set(replica_set.holders(dot))
+            near = sorted(filterfalse(self._members.sites.is_distant, lacking))
+            if not near or self._in_flight.stopping:
+                break
+            for name in near:
+                self._exchanges.start(name)
+            await deferLater(runtime.clock, wait_s)
+            wait_s = min(2 * wait_s, POLL_MAX_S)
+        return replace(result, copies=replica_set.copies(dot))
+
+    async def _announce(self, peer: Name) -> None:
+        """Tell a replica of a staged batch, which no push brings."""
+        # First await a running exchange, which may have begun before the batch.
+        if peer in self._exchanges.under_way and not await self._exchanges.start(peer):
+            return
+        if not self._in_flight.stopping:
+            await self._exchanges.start(peer)

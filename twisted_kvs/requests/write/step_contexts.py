@@ -1,0 +1,92 @@
+"""
+Builds the context in which the steps of a write request run: the state that they see,
+and what they may do at this node.
+
+Rules: R43, pops; R48, ordered keys and ids; R52, long steps; R57, steps.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from attrs import define
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.node_state.step_context import (
+    NodeParts,
+    PopRules,
+    StepContext,
+    WriteRules,
+)
+from twisted_kvs.core.replica.records.executed import is_forwarding_id
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.eviction.evictor import Evictor
+from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.requests.local.long_steps import LongSteps
+from twisted_kvs.requests.local.site_rules import SiteRules
+from twisted_kvs.requests.local.slow_scripts import SlowScripts
+from twisted_kvs.requests.local.state_readers import applied_state
+from twisted_kvs.requests.queues.blocked_pops import BlockedPopServer
+from twisted_kvs.requests.request import KeyRequest
+
+from .batch import OpenBatch
+from .deletes import Deletes
+
+
+@define(eq=False, repr=False, slots=False)
+class StepContexts:
+    """Gives each write request its ``StepContext``."""
+
+    _runtime: Runtime
+    _replica: Replica
+    _primary_order: PrimaryOrder
+    _parts: NodeParts
+    _may_block: Callable[[float], bool]
+    _pop_server: BlockedPopServer
+    _evictor: Evictor
+    _site_rules: SiteRules
+    _long_steps: LongSteps
+    _slow_scripts: SlowScripts
+    _deletes: Deletes
+
+    def __attrs_post_init__(self) -> None:
+        self._applied = applied_state(self._replica)
+
+    def of(self, request: KeyRequest, batch: OpenBatch) -> StepContext:
+        """Return the context in which the steps of a request run."""
+        request_id, rules = request.options.id, self._site_rules
+        may_pop = self._primary_order.is_primary
+        has_room = (
+            may_pop or self._primary_order.of(request.options.placement.site).is_primary
+        )
+        return StepContext(
+            node=self._parts,
+            state=self._applied,
+            writes=WriteRules(
+                editor=self._replica.editor,
+                may_renew=partial(self._deletes.may_renew, request),
+                admit=self._long_steps.check_unlocked
+                if self._long_steps.running
+                else None,
+                is_repeat=request.unanswered_at is not None,
+                ordered_keys=None if may_pop else rules.cluster_keys(request.options),
+                refusal=self._evictor.refusal(),
+                converted=request.converted,
+                is_owner=request.options.link.is_owner,
+                for_mirror=request.options.link.for_mirror,
+                has_quota=request.options.link.quota is not None,
+            ),
+            pops=PopRules(
+                may_pop=may_pop,
+                room=self._pop_server.room if has_room else None,
+                origin=request.options.origin or self._runtime.me,
+                repeatable=bool(request_id) and not is_forwarding_id(request_id),
+            ),
+            wall_us=batch.wall_us,
+            may_block=partial(self._may_block, self._runtime.now()),
+            majority_keys=rules.forbidden_keys(request.options),
+            long=None,
+            check_script=self._slow_scripts.checker(request),
+            list_reads=rules.begin_reads(request.payload.vector),
+        )

@@ -1,0 +1,84 @@
+"""
+Runs the steps of a write request within one turn, and batches their writes (R57).
+``long_writes.py`` takes a step that needs more time.
+
+Rules: R44, blocked clients; R48, ordered keys and ids; R49, late elements; R57, steps.
+"""
+
+from __future__ import annotations
+
+from attrs import define
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.node_state.step_context import (
+    StepContext,
+)
+from twisted_kvs.commands.steps import run_steps
+from twisted_kvs.requests.accepted import Accepted
+from twisted_kvs.requests.door import Door
+from twisted_kvs.requests.local.long_steps import LongSteps
+from twisted_kvs.requests.queues.blocked_pops import BlockedPopServer
+
+from .batch import OpenBatch
+from .batcher import Batcher
+from .deletes import Deletes
+from .link_writes import LinkWrites
+from .step_contexts import StepContexts
+
+
+@define(eq=False, repr=False, slots=False)
+class StepWrites:
+    """Turns the Redis commands of a request into the values of a batch."""
+
+    _runtime: Runtime
+    _door: Door
+    _pop_server: BlockedPopServer
+    _long_steps: LongSteps
+    _step_contexts: StepContexts
+    _deletes: Deletes
+    _link_writes: LinkWrites
+    _batcher: Batcher
+
+    def add(self, accepted: Accepted) -> bool:
+        """
+        Run a request's Redis commands on the in-memory state, and add their writes to a
+        batch; return whether they write anything.
+        """
+        # Check again: this node may have become a proxy while the request waited.
+        self._door.check(accepted.request)
+        pop_server, batch = self._pop_server, self._batcher.begin(accepted.request)
+        context = self._step_contexts.of(accepted.request, batch)
+        try:
+            has_writes = self._run(accepted, batch, context)
+        except Exception:
+            if context.list_reads is not None:
+                context.list_reads.undo()
+            pop_server.take_served(accepted.request)(Failure())
+            raise
+        if pop_server.room.served:
+            # Send the outcomes of the blocked clients when this request has its result.
+            site = accepted.request.options.placement.site
+            accepted.serves_other_sites = pop_server.serves_beyond(site)
+            result, accepted.result = accepted.result, Deferred()
+            accepted.result.addBoth(pop_server.take_served(accepted.request))
+            accepted.result.chainDeferred(result)
+        return has_writes
+
+    def _run(self, accepted: Accepted, batch: OpenBatch, context: StepContext) -> bool:
+        request = accepted.request
+        accepted.replies, edits = run_steps(
+            request.options.steps,
+            context,
+            self._runtime.turn.piece(),
+            is_alone=self._long_steps.may_become_long(request),
+        )
+        if context.growth:
+            self._link_writes.claim(context.growth, request.options)
+        accepted.record_list_reads(context.list_reads)
+        accepted.makes_ids = context.makes_ids
+        accepted.makes_entry_ids = context.makes_entry_ids
+        batch.classify(edits.items())
+        accepted.values = self._deletes.values_of(request, context, edits)
+        return self._batcher.add(batch, accepted)
