@@ -16,15 +16,15 @@ from twisted_kvs.core.replica.outcomes import Frontier
 from twisted_kvs.core.replica.records.cuts import below
 from twisted_kvs.core.replica.replica import Replica
 
-from .early_answers.unsettled import UnsettledWrites
+from .early_answers.settling import Settler
 from .read_state import DECLINED, Declined
 
 
 class SessionPast:
     """All writes that the Redis clients of this node have seen or made."""
 
-    def __init__(self, replica: Replica, unsettled: UnsettledWrites) -> None:
-        self._replica, self._unsettled = replica, unsettled
+    def __init__(self, replica: Replica, settler: Settler) -> None:
+        self._replica, self._settler = replica, settler
         self.payload: Payload = EMPTY_PAYLOAD
         """Covers the durable ones among these writes."""
         self.written: VersionVector = EMPTY
@@ -33,8 +33,6 @@ class SessionPast:
         self._covering: Frontier | None = None
         """A durable state that covers ``payload``; while it is current, reads compare
         no version vectors."""
-        unsettled.on_settled.append(self._learn_settled)
-        unsettled.on_lost.append(self._forget_written)
 
     def advance(self) -> bool:
         """
@@ -91,17 +89,19 @@ class SessionPast:
 
     async def settle(self) -> None:
         """Wait until ``payload`` covers all writes that clients have seen."""
-        await self._unsettled.settle(self._unsettled.vector)
+        await self._settler.settle_all()
 
     def settle_within(self, limit_s: float) -> Deferred[bool]:
         """
         Wait until all writes that clients have seen are durable; False on timeout.
         """
-        return self._unsettled.settle_within(limit_s)
+        return self._settler.settle_within(limit_s)
 
-    def _learn_settled(self, vector: VersionVector) -> None:
+    def learn_settled(self, vector: VersionVector) -> None:
+        """Join writes that clients saw before their commit, and that are safe now."""
         self.learn(Payload(vector, 0))
         self.written = join(self.written, vector)
 
-    def _forget_written(self) -> None:
-        self.written = EMPTY  # The clients that wrote are disconnected.
+    def forget_written(self) -> None:
+        """Let WAIT cover no earlier write: the clients that wrote are disconnected."""
+        self.written = EMPTY

@@ -57,7 +57,7 @@ MUTATIONS = (
     Mutation(
         "R55",
         "idle clients do not learn of a loss",
-        "self.unsettled.beat()",
+        "self.settler.beat()",
         "pass",
         "tests.resp.test_early_answers.FaultTests.test_idle_client",
     ),
@@ -78,7 +78,7 @@ MUTATIONS = (
     Mutation(
         "R55",
         "a subscriber misses early writes",
-        "self._unsettled.add(publish.early)",
+        "self._settler.learn_message(publish)",
         "pass",
         "tests.resp.test_early_answers.HealthyTests.test_subscriber",
     ),

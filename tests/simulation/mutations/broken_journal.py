@@ -68,8 +68,8 @@ MUTATIONS = (
     Mutation(
         "R55",
         "commands go on without early writes that cannot be committed",
-        "            raise result.error\n        if leq(self.vector, seen):",
-        "            return\n        if leq(self.vector, seen):",
+        "            raise result.error\n        self._unsettled.mark_settled(seen)",
+        "            return\n        self._unsettled.mark_settled(seen)",
         "tests.protocol.test_early_answers.FullDiskTests.test_reads_that_settle",
     ),
     Mutation(

@@ -4,7 +4,8 @@ The clients' side of early answers (R55).
 The writes that an early answer shows may be lost, so they enter no causal payload.  The
 clients' node keeps them as *unsettled writes*, and names them in each request.  A
 replica that lacks them refuses the request, and the node closes its Redis connections.
-To settle the writes is to wait until they are as safe as any acknowledged write.
+To settle the writes is to wait until they are as safe as any acknowledged write;
+``settling.py`` does that.
 
 Rule: R55, early answers.
 """
@@ -12,19 +13,15 @@ Rule: R55, early answers.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from dataclasses import dataclass
 
-from twisted.internet.defer import Deferred, ensureDeferred, succeed
 from twisted.logger import Logger
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, VersionVector, join, leq
-from twisted_kvs.core.errors import KVSError, WritesLost
+from twisted_kvs.core.errors import WritesLost
 from twisted_kvs.core.formats.wire import WireVector
-from twisted_kvs.core.messages.options import Placement, RequestOptions
 from twisted_kvs.core.messages.results import Rejected, Replied, Result, WriteOutcome
-from twisted_kvs.core.payload import Payload
 from twisted_kvs.metrics import Metric, counter
 
 
@@ -35,26 +32,34 @@ class UnsettledWrites:
     _log = Logger()
 
     runtime: Runtime
-    ask: Callable[[RequestOptions], Deferred[Result]]
-    """Routes a read of no keys."""
 
     def __post_init__(self) -> None:
         self.vector: VersionVector = EMPTY
         self.losses = 0
         """How often this node has closed its connections because writes were lost."""
-        self.on_settled: list[Callable[[VersionVector], None]] = []
-        self.on_lost: list[Callable[[], None]] = []
-        self._is_wanted = bool(self.runtime.settings.redis_commit_ms)
-        self._at_last_beat, self._idle_check = self.vector, succeed(True)
+        self._on_settled: list[Callable[[VersionVector], None]] = []
+        self._on_lost: list[Callable[[], None]] = []
+        self.is_wanted = bool(self.runtime.settings.redis_commit_ms)
+        """Whether this node asks for early answers.  If not, it can still learn of
+        unsettled writes, from the messages of other nodes."""
+
+    def call_when_settled(self, listener: Callable[[VersionVector], None]) -> None:
+        """Call ``listener`` with the writes each time that some are settled."""
+        self._on_settled.append(listener)
+
+    def call_when_lost(self, listener: Callable[[], None]) -> None:
+        """Call ``listener`` each time that the unsettled writes are lost."""
+        self._on_lost.append(listener)
 
     def for_request(self) -> WireVector | None:
         """
         Return the unsettled writes to name in a request to the primary of this site;
         None if this node wants no early answers.
         """
-        return self.vector if self._is_wanted else None
+        return self.vector if self.is_wanted else None
 
     def add(self, vector: VersionVector | None) -> None:
+        """Note the writes that a message names as unsettled, if it names any."""
         if vector and vector is not self.vector:
             self.vector = join(vector, self.vector)
 
@@ -68,7 +73,8 @@ class UnsettledWrites:
         if losses != self.losses:
             return
         if isinstance(result, (WriteOutcome, Replied)):
-            self.add(result.early)
+            if result.early:
+                self.add(result.early)
         elif isinstance(result, Rejected) and result.code == WritesLost.code:
             self.vector, self.losses = EMPTY, losses + 1
             self._log.warn(
@@ -76,54 +82,15 @@ class UnsettledWrites:
                 "answered before their commit are missing; they return with the old "
                 "primary, unless it has lost power"
             )
-            for close in self.on_lost:
+            for close in self._on_lost:
                 close()
 
-    async def settle(self, seen: VersionVector) -> None:
-        """
-        Wait until the primary has committed writes that clients saw in early answers.
-
-        :param seen: the unsettled writes, as they are now or were earlier.
-        :raises KVSError: ``WritesLost``, or why they cannot be committed.
-        """
-        if not seen:
-            return
-        losses, site = self.losses, self.runtime.settings.site
-        options = RequestOptions(
-            early=seen, placement=Placement(ordered=True, site=site)
-        )
-        result = await self.ask(options)
-        self.learn(result, losses)
-        if isinstance(result, Rejected):
-            raise result.error
+    def mark_settled(self, seen: VersionVector) -> None:
+        """Note that writes are settled, and tell the listeners."""
         if leq(self.vector, seen):
             self.vector = EMPTY
-        for learn in self.on_settled:
+        for learn in self._on_settled:
             learn(seen)
-
-    async def settle_into(self, payload: Payload, seen: VersionVector) -> Payload:
-        """Settle writes, and return a payload that covers them."""
-        await self.settle(seen)
-        return Payload(join(payload.vector, seen), payload.lamport)
-
-    def beat(self) -> None:
-        """Settle the writes of idle clients, so that they learn of a loss, too."""
-        before, self._at_last_beat = self._at_last_beat, self.vector
-        if self.vector and self.vector == before and self._idle_check.called:
-            self._idle_check = ensureDeferred(self._try_settle())
-
-    async def _try_settle(self) -> bool:
-        with suppress(KVSError):
-            await self.settle(self.vector)
-            return True
-        return False
-
-    def settle_within(self, limit_s: float) -> Deferred[bool]:
-        """Settle the writes seen so far; return whether that has worked in time."""
-        # Shield the request from the timeout, which would count against the primary.
-        settled: Deferred[bool] = Deferred()
-        ensureDeferred(self._try_settle()).chainDeferred(settled)
-        return settled.addTimeout(limit_s, self.runtime.clock, lambda *_: False)
 
     def metrics(self) -> Iterator[Metric]:
         yield counter(

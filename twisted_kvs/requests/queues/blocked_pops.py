@@ -21,11 +21,10 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.peer import Served, ServedAnswer
 from twisted_kvs.core.messages.requests import Ticket
-from twisted_kvs.core.messages.results import Result, WriteOutcome
+from twisted_kvs.core.messages.results import Result
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.replication.messaging.messenger import Messenger
 from twisted_kvs.replication.primary import PrimaryOrder
-from twisted_kvs.requests.early_answers.unsettled import UnsettledWrites
 from twisted_kvs.requests.majority.keys import MajorityKeys
 from twisted_kvs.requests.request import KeyRequest
 
@@ -44,7 +43,7 @@ class BlockedPopServer:
     _primary_order: PrimaryOrder
     _messenger: Messenger
     _majority: MajorityKeys
-    _unsettled: UnsettledWrites
+    _blocked: BlockedClients
     _serve: Callable[[str, bool], Awaitable[object]]
     """Makes a write request in which only blocked commands run.  Its arguments are the
     site whose primary runs them (empty for the cluster), and whether they need the
@@ -52,7 +51,6 @@ class BlockedPopServer:
 
     def __attrs_post_init__(self) -> None:
         self.room = WaitingRoom(self._runtime.now, self._ask_majority)
-        self.clients = BlockedClients(self._runtime, self._unsettled)
         self._sending_since: dict[Ticket, float] = {}
         """Since when each outcome waits for the disk or is on its way."""
         self._serving: set[bool] = set()
@@ -103,16 +101,14 @@ class BlockedPopServer:
             for ticket in served:
                 self._sending_since.pop(ticket, None)
             return
-        vector, lamport = result.payload
-        early = result.early if isinstance(result, WriteOutcome) else None
         for node in dict.fromkeys([ticket.node for ticket in served]):
             outcomes = [one for one in served.items() if one[0].node == node]
-            ensureDeferred(self._send(node, Served(outcomes, vector, lamport, early)))
+            ensureDeferred(self._send(node, Served.by(result, outcomes)))
 
     async def _send(self, node: Name, served: Served) -> None:
         answer: object = None
         if node == self._runtime.me:
-            answer = self.clients.answer(served)
+            answer = self._blocked.answer(served)
         else:
             with suppress(KVSError):
                 answer = await self._messenger.ask(
@@ -201,12 +197,12 @@ class BlockedPopServer:
         if self.room:
             self.room.unpark()  # The majority may be gone by now.
             self._serve_soon()
-        if self.clients:
+        if self._blocked:
             order, site = self._primary_order, self._members.sites.own
             primaries = order.queue()[:1] + order.of(site).queue()[:1]
             before, self._primaries = self._primaries, primaries
             if before != primaries:
-                self.clients.wake_all()
+                self._blocked.wake_all()
 
     def _has_restarted(self, ticket: Ticket) -> bool:
         if ticket.node == self._runtime.me:

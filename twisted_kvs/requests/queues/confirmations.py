@@ -2,7 +2,7 @@
 The client's node confirms the pops whose replies it has sent, by removing their
 receipts, the stored records of the pops.  The primary undoes all other pops (R43).
 
-Rules: R43, pops; R55, early answers.
+Rule: R43, pops.
 """
 
 from __future__ import annotations
@@ -100,15 +100,14 @@ class Confirmations:
         self._flush_soon()
 
     def come_after(self, settled: VersionVector) -> None:
-        """Let the next confirmations come after pops that were answered early (R55)."""
+        """Let the next confirmations come after writes that may include their pops."""
         if self._to_remove or self._receipts_in_transit:
             self.past = Payload(join(self.past.vector, settled), self.past.lamport)
 
     def remember_orphans(self) -> None:
         """
-        Remember the open receipts, because early answers were lost (R55).  The next
-        primary may lack them, so they are confirmed again when the primary asks about
-        them.
+        Remember the open receipts, because the next primary may lack them.  They are
+        confirmed again when a primary asks about them.
         """
         for key in chain(self._to_remove, *self._receipts_in_transit.values()):
             self._orphans.put(key, True)

@@ -18,10 +18,9 @@ from twisted_kvs.commands.replies import OK, Reply
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.options import Placement, RequestOptions
 from twisted_kvs.core.messages.requests import Operation, Write
-from twisted_kvs.core.messages.results import Result, WriteOutcome
+from twisted_kvs.core.messages.results import Result
 from twisted_kvs.requests.door import Door
-from twisted_kvs.requests.early_answers.at_primary import EarlyAnswers
-from twisted_kvs.requests.early_answers.unsettled import UnsettledWrites
+from twisted_kvs.requests.early_answers.settling import Settler, Terms
 from twisted_kvs.requests.in_flight import InFlight
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.requests.session_past import SessionPast
@@ -47,20 +46,23 @@ class SessionSets:
     _writes: WriteRequests
     _coalescer: WriteCoalescer
     _direct_reads: DirectReads
-    _unsettled: UnsettledWrites
-    _early_answers: EarlyAnswers
+    _settler: Settler
 
     def __attrs_post_init__(self) -> None:
         runtime, coalescer = self._runtime, self._coalescer
-        self._pending_early = self._early_answers.pending
-        """Not empty while early answers wait for their commit."""
-        is_early = bool(runtime.settings.redis_commit_ms)
+        sites = self._sites
+        self._options = RequestOptions(
+            placement=Placement(ordered=not sites.is_solitary, site=sites.own)
+        )
+        # SETs that wait for a commit are collected as long as the coalescer collects
+        # writes.  Other SETs share only a request, as forwarded ones do.
+        shares_commit = self._settler.writes_wait_for_commit
         always = partial(postpone_always, runtime, coalescer)
         self.sets: SharedRequests[None, Write] = SharedRequests(
             runtime.now,
-            postpone=always if is_early else coalescer.call_before_flush,
+            postpone=coalescer.call_before_flush if shares_commit else always,
             send=self._write,
-            is_eager=is_early,
+            is_eager=not shares_commit,
         )
         """Takes the unconditional SETs that this node writes itself."""
         self._forwarded_sets: SharedRequests[None, Write] = SharedRequests(
@@ -95,20 +97,16 @@ class SessionSets:
         """Make one request of SETs, all or none; the last one of each key counts."""
         last = tuple({write.key: write for write in writes}.values())
         operation = _BATCH if len(last) > 1 else _PUT
-        sites, losses = self._sites, self._unsettled.losses
-        seen, is_ordered = self._unsettled.for_request(), not sites.is_solitary
-        options = RequestOptions(
-            early=seen, placement=Placement(ordered=is_ordered, site=sites.own)
-        )
+        terms = self._settler.terms_for_sets()
         writing = self._writes.change(
             operation,
             last,
             self._past.payload,
-            options,
+            terms.add_to(self._options),
             waits=True,
             client_left=client_left,
         )
-        return writing.addCallback(self._written, losses, len(writes))
+        return writing.addCallback(self._written, terms, len(writes))
 
     def write_and_read(
         self,
@@ -123,13 +121,13 @@ class SessionSets:
         """
         runtime, now = self._runtime, self._runtime.now()
         self._in_flight.check()
+        terms = self._settler.terms_for_sets()
         request = KeyRequest(
             operation=_BATCH,
             keys=[write.key for write in writes],
             writes=writes,
-            options=RequestOptions(
-                early=self._unsettled.for_request(),
-                placement=Placement(site=self._sites.own),
+            options=terms.add_to(
+                RequestOptions(placement=Placement(site=self._sites.own))
             ),
             payload=self._past.payload,
             deadline=now + runtime.settings.request_s,
@@ -137,14 +135,12 @@ class SessionSets:
             client_left=client_left,
             read_first=read,
         )
-        losses = self._unsettled.losses
-        return self._coalescer.execute(request).addCallback(self._written, losses)
+        return self._coalescer.execute(request).addCallback(
+            self._written, terms, len(writes)
+        )
 
-    def _written(self, result: Result, losses: int, count: int = 0) -> list[Reply]:
-        self._unsettled.learn(result, losses)
-        if not (
-            isinstance(result, WriteOutcome) and result.early and self._pending_early
-        ):
+    def _written(self, result: Result, terms: Terms, count: int) -> list[Reply]:
+        if not self._settler.take_set(result, terms):
             if self._door.serves:
                 self._past.advance()
             self._past.learn_result(result)

@@ -52,6 +52,8 @@ class SessionSteps:
     _step_requests: StepRequests
     _step_routes: StepRoutes
     _direct_reads: DirectReads
+    _writes_wait_for_commit: bool
+    """If so, writes always gain by sharing a request, even those of few clients."""
 
     def __attrs_post_init__(self) -> None:
         runtime = self._runtime
@@ -61,7 +63,7 @@ class SessionSteps:
             runtime.now,
             postpone=partial(postpone_always, runtime, self._coalescer),
             send=self._send,
-            is_eager=bool(runtime.settings.redis_commit_ms),
+            is_eager=not self._writes_wait_for_commit,
             again=self._step_routes.again,
         )
 
@@ -106,7 +108,7 @@ class SessionSteps:
     ) -> Deferred[list[Reply]]:
         def request() -> Deferred[list[Reply]]:
             return self._step_requests.request(
-                plans, routing, self._past.payload, client_left, early=True
+                plans, routing, self._past.payload, client_left, needs_commit=False
             ).addCallback(self.outcomes)
 
         def answered(answer: DirectAnswer | Declined) -> None:

@@ -1,7 +1,7 @@
 """
 Makes the write that confirms pops: it removes their receipts.
 
-Rules: R43, pops; R55, early answers.
+Rule: R43, pops.
 """
 
 from __future__ import annotations
@@ -13,16 +13,14 @@ from attrs import define
 from twisted.internet.defer import Deferred
 
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.cluster.sites import Sites
 from twisted_kvs.commands.table import CONFIRM
-from twisted_kvs.core.causality import leq
 from twisted_kvs.core.errors import KVSError, NotServing, Removed
 from twisted_kvs.core.messages.options import RequestOptions
 from twisted_kvs.core.messages.requests import Operation, StepKind
 from twisted_kvs.core.messages.results import Result
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.replication.primary import PrimaryOrder
-from twisted_kvs.requests.early_answers.unsettled import UnsettledWrites
+from twisted_kvs.requests.early_answers.settling import Settler
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.requests.routing.forwarding import Forwarder
 
@@ -36,10 +34,9 @@ class ReceiptRemover:
 
     _runtime: Runtime
     _primary_order: PrimaryOrder
-    _sites: Sites
     _forwarder: Forwarder
     _step_sender: StepSender
-    _unsettled: UnsettledWrites
+    _settler: Settler
 
     async def remove(self, receipts: list[str], pops: Callable[[], Payload]) -> None:
         """
@@ -51,7 +48,7 @@ class ReceiptRemover:
         options = RequestOptions(
             steps=(plan_own(CONFIRM, receipts, self._runtime.settings).step,)
         )
-        seen, order = self._unsettled.vector, self._primary_order
+        seen = self._settler.seen()
 
         # Bypass ``StepRequests``, whose barriers would wait for other writes.
         def send() -> Deferred[Result]:
@@ -63,12 +60,7 @@ class ReceiptRemover:
 
         with suppress(Removed):
             await self._forwarder.ready()
-            # The primary that has answered early has the receipts, committed or not.
-            is_same = not seen or order.first == order.of(self._sites.own).first
-            if not (is_same and leq(seen, (await send()).payload.vector)):
-                # A replica that lacks the receipts must replace them all the same.
-                await self._unsettled.settle(self._unsettled.vector)
-                await send()
+            await self._settler.send_confirmation(seen, send)
             return
         request = KeyRequest(
             operation=Operation.STEPS,
@@ -77,7 +69,7 @@ class ReceiptRemover:
             payload=pops(),
             deadline=self._runtime.now() + limit_s,
         )
-        # Only the primary has the receipts of early answers.
+        # Ask the primary first: only it has the receipts that it has not committed yet.
         primary = self._primary_order.first
         for name in sorted(self._forwarder.targets(), key=lambda one: one != primary):
             with suppress(KVSError):

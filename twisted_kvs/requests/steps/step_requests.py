@@ -4,7 +4,7 @@ Makes a request of steps for Redis clients or for this node itself.
 Steps for the cluster's primary leave this site.  Their request first collects the
 writes of this site, and brings their own writes back before it ends (R39).
 
-Rules: R39, sites; R55, early answers.
+Rule: R39, sites.
 """
 
 from __future__ import annotations
@@ -17,12 +17,10 @@ from twisted.internet.defer import Deferred, ensureDeferred, fail
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import Sites
 from twisted_kvs.commands.steps import StepPlan
-from twisted_kvs.core.causality import EMPTY, VersionVector
 from twisted_kvs.core.messages.options import LinkOptions, RequestOptions
 from twisted_kvs.core.messages.results import Rejected, Replied, Result, WriteOutcome
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.replication.primary import PrimaryOrder
-from twisted_kvs.requests.early_answers.unsettled import UnsettledWrites
+from twisted_kvs.requests.early_answers.settling import Settler, Terms
 from twisted_kvs.requests.routing.forwarding import Forwarder
 
 from .barriers import Barriers
@@ -34,12 +32,11 @@ class StepRequests:
     """Sends steps after the writes that they must follow, and checks the result."""
 
     _runtime: Runtime
-    _primary_order: PrimaryOrder
     _sites: Sites
     _forwarder: Forwarder
     _step_sender: StepSender
     _barriers: Barriers
-    _unsettled: UnsettledWrites
+    _settler: Settler
 
     def request(
         self,
@@ -48,7 +45,7 @@ class StepRequests:
         payload: Payload,
         client_left: Callable[[], bool] | None = None,
         *,
-        early: bool = False,
+        needs_commit: bool = True,
     ) -> Deferred[Replied | WriteOutcome]:
         """
         Make one request of steps, for Redis clients or for this node itself.
@@ -56,38 +53,35 @@ class StepRequests:
         :param plans: the steps.  If there are several, they write at most
             ``WRITES_MAX`` keys.
         :param client_left: returns whether one of their clients may have given up.
-        :param early: whether the clients take an answer before the commit (R55).
+        :param needs_commit: whether the answer may show only durable writes.
         :raises KVSError: if nothing was written.  ``Unanswered`` means that the steps
             may have run.
         """
-        unsettled, is_local = self._unsettled, routing.site == self._sites.own
-        is_ordered = routing.ordered or (
-            self._sites.is_solitary and self._primary_order.is_primary
+        is_local = routing.site == self._sites.own
+        terms = self._settler.terms_for_steps(
+            site=routing.site,
+            ordered=routing.ordered,
+            needs_commit=needs_commit or routing.majority,
         )
-        early = early and is_local and is_ordered and not routing.majority
-        seen = unsettled.for_request() if early else None
-        losses = unsettled.losses
 
         def send(payload: Payload, began: float) -> Deferred[Replied | WriteOutcome]:
             options = RequestOptions(
                 steps=self._step_sender.steps_of(plans, routing),
                 max_staleness_s=0.0 if routing.recent else None,
-                early=seen,
                 link=LinkOptions(is_owner=routing.is_owner),
             )
             return self._step_sender.send(
                 _named_keys(plans),
                 routing,
                 payload,
-                options,
+                terms.add_to(options),
                 until=began + self._runtime.settings.request_s - routing.waited_s,
                 waits=True,
                 client_left=client_left,
-            ).addCallback(self._answered, losses)
+            ).addCallback(self._answered, terms)
 
-        to_settle = unsettled.vector if seen is None else EMPTY
-        if to_settle or not (is_local and self._forwarder.is_ready):
-            return ensureDeferred(self._after_waits(send, payload, to_settle, is_local))
+        if terms.must_wait() or not (is_local and self._forwarder.is_ready):
+            return ensureDeferred(self._after_waits(send, payload, terms, is_local))
         # Avoid a coroutine, which would add a tenth to the cost of a step.
         try:
             return send(payload, self._runtime.now())
@@ -98,11 +92,10 @@ class StepRequests:
         self,
         send: Callable[[Payload, float], Deferred[Replied | WriteOutcome]],
         payload: Payload,
-        to_settle: VersionVector,
+        terms: Terms,
         is_local: bool,
     ) -> Replied | WriteOutcome:
-        if to_settle:
-            payload = await self._unsettled.settle_into(payload, to_settle)
+        payload = await self._settler.prepare(terms, payload)
         if not is_local:
             # Include this site's writes, so that the cluster's primary undoes none of
             # them.
@@ -117,8 +110,8 @@ class StepRequests:
             await self._barriers.bring_to_site(result.payload)
         return result
 
-    def _answered(self, result: Result, losses: int) -> Replied | WriteOutcome:
-        self._unsettled.learn(result, losses)
+    def _answered(self, result: Result, terms: Terms) -> Replied | WriteOutcome:
+        self._settler.learn(result, terms)
         if isinstance(result, Rejected):
             raise result.error
         assert isinstance(result, (Replied, WriteOutcome)), result
