@@ -192,9 +192,9 @@ class ViewRequests:
 
         :raises BadRequest: if no node has answered under this name.
         """
-        answer = answers.get(name)
-        if answer is None:  # This node itself.
+        if name not in answers:  # ``update`` does not probe this node itself.
             return self.members.view
+        answer = answers[name]
         if isinstance(answer, BadPeerMessage):
             raise BadRequest(f"{name} cannot be added: {answer}")
         if not isinstance(answer, HelloAnswer):

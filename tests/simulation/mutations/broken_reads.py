@@ -98,8 +98,8 @@ MUTATIONS = (
     Mutation(
         "R25",
         "a Redis client that reconnects finds what its new node has",
-        "recent=recent, site",
-        "recent=False, site",
+        "ordered=ordered, recent=recent, site",
+        "ordered=ordered, recent=False, site",
         History(
             "k node=n0 k=3; advance milliseconds=2500",
             modes=("plain",),

@@ -19,6 +19,7 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.node_state.waiting import WaitingRoom
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.messages.options import WHOLE_CLUSTER
 from twisted_kvs.core.messages.peer import Served, ServedAnswer
 from twisted_kvs.core.messages.requests import Ticket
 from twisted_kvs.core.messages.results import Result
@@ -46,8 +47,8 @@ class BlockedPopServer:
     _blocked: BlockedClients
     _serve: Callable[[str, bool], Awaitable[object]]
     """Makes a write request in which only blocked commands run.  Its arguments are the
-    site whose primary runs them (empty for the cluster), and whether they need the
-    votes of a majority."""
+    site whose primary runs them, and whether they need the votes of a majority.
+    It calls ``NodeSteps.run``, which is made later: the write path uses this part."""
 
     def __attrs_post_init__(self) -> None:
         self.room = WaitingRoom(self._runtime.now, self._ask_majority)
@@ -148,9 +149,14 @@ class BlockedPopServer:
         self.room.written(keys if commit.validate is None else None)
         self._serve_soon()
 
-    def wake(self, key: str | None) -> None:
-        """Retry the blocked commands that wait for a key; None stands for all keys."""
-        self.room.written(None if key is None else [key])
+    def wake(self, key: str) -> None:
+        """Retry the blocked commands that wait for a key."""
+        self.room.written([key])
+        self._serve_soon()
+
+    def wake_all(self) -> None:
+        """Retry all blocked commands."""
+        self.room.written(None)
         self._serve_soon()
 
     def _ask_majority(self) -> bool:
@@ -169,7 +175,9 @@ class BlockedPopServer:
             await deferLater(self._runtime.clock, 0)
             with suppress(KVSError):
                 while self.room.parked if with_votes else self.room.ready:
-                    if (site := self._led_site()) is None or (with_votes and site):
+                    if (site := self._led_site()) is None or (
+                        with_votes and site != WHOLE_CLUSTER
+                    ):
                         break
                     await self._runtime.turn.wait_for_time()
                     await self._serve(site, with_votes)
@@ -178,10 +186,10 @@ class BlockedPopServer:
 
     def _led_site(self) -> str | None:
         """
-        Return the site of which this node is the primary.  Return an empty string if it
-        is the primary of the cluster, and None if it is no primary.
+        Return the site of which this node is the primary, or ``WHOLE_CLUSTER``; None if
+        it is no primary.
         """
-        sites = "", self._members.sites.own
+        sites = WHOLE_CLUSTER, self._members.sites.own
         return next(
             (one for one in sites if self._primary_order.of(one).is_primary), None
         )

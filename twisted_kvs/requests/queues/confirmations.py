@@ -50,6 +50,7 @@ class Confirmations:
     _log = Logger()
 
     _runtime: Runtime
+    _replica: Replica
     _remove: Callable[[list[str], Callable[[], Payload]], Awaitable[object]]
     """Deletes receipts: ``ReceiptRemover.remove`` in ``steps/receipt_removal.py``."""
 
@@ -131,11 +132,11 @@ class Confirmations:
             self.past = EMPTY_PAYLOAD
         self._flush_soon()
 
-    def register(self, answerers: Answerers, replica: Replica) -> None:
+    def register(self, answerers: Answerers) -> None:
         """Answer ``AskReceipts``."""
-        answerers.add(AskReceipts, lambda _, request: self.answer(request, replica))
+        answerers.add(AskReceipts, lambda _, request: self.answer(request))
 
-    def answer(self, request: AskReceipts, replica: Replica) -> HeldReceipts:
+    def answer(self, request: AskReceipts) -> HeldReceipts:
         """Return the receipts that this node has confirmed or may still confirm."""
         now = self._runtime.now()
         open_s = now - min(self._open_requests.values(), default=now) + _IN_TRANSIT_S
@@ -147,7 +148,7 @@ class Confirmations:
                 known.add(key)
             # Also keep a receipt whose confirmation is stored here: that confirmation
             # may reach the primary late.
-            if any(one.is_seal for one in replica.antichains.durable(key)):
+            if any(one.is_seal for one in self._replica.antichains.durable(key)):
                 known.add(key)
         return HeldReceipts([k for k, age in ages if k in known or age < open_s])
 

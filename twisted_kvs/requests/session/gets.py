@@ -48,7 +48,8 @@ class DirectGets:
             self._send_gets(primary)
 
     def _send_gets(self, primary: Name | None) -> None:
-        gets = self._gets[: GETS_MAX if primary else None]
+        """Send the next GETs, or decline all if there is no healthy primary."""
+        gets = self._gets[:GETS_MAX] if primary else self._gets.copy()
 
         def answered(answer: DirectAnswer | Declined) -> None:
             replies = self._past.learn_direct(answer)

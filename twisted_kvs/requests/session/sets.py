@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from typing import TypeAlias
 
 from attrs import define
 from twisted.internet.defer import Deferred, fail
@@ -32,6 +33,8 @@ from .shared_requests import HasLeft, Part, SharedRequests, postpone_always
 
 # Attributes of an enum are slow before Python 3.12.
 _PUT, _BATCH = Operation.PUT, Operation.BATCH
+SetQueue: TypeAlias = SharedRequests[str, Write]
+"""Collects the SETs of one turn, in a request for the primary of each site."""
 
 
 @define(eq=False, repr=False, slots=False)
@@ -50,59 +53,61 @@ class SessionSets:
 
     def __attrs_post_init__(self) -> None:
         runtime, coalescer = self._runtime, self._coalescer
-        sites = self._sites
-        self._options = RequestOptions(
-            placement=Placement(ordered=not sites.is_solitary, site=sites.own)
-        )
         # SETs that wait for a commit are collected as long as the coalescer collects
         # writes.  Other SETs share only a request, as forwarded ones do.
         shares_commit = self._settler.writes_wait_for_commit
         always = partial(postpone_always, runtime, coalescer)
-        self.sets: SharedRequests[None, Write] = SharedRequests(
+        self._local_sets: SetQueue = SharedRequests(
             runtime.now,
             postpone=coalescer.call_before_flush if shares_commit else always,
             send=self._write,
             is_eager=not shares_commit,
         )
         """Takes the unconditional SETs that this node writes itself."""
-        self._forwarded_sets: SharedRequests[None, Write] = SharedRequests(
+        self._forwarded_sets: SetQueue = SharedRequests(
             runtime.now, postpone=always, send=self._write, is_eager=True
         )
         """Takes the lone SETs for a healthy primary."""
 
-    def sets_for(self, write: Write) -> SharedRequests[None, Write] | None:
+    def queue_for(self, write: Write) -> SetQueue | None:
         """Return the queue for a client's single SET; None if the SET needs a step."""
         if not self._door.is_settable(write.key):
             return None
         if self._door.may_set(self._past):
-            return self.sets
+            return self._local_sets
         # A SET with a TTL needs a step, so that the primary starts the TTL.
         is_direct = not write.expires and self._direct_reads.primary()
         return self._forwarded_sets if is_direct else None
 
-    def set(self, sets: SharedRequests[None, Write], part: Part[Write]) -> None:
+    def set(self, queue: SetQueue, part: Part[Write]) -> None:
         """Execute one client's single SET, in a shared request if many are active."""
-        should_share = sets is self._forwarded_sets and self._in_flight.count
-        if (should_share or not sets.sends_alone(None)) and sets.share(None, part):
+        site = self._sites.own
+        should_share = queue is self._forwarded_sets and self._in_flight.count
+        if (should_share or not queue.sends_alone(site)) and queue.share(site, part):
             return
         try:
-            writing = self._write(None, part.items, part.has_left)
+            writing = self._write(site, part.items, part.has_left)
         except KVSError:
             writing = fail()
         writing.addBoth(part.done)
 
+    def set_here(self, part: Part[Write]) -> None:
+        """Execute the SETs of a pipeline, for which ``Door.may_set`` has said yes."""
+        self._local_sets.add(self._sites.own, part)
+
     def _write(
-        self, _: None, writes: Sequence[Write], client_left: HasLeft | None
+        self, site: str, writes: Sequence[Write], client_left: HasLeft
     ) -> Deferred[list[Reply]]:
         """Make one request of SETs, all or none; the last one of each key counts."""
         last = tuple({write.key: write for write in writes}.values())
         operation = _BATCH if len(last) > 1 else _PUT
         terms = self._settler.terms_for_sets()
+        placement = Placement(ordered=not self._sites.is_solitary, site=site)
         writing = self._writes.change(
             operation,
             last,
             self._past.payload,
-            terms.add_to(self._options),
+            terms.add_to(RequestOptions(placement=placement)),
             waits=True,
             client_left=client_left,
         )

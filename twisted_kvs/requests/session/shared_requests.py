@@ -43,6 +43,11 @@ Done: TypeAlias = Callable[[list[Reply] | Failure], object]
 """Takes the outcomes of the items that have run, or the failure of their request."""
 
 
+def never_leaves() -> bool:
+    """The ``HasLeft`` of commands that run even if their client has given up."""
+    return False
+
+
 class Part(Struct, Generic[_Item]):
     """One client's part of a shared request."""
 
@@ -50,8 +55,7 @@ class Part(Struct, Generic[_Item]):
     """Its steps, or the writes of its SETs."""
     keys: int
     size: int
-    has_left: HasLeft | None
-    """None if the items only read."""
+    has_left: HasLeft
     done: Done
 
 
@@ -83,7 +87,7 @@ class SharedRequests(Generic[_Route, _Item]):
 
     def __attrs_post_init__(self) -> None:
         self._unshared_left = 0
-        self.open: dict[_Route, _Request[_Item]] = {}
+        self._open: dict[_Route, _Request[_Item]] = {}
 
     def sends_alone(self, route: _Route) -> bool:
         """
@@ -91,7 +95,7 @@ class SharedRequests(Generic[_Route, _Item]):
         few clients are active.
         """
         self._unshared_left -= 1
-        return self._unshared_left >= 0 and route not in self.open
+        return self._unshared_left >= 0 and route not in self._open
 
     def add(self, route: _Route, part: Part[_Item]) -> None:
         """
@@ -106,7 +110,7 @@ class SharedRequests(Generic[_Route, _Item]):
         Queue commands for this turn's shared request.  Return False if the node is
         idle; the caller then sends them alone.
         """
-        request = self.open.get(route)
+        request = self._open.get(route)
         if request is not None:
             keys, size = request.keys + part.keys, request.size + part.size
             if keys <= WRITES_MAX and size <= SHARED_BYTES_MAX:
@@ -115,7 +119,7 @@ class SharedRequests(Generic[_Route, _Item]):
                 return True
         elif not self._postpone(lambda: self._end_turn(route)):
             return False
-        self.open[route] = _Request(self._now(), [part], part.keys, part.size)
+        self._open[route] = _Request(self._now(), [part], part.keys, part.size)
         if request is not None:
             # Send the full request now, so that the turn's budget sees how long it
             # takes.
@@ -123,7 +127,7 @@ class SharedRequests(Generic[_Route, _Item]):
         return True
 
     def _end_turn(self, route: _Route) -> None:
-        request = self.open.pop(route)
+        request = self._open.pop(route)
         if self._is_eager:
             self._unshared_left = UNSHARED_MAX if len(request.parts) <= FEW_PARTS else 0
         if self._now() - request.since > LONG_WAIT_S:
@@ -136,7 +140,7 @@ class SharedRequests(Generic[_Route, _Item]):
         for at in range(0, len(parts), size):
             staying = []
             for part in parts[at : at + size]:
-                if part.has_left is not None and part.has_left():
+                if part.has_left():
                     part.done(Failure(ClientLeft()))
                 else:
                     staying.append(part)
@@ -145,7 +149,7 @@ class SharedRequests(Generic[_Route, _Item]):
 
     def _send_parts(self, route: _Route, parts: list[Part[_Item]]) -> None:
         def any_has_left() -> bool:
-            return any(part.has_left is not None and part.has_left() for part in parts)
+            return any(part.has_left() for part in parts)
 
         def answered(outcomes: list[Reply]) -> None:
             end, finished = 0, []

@@ -9,7 +9,7 @@ Rules: R49, late elements; R54, direct reads; R59, shared requests.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import cast
 
@@ -33,7 +33,14 @@ from twisted_kvs.requests.steps.sending import Routing, StepBatch
 from twisted_kvs.requests.steps.step_requests import StepRequests
 from twisted_kvs.requests.write.coalescer import WriteCoalescer
 
-from .shared_requests import Done, HasLeft, Part, SharedRequests, postpone_always
+from .shared_requests import (
+    Done,
+    HasLeft,
+    Part,
+    SharedRequests,
+    never_leaves,
+    postpone_always,
+)
 
 LONG_REPLY_BYTES = 128 * 1024
 """Longer replies are decoded in a turn that has time for them."""
@@ -57,7 +64,9 @@ class SessionSteps:
 
     def __attrs_post_init__(self) -> None:
         runtime = self._runtime
-        self._direct_routing = Routing(_READS, True, site=runtime.settings.site)
+        self._direct_routing = Routing(
+            needs=_READS, ordered=True, site=runtime.settings.site
+        )
         """The routing of the steps that may be a direct read."""
         self._steps: SharedRequests[Routing, StepPlan] = SharedRequests(
             runtime.now,
@@ -68,7 +77,7 @@ class SessionSteps:
         )
 
     def send(
-        self, batch: StepBatch, routing: Routing, has_left: Callable[[], bool]
+        self, batch: StepBatch, routing: Routing, has_left: HasLeft
     ) -> Deferred[list[Reply]]:
         """
         Send one client's steps, which run in their order, at least the first one.
@@ -79,7 +88,9 @@ class SessionSteps:
         :returns: the outcome of each step that has run; see ``run_steps``.
         """
         is_write = routing.needs is not _READS
-        if is_write and has_left():
+        if not is_write:
+            has_left = never_leaves  # A late read does no harm.
+        elif has_left():
             return fail(ClientLeft())
         is_local_read = not (is_write or self._step_routes.goes_elsewhere(routing))
         # Share a message if other requests are running: waiting for them costs less.
@@ -92,19 +103,17 @@ class SessionSteps:
             or not self._door.has_shortcuts
             or (not should_share and self._steps.sends_alone(routing))
         ):
-            return self._send(routing, batch.plans, has_left if is_write else None)
+            return self._send(routing, batch.plans, has_left)
         outcomes: Deferred[list[Reply]] = Deferred()
         # A Deferred takes a failure for a result, too.
         done = cast(Done, outcomes.callback)
-        left = has_left if is_write else None
-        self._steps.add(routing, Part(batch.plans, batch.keys, batch.size, left, done))
+        self._steps.add(
+            routing, Part(batch.plans, batch.keys, batch.size, has_left, done)
+        )
         return outcomes
 
     def _send(
-        self,
-        routing: Routing,
-        plans: Sequence[StepPlan],
-        client_left: HasLeft | None = None,
+        self, routing: Routing, plans: Sequence[StepPlan], client_left: HasLeft
     ) -> Deferred[list[Reply]]:
         def request() -> Deferred[list[Reply]]:
             return self._step_requests.request(

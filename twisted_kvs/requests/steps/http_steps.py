@@ -17,7 +17,7 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import Sites
 from twisted_kvs.commands.replies import Popped, Reply, unpack_reply
 from twisted_kvs.commands.steps import StepPlan
-from twisted_kvs.core.messages.options import RequestOptions
+from twisted_kvs.core.messages.options import WHOLE_CLUSTER, RequestOptions
 from twisted_kvs.core.messages.requests import StepKind, Write
 from twisted_kvs.core.messages.results import Replied, Result, WriteOutcome
 from twisted_kvs.core.payload import Payload
@@ -91,10 +91,10 @@ class HttpSteps:
         # The conditions of HTTP clients are exclusive in the whole cluster (R39).
         is_local = ordered and not conditions and plan.needs is not StepKind.DECISION
         is_local = is_local and not self._site_rules.is_ordered(plan)
-        site = self._sites.own if is_local else ""
-        routing = Routing(plan.needs, ordered, site=site)
+        site = self._sites.own if is_local else WHOLE_CLUSTER
+        routing = Routing(needs=plan.needs, ordered=ordered, site=site)
         if self._site_rules.needs_majority(plan):
-            routing = Routing(plan.needs, True, majority=True)
+            routing = Routing(needs=plan.needs, ordered=True, majority=True)
         options = replace(options, steps=self._step_sender.steps_of([plan], routing))
 
         def request(routing: Routing, past: Payload) -> Deferred[Result]:

@@ -19,6 +19,7 @@ from twisted_kvs.commands.replies import Reply, unpack_reply
 from twisted_kvs.commands.steps import MAJORITY, StepPlan
 from twisted_kvs.commands.steps import plan as plan_step
 from twisted_kvs.commands.table import DROP_EXPIRED, KEEP
+from twisted_kvs.core.messages.options import WHOLE_CLUSTER
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.requests.local.site_rules import SiteRules
@@ -42,7 +43,7 @@ class NodeSteps:
         calls: list[list[str]],
         *,
         recent: bool = False,
-        site: str = "",
+        site: str = WHOLE_CLUSTER,
         majority: bool = False,
     ) -> list[Reply]:
         """
@@ -50,12 +51,18 @@ class NodeSteps:
         site, each as a step; return the outcomes of those that have run.
         """
         plans = [plan_own(command, call, self._runtime.settings) for call in calls]
-        routing = Routing(plans[0].needs, True, recent, site, majority=majority)
+        routing = Routing(
+            needs=plans[0].needs,
+            ordered=True,
+            recent=recent,
+            site=site,
+            majority=majority,
+        )
         # Fields also expire in the target of a mirror, even while its link is down.
         routing = replace(routing, is_owner=command is DROP_EXPIRED)
         result = await self._step_requests.request(plans, routing, EMPTY_PAYLOAD)
         if unpack_reply(result.replies[0]) == MAJORITY:
-            routing = replace(routing, site="", majority=True)
+            routing = replace(routing, site=WHOLE_CLUSTER, majority=True)
             result = await self._step_requests.request(plans, routing, EMPTY_PAYLOAD)
         return list(map(unpack_reply, result.replies))
 
@@ -68,7 +75,7 @@ class NodeSteps:
         ]
         for is_ordered, batch in groupby(keys, ordered.__contains__):
             calls = [[key] for key in batch]
-            site = "" if is_ordered else self._sites.own
+            site = WHOLE_CLUSTER if is_ordered else self._sites.own
             while calls:
                 del calls[: len(await self.run(KEEP, calls, site=site))]
 

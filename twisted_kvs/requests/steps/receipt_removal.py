@@ -53,7 +53,7 @@ class ReceiptRemover:
         # Bypass ``StepRequests``, whose barriers would wait for other writes.
         def send() -> Deferred[Result]:
             until, past = self._runtime.now() + limit_s, pops()
-            routing = Routing(StepKind.WRITES, True)
+            routing = Routing(needs=StepKind.WRITES, ordered=True)
             return self._step_sender.send(
                 (), routing, past, options, until=until, waits=True
             )

@@ -22,6 +22,7 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.replies import Popped, Reply
 from twisted_kvs.commands.steps import ALONE, LEAVE_SITE, MAJORITY, NOT_READY
 from twisted_kvs.core.errors import Overloaded, Unanswered, WritesLost
+from twisted_kvs.core.messages.options import WHOLE_CLUSTER
 from twisted_kvs.core.messages.requests import StepKind
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.requests.queues.confirmations import Confirmations, OnReplySent
@@ -82,14 +83,16 @@ class StepRunner:
 
         :param since: when the first try was not ready.
         """
-        times = since, self._runtime.now()
+        began = self._runtime.now()
         # Check the batch, too: the last try of a blocked pop is routed as a write, but
         # may fetch a pop.
         if StepKind.DECISION in (routing.needs, batch.needs):
-            running = self._decide(client, batch, routing, client.waits)
+            running = self._decide(client, batch, routing, may_repeat=client.waits)
         else:
             running = client.send(batch, routing)
-        return running.addCallback(self._send_again, client, batch, routing, times)
+        return running.addCallback(
+            self._send_again, client, batch, routing, since=since, began=began
+        )
 
     def _send_again(
         self,
@@ -97,10 +100,14 @@ class StepRunner:
         client: StepClient,
         batch: StepBatch,
         routing: Routing,
-        times: tuple[float | None, float],
+        *,
+        since: float | None,
+        began: float,
     ) -> list[Reply] | Deferred[list[Reply]]:
-        """:param times: when the first try was not ready, and when this one began."""
-        since, began = times
+        """
+        :param since: when the first try was not ready; None if this is the first.
+        :param began: when this try began.
+        """
         if outcomes[0] == NOT_READY:
             now, settings = self._runtime.now(), self._runtime.settings
             # Count only the last wait: a lock may outlast many handovers.
@@ -128,7 +135,9 @@ class StepRunner:
             return self.run(client, first, routing)
         if outcomes[0] == MAJORITY:
             first = StepBatch.of(batch.plans[0])
-            with_votes = replace(routing, ordered=True, site="", majority=True)
+            with_votes = replace(
+                routing, ordered=True, site=WHOLE_CLUSTER, majority=True
+            )
             return self.run(client, first, with_votes)
         if outcomes[0] != LEAVE_SITE:
             return outcomes
@@ -136,10 +145,15 @@ class StepRunner:
         pops = StepBatch()
         for plan in takewhile(batch.plans[0].__eq__, batch.plans):
             pops.add(StepBatch.of(plan))
-        return self.run(client, pops, Routing(StepKind.DECISION, True))
+        return self.run(client, pops, Routing(needs=StepKind.DECISION, ordered=True))
 
     def _decide(
-        self, client: StepClient, batch: StepBatch, routing: Routing, may_repeat: bool
+        self,
+        client: StepClient,
+        batch: StepBatch,
+        routing: Routing,
+        *,
+        may_repeat: bool,
     ) -> Deferred[list[Reply]]:
         """Run steps that may pop; a lone pop without an answer gets a new request."""
 
@@ -150,7 +164,7 @@ class StepRunner:
             first = outcomes.value if isinstance(outcomes, Failure) else outcomes[0]
             is_unknown = isinstance(first, Unanswered) and type(first) is not WritesLost
             if is_unknown and may_repeat and batch.is_lone_pop():
-                return self._decide(client, batch, routing, False)
+                return self._decide(client, batch, routing, may_repeat=False)
             if isinstance(outcomes, Failure):
                 return fail(outcomes)
             return [self.hand_out(client, outcome) for outcome in outcomes]

@@ -76,7 +76,7 @@ class LongBatches:
                 if values:
                     batch.accepted, batch.values = [accepted], values
                     self._batch_writer.apply_long(batch, versions)
-                    self._pop_server.wake(None)  # Blocked clients come first (R44).
+                    self._pop_server.wake_all()  # Blocked clients come first (R44).
                 return bool(values)
 
             answer = self._executor.execute_as(request, add)

@@ -98,12 +98,12 @@ class LoneCommands:
                 return True
         elif (
             command is not None
-            and (sets := self._sets.sets_for(command))
+            and (queue := self._sets.queue_for(command))
             and not client.has_left()
         ):
             self._connection.begin_alone(began, data)
             done = partial(self._finish_set, data)
-            self._sets.set(sets, Part((command,), 1, len(data), client.has_left, done))
+            self._sets.set(queue, Part((command,), 1, len(data), client.has_left, done))
             return True
         short = parse_short(data, 0, state.settings.body_bytes_max)
         if short is None or short[1] != len(data):

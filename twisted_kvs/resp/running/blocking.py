@@ -174,7 +174,9 @@ class BlockingCommand:
             is_global = self._call.command.writes or rules.is_ordered(planned)
             site = "" if is_global else node.members.sites.own
             majority = rules.needs_majority(planned)
-            routing = Routing(needs, True, recent, site, majority=majority)
+            routing = Routing(
+                needs=needs, ordered=True, recent=recent, site=site, majority=majority
+            )
         [outcome] = await node.steps.run(self, batch, routing)
         client.has_used_keys = True
         if not isinstance(outcome, Shaped):
