@@ -234,7 +234,7 @@ class NoLossTests(TogetherCase):
         self.assertTrue(self.node(1).replica.durable.retired.head)
         self.hold_gossip()
         self.write_early(0)
-        routed = self.patch(self.node(1).steps, "request", None)
+        routed = self.patch(self.node(1).step_requests, "request", None)
         for _ in range(2):
             self.assertEqual(self.reply(1, "GET k"), b"new")
         routed.restore()
