@@ -74,7 +74,7 @@ class UnreadTests(CappedCase):
         [row] = [one for one in disk.open_commit.insert if is_internal(one.key)]
         early = VersionSummary(row.key, len(row.value or b""), row.ts, 0, START)
         patch = self.patch(disk, "by_key", lambda first: iter([early]))
-        node.evictor.evict({"list": math.inf})
+        node.evictions.evict({"list": math.inf})
         node.compactor.rows.sweep_at_cap()
         patch.restore()
         self.cluster.advance(20)

@@ -199,7 +199,7 @@ class PartitionTests(CappedCase):
         client.put(self.names[0], "key", "second")
         client.put(self.names[2], "key", "third")
         client.put(self.names[0], "other", 1)
-        self.node(0).evictor.evict({"key": math.inf})
+        self.node(0).evictions.evict({"key": math.inf})
         self.heal()
         self.assertEqual(self.ask("GET", "key"), b"third")
 
@@ -219,7 +219,7 @@ class SlowClockTests(CappedCase):
         self.cluster.network.partition(*[[name] for name in self.names])
         self.cluster.advance(5)
         for at in evicting:
-            self.assertTrue(self.node(at).evictor.evict({"key": math.inf}))
+            self.assertTrue(self.node(at).evictions.evict({"key": math.inf}))
             self.node(at).committer.kick()
 
     def assert_ends_with(self, value: bytes | None) -> None:

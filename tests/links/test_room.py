@@ -181,7 +181,9 @@ class LimitTests(RoomCase):
         self.start(capped())
         for before in range(0, 20_000, 1000):
             self.mirror(Write(f"{PARTS}a", fields(1000, b"1", before=before).pack()))
-        self.assertTrue(CAP // 2 < self.primary.evictor.data_bytes <= MIRRORS_MAX)
+        self.assertTrue(
+            CAP // 2 < self.primary.readable_size.durable_bytes <= MIRRORS_MAX
+        )
 
     def test_hashes_count_as_they_are_stored(self) -> None:
         """Five hashes fit as a request, but not in the store."""

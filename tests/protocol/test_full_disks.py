@@ -12,7 +12,7 @@ from tests.selection import slow
 from twisted_kvs.core.errors import StorageFull
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.replica.state import Commit, CommitResult
-from twisted_kvs.eviction import evictor
+from twisted_kvs.eviction import capacity
 from twisted_kvs.replication.compaction import backpressure
 from twisted_kvs.simulation.world.disk import SimulatedDisk
 from twisted_kvs.web.answers import Answers
@@ -143,7 +143,7 @@ class ShortTests(FailoverCase):
 
     def test_many_small_keys(self) -> None:
         """They count with what they take on the disk, also over several rounds."""
-        self.patch(evictor, "ESTIMATE_QUERIES", 1)
+        self.patch(capacity, "ESTIMATE_QUERIES", 1)
         self.begin(data_bytes_max=2**30, eviction_policy="allkeys-lru")
         self.lines[0].ask("MSET", *[word for n in range(300) for word in (n, 1)])
         self.assertEqual(self.lack(30_000, "a"), [0])

@@ -14,7 +14,7 @@ Rule: R45, eviction.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from attrs import define
@@ -30,6 +30,8 @@ from twisted_kvs.storage.committer import Committer
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 
 from .census import Census
+from .evictor import Evictor
+from .readable_size import ReadableSize
 
 FREE_DIVISOR = 10
 """Mirrors leave the cap divided by this number to the cluster's own writes."""
@@ -59,10 +61,8 @@ class Room:
     _committer: Committer
     _storage: SqliteStorage
     _census: Census
-    _applied_bytes: Callable[[], int]
-    """Returns the size of all data, with the writes that are not durable yet."""
-    _is_exhausted: Callable[[], bool]
-    """Returns whether eviction has found no more keys, so that all data is kept."""
+    _readable_size: ReadableSize
+    _evictor: Evictor
 
     def limits_mirrors(self) -> bool:
         """Whether a replica has a cap, or this node's disk is nearly full."""
@@ -100,7 +100,9 @@ class Room:
 
     def _check_cap(self, limit: _Limit, growth: int) -> None:
         most = limit.kept_max - growth
-        if self._applied_bytes() <= most or self._fits_last_count(limit, growth):
+        if self._readable_size.applied_bytes() <= most or self._fits_last_count(
+            limit, growth
+        ):
             return
         if self._kept_bytes(limit) > most:
             data = "the data that cannot be evicted" if limit.evicts else "the data"
@@ -113,7 +115,7 @@ class Room:
 
     def _fits_last_count(self, limit: _Limit, growth: int) -> bool:
         """Whether a write need not wait for a census that is running."""
-        if not limit.evicts or self._is_exhausted():
+        if not limit.evicts or self._evictor.finds_no_victim:
             return False
         self._census.refresh()
         last, running = self._census.last, self._census.running
@@ -125,12 +127,13 @@ class Room:
         )
 
     def _kept_bytes(self, limit: _Limit) -> int:
-        if not limit.evicts or self._is_exhausted():
-            return self._applied_bytes()
+        if not limit.evicts or self._evictor.finds_no_victim:
+            return self._readable_size.applied_bytes()
         self._census.refresh()
         if self._census.running or not (count := self._census.last):
             raise NotReady("this node is measuring the room for links; try again")
-        return min(self._applied_bytes(), count.kept_bytes(limit.cap.policy))
+        applied_bytes = self._readable_size.applied_bytes()
+        return min(applied_bytes, count.kept_bytes(limit.cap.policy))
 
     def _limits(self, *, for_mirror: bool) -> Iterator[_Limit]:
         """

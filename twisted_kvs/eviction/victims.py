@@ -104,6 +104,11 @@ class Victims:
         # partitioned without knowing it (R53).
         return key not in self._majority_keys and key not in self._linked_keys
 
+    def protected_kinds(self) -> list[str]:
+        """Name the kinds of keys that this node has, and that no policy evicts."""
+        protected = ["majority keys"] * bool(self._runtime.settings.majority_keys)
+        return protected + ["the keys of links"] * self._linked_keys.any
+
     def without_spared(self, proposed: list[VersionSummary]) -> list[VersionSummary]:
         """Skip the hashes that were proposed only because their fields expire (R63)."""
         if not self._is_volatile:

@@ -311,7 +311,7 @@ MUTATIONS = (
     Mutation(
         "R45",
         "expired values count for the cap",
-        "self.replica.count_expired(now.expires)",
+        "self._replica.count_expired(now.expires)",
         "return 0",
         "tests.eviction.test_counting.UnreadTests.test_expired_values",
     ),

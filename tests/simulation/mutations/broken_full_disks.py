@@ -15,7 +15,7 @@ MUTATIONS = (
     Mutation(
         "R6",
         "writes use the room that is kept for deletes",
-        "return StorageFull(_DISK_FULL)",
+        "return StorageFull(DISK_FULL)",
         "return None",
         "tests.protocol.test_full_disks.ShortTests.test_all_replicas",
     ),
@@ -38,8 +38,8 @@ MUTATIONS = (
     Mutation(
         "R6",
         "deletes outrun a replica with a full disk",
-        "if is_bulk_delete and",
-        "if False and",
+        "self._capacity.check_bulk_delete()",
+        "pass",
         "tests.protocol.test_full_disks.ShortTests."
         "test_deletes_wait_for_a_slow_replica",
     ),
@@ -60,8 +60,8 @@ MUTATIONS = (
     Mutation(
         "R6",
         "a rewrite that cannot fit is committed",
-        "if size > SMALL_BYTES:\n            waiting",
-        "if False:\n            waiting",
+        "self._capacity.check_large_write(size)",
+        "pass",
         "tests.protocol.test_full_disks.ShortTests.test_a_rewrite_that_does_not_fit",
     ),
     Mutation(

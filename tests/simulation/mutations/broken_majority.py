@@ -113,7 +113,7 @@ MUTATIONS = (
     Mutation(
         "R45",
         "a replica evicts before it has the reads of the other side",
-        " or self.read_sharing.awaits_reads()",
+        " or self._read_sharing.awaits_reads()",
         "",
         "tests.eviction.test_sessions.SessionTests.test_writes_at_the_heal",
     ),

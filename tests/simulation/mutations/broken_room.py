@@ -52,8 +52,8 @@ MUTATIONS = (
     Mutation(
         "links",
         "a full cache takes no prices",
-        "return min(self._applied_bytes(), count.kept_bytes(limit.cap.policy))",
-        "return self._applied_bytes()",
+        "return min(applied_bytes, count.kept_bytes(limit.cap.policy))",
+        "return applied_bytes",
         f"{_ROOM}.CacheTests.test_a_full_cache_takes_its_prices",
     ),
     Mutation(

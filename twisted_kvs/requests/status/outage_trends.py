@@ -20,7 +20,7 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, Name, leq, meet
 from twisted_kvs.core.replica.replica import Replica
-from twisted_kvs.eviction.evictor import Evictor
+from twisted_kvs.eviction.readable_size import ReadableSize
 from twisted_kvs.metrics import Metric, gauge
 from twisted_kvs.replication.compaction.compactor import Compactor
 from twisted_kvs.replication.primary import PrimaryOrder
@@ -56,7 +56,7 @@ class OutageTrends:
     _committer: Committer
     _storage: SqliteStorage
     _compactor: Compactor
-    _evictor: Evictor
+    _readable_size: ReadableSize
     _primary_order: PrimaryOrder
 
     def __attrs_post_init__(self) -> None:
@@ -78,7 +78,9 @@ class OutageTrends:
         now = self._runtime.now()
         if not self._samples or now - self._samples[-1].at >= SAMPLE_INTERVAL_S:
             cap = self._runtime.settings.data_bytes_max
-            is_at_cap = bool(cap and self._evictor.data_bytes >= AT_CAP_FRACTION * cap)
+            is_at_cap = bool(
+                cap and self._readable_size.durable_bytes >= AT_CAP_FRACTION * cap
+            )
             size = self._storage.size_bytes
             self._samples.append(_Sample(now, size, is_at_cap))
         if self.no_primary_s() is None:
@@ -99,7 +101,7 @@ class OutageTrends:
     def waiting_bytes(self) -> int:
         """Return the stored bytes that no client reads; compaction frees most."""
         usage = self._storage.usage
-        return usage.tombstones + max(0, usage.data - self._evictor.data_bytes)
+        return usage.tombstones + max(0, usage.data - self._readable_size.durable_bytes)
 
     def growth_bytes_per_s(self) -> float:
         """

@@ -9,7 +9,10 @@ from attrs import define
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import as_dict
 from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.eviction.capacity import Capacity
 from twisted_kvs.eviction.evictor import Evictor
+from twisted_kvs.eviction.outdated import OutdatedWrites
+from twisted_kvs.eviction.readable_size import ReadableSize
 from twisted_kvs.replication.compaction.compactor import Compactor
 from twisted_kvs.storage.committer import Committer
 from twisted_kvs.storage.sqlite.store import SqliteStorage
@@ -39,13 +42,16 @@ class StoreStatus:
     _storage: SqliteStorage
     _compactor: Compactor
     _evictor: Evictor
+    _readable_size: ReadableSize
+    _capacity: Capacity
+    _outdated: OutdatedWrites
     _trends: OutageTrends
 
     def figures(self) -> StoreFigures:
         """Return the size and health of the store."""
         return StoreFigures(
             size_bytes=self._storage.size_bytes,
-            data_bytes=self._evictor.data_bytes,
+            data_bytes=self._readable_size.durable_bytes,
             evicted_keys=self._evictor.evicted,
             commits_fail=self._committer.is_failing,
         )
@@ -77,14 +83,14 @@ class StoreStatus:
         settings, evictor = self._runtime.settings, self._evictor
         usage, bypass = self._storage.usage, self._replica.bypass
         return {
-            "bytes": evictor.data_bytes,
+            "bytes": self._readable_size.durable_bytes,
             "bytes_max": settings.data_bytes_max,
             "tombstone_bytes": usage.tombstones,
             "policy": settings.eviction_policy,
             "evicted_keys": evictor.evicted,
-            "dropped_writes": evictor.outdated.dropped,
+            "dropped_writes": self._outdated.dropped,
             "refuses_writes": evictor.refuses,
-            "other_caps": list(evictor.other_caps()),
+            "other_caps": list(self._capacity.other_caps()),
             "bypassed": bypass.members if bypass else [],
         }
 

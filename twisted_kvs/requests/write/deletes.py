@@ -26,7 +26,7 @@ from twisted_kvs.core.messages.requests import (
 )
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Antichain, Version, visible
-from twisted_kvs.eviction.evictor import Evictor
+from twisted_kvs.eviction.evictions import Evictions
 from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.requests.accepted import NewValue
 from twisted_kvs.requests.door import Door
@@ -42,7 +42,7 @@ class Deletes:
     _replica: Replica
     _standing: OwnStanding
     _door: Door
-    _evictor: Evictor
+    _evictions: Evictions
 
     def needs_tombstone(self, write: Write, request: KeyRequest) -> bool:
         """
@@ -55,7 +55,7 @@ class Deletes:
         return not write.checks_only and (
             replica.has_value(write.key)
             or _may_have_expired_fields(stored := replica.antichains.outline(write.key))
-            or self._evictor.may_have_evicted(stored)
+            or self._evictions.may_have_evicted(stored)
             or self._door.lacks(request)
             or write.key in (request.options.hidden or ())
         )
@@ -71,7 +71,7 @@ class Deletes:
         Return the values to write for the edits that steps have made, without the
         deletes that need no tombstone.
         """
-        evicted, siblings = self._evictor.may_have_evicted, context.state.outline
+        evicted, siblings = self._evictions.may_have_evicted, context.state.outline
 
         def must_delete(edit: Edit, stored: Antichain) -> bool:
             # The value may have been evicted here, and renewed elsewhere (R45).

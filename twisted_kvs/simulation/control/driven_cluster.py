@@ -116,7 +116,7 @@ class DrivenCluster:
     def evict(self, at: int, key: str) -> bool:
         """Let a replica evict a key; return whether it did."""
         node = self.cluster.nodes[self._names[self._plan.site(at)]]
-        evictions = node.evictor.evict({key: math.inf})
+        evictions = node.evictions.evict({key: math.inf})
         node.committer.kick()
         return bool(evictions)
 

@@ -129,7 +129,7 @@ class MajorityClients(ScriptedClients):
             if is_awake and rng.random() < _EVICT_CHANCE:
                 old = f"{_LOCK}{rng.randint(0, len(self._holders))}"
                 key = rng.choice((_COUNTER, _LIST, _VALUE, self._lock(rng), old, old))
-                process.node.evictor.evict({key: math.inf})
+                process.node.evictions.evict({key: math.inf})
                 process.node.committer.kick()
 
     def _work(self, rng: Random) -> Script:
