@@ -24,8 +24,9 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Sequence
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
+import msgspec
 from attrs import define
 from twisted.internet.defer import Deferred, DeferredQueue, succeed
 from twisted.logger import Logger
@@ -35,6 +36,13 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.view_changes import ViewChange
 from twisted_kvs.core.causality import Name, VersionVector, actor_name, lacking, leq
 from twisted_kvs.core.messages.peer import Standing
+from twisted_kvs.core.messages.results import (
+    Listed,
+    Read,
+    Rejected,
+    Replied,
+    VersionsResult,
+)
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.metrics import Metric, gauge
 from twisted_kvs.storage.committer import Committer
@@ -44,6 +52,7 @@ from twisted_kvs.waiters import Waiters
 from .replica_set import ReplicaSet
 
 _SERVING = Standing.SERVING  # Attributes of an enum are slow before Python 3.12.
+_Shown = TypeVar("_Shown", Read, Listed, VersionsResult, Replied, Replied | Rejected)
 
 
 class ExchangeRequest(NamedTuple):
@@ -133,6 +142,12 @@ class OwnStanding:
     def is_fresh(self) -> bool:
         """Whether this node's answers need not be marked as stale."""
         return self.serves and not self._serves_stale
+
+    def mark_if_stale(self, result: _Shown) -> _Shown:
+        """Return a result, marked as stale if this node has not caught up (R15)."""
+        if self.is_fresh:
+            return result
+        return msgspec.structs.replace(result, fresh=False)
 
     def is_write_fresh(self, *, was_fresh: bool) -> bool:
         """

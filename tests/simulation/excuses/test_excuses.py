@@ -14,8 +14,8 @@ from twisted_kvs.core.crdt import join
 from twisted_kvs.core.gc import compaction
 from twisted_kvs.core.replica import replica
 from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.primary import PrimaryOrder
-from twisted_kvs.requests.door import Door
 from twisted_kvs.simulation.checks.crdts import COUNTER, HASH
 from twisted_kvs.simulation.checks.stability import StabilityChecks
 from twisted_kvs.simulation.excuses.events import Cause
@@ -105,7 +105,9 @@ class DeadMemberTests(ExcuseCase):
 
     def test_another_read_does_not(self) -> None:
         """Here the replica flags every answer."""
-        self.patch(Door, "mark_if_stale", lambda _, read: replace(read, fresh=False))
+        self.patch(
+            OwnStanding, "mark_if_stale", lambda _, read: replace(read, fresh=False)
+        )
         with self.caught("staleness", "flagged an answer"):
             self.clients.get(0, 0, 0)
 

@@ -24,6 +24,7 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.requests.door import Door
 from twisted_kvs.requests.early_answers.at_primary import EarlyAnswers
+from twisted_kvs.requests.freshness.catch_up_check import CatchUpCheck
 from twisted_kvs.requests.freshness.causal_fetch import CausalFetch
 from twisted_kvs.requests.freshness.staleness import StalenessBound
 from twisted_kvs.requests.request import KeyRequest
@@ -46,6 +47,7 @@ class ReplicaWrites:
     _replica_set: ReplicaSet
     _replica: Replica
     _door: Door
+    _catch_up_check: CatchUpCheck
     _causal_fetch: CausalFetch
     _staleness_bound: StalenessBound
     _early_answers: EarlyAnswers
@@ -60,7 +62,7 @@ class ReplicaWrites:
         causal payload names.
         """
         if self._retries.find(request) is None:
-            self._door.check(request)
+            self._catch_up_check.check(request)
             if request.is_large:
                 return await self._large_writes.preload(request, self.execute)
             request, _ = await self._staleness_bound.prepare(request)

@@ -17,7 +17,7 @@ from twisted_kvs.commands.node_state.step_context import (
 )
 from twisted_kvs.commands.steps import run_steps
 from twisted_kvs.requests.accepted import Accepted
-from twisted_kvs.requests.door import Door
+from twisted_kvs.requests.freshness.catch_up_check import CatchUpCheck
 from twisted_kvs.requests.local.long_steps import LongSteps
 from twisted_kvs.requests.queues.blocked_pops import BlockedPopServer
 
@@ -33,7 +33,7 @@ class StepWrites:
     """Turns the Redis commands of a request into the values of a batch."""
 
     _runtime: Runtime
-    _door: Door
+    _catch_up_check: CatchUpCheck
     _pop_server: BlockedPopServer
     _long_steps: LongSteps
     _step_contexts: StepContexts
@@ -47,7 +47,7 @@ class StepWrites:
         batch; return whether they write anything.
         """
         # Check again: this node may have become a proxy while the request waited.
-        self._door.check(accepted.request)
+        self._catch_up_check.check(accepted.request)
         pop_server, batch = self._pop_server, self._batcher.begin(accepted.request)
         context = self._step_contexts.of(accepted.request, batch)
         try:
