@@ -216,7 +216,7 @@ class DurabilityTests(ClusterCase):
             handed_on.append(targets)
             raise Overloaded("busy")
 
-        self.patch(self.node(0).reads._forwarder, "forward", busy)
+        self.patch(self.node(0).forwarder, "forward", busy)
         self.simulation.injector.partition(0b001)
         writer.put(two, "k", "v")
         self.simulation.injector.heal()

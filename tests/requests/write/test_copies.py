@@ -24,7 +24,7 @@ class CopyTests(OrderCase):
 
     def setUp(self) -> None:
         super().setUp()
-        forwarder = self.node(PROXY).reads._forwarder
+        forwarder = self.node(PROXY).forwarder
         self.send = forwarder.send
         self.forwards: list[tuple[Name, Forward]] = []
 

@@ -41,8 +41,8 @@ from twisted_kvs.replication.own_standing import OwnStanding
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.requests.accepted import Accepted
 from twisted_kvs.requests.door import Door
+from twisted_kvs.requests.local.durable_reads import DurableReads
 from twisted_kvs.requests.local.site_rules import SiteRules
-from twisted_kvs.requests.reads import ReadRequests
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.storage.committer import Committer
 
@@ -61,7 +61,7 @@ class UnwrittenAnswers:
     _committer: Committer
     _standing: OwnStanding
     _door: Door
-    _reads: ReadRequests
+    _durable_reads: DurableReads
     _site_rules: SiteRules
     _pending_acks: PendingAcks
     _retries: Retries
@@ -80,7 +80,7 @@ class UnwrittenAnswers:
         """
         request = accepted.request
         if request.operation is Operation.DELETE and isinstance(outcome, Unchanged):
-            return succeed(self._reads.show(request.key, request.payload))
+            return succeed(self._durable_reads.show(request.key, request.payload))
         payload, unusable = split_payload(self._replica, request.payload)
 
         async def result() -> Result:

@@ -25,13 +25,7 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.replies import pack_reply
 from twisted_kvs.commands.steps import ALONE
-from twisted_kvs.core.causality import (
-    Name,
-    join,
-    leq,
-    meet,
-    restrict,
-)
+from twisted_kvs.core.causality import Name, join, leq, meet, restrict
 from twisted_kvs.core.errors import NotServing, Overloaded, ValueDamaged
 from twisted_kvs.core.messages.results import Listed, Replied, Result
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
@@ -39,11 +33,10 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.speculation import SpeculativeWrites
+from twisted_kvs.requests.early_answers.at_primary import EarlyAnswers
+from twisted_kvs.requests.request import TOO_BUSY, KeyRequest
+from twisted_kvs.requests.routing.forwarding import Forwarder
 from twisted_kvs.storage.committer import Committer
-
-from .early_answers.at_primary import EarlyAnswers
-from .request import TOO_BUSY, KeyRequest
-from .routing.forwarding import Forwarder
 
 NO_COMPLETE_REPLICA = (
     "all disks fail, and no replica has all writes of these keys; try again"

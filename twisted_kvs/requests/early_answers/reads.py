@@ -1,0 +1,112 @@
+"""
+Routed reads at a replica that has answered writes before their commit (R55).
+
+A primary answers ``SET a 1`` early, and then gets an HTTP GET of ``a``.  The durable
+state would show the old value, and the applied state a write that may yet be lost.  So
+the read waits for the commit.  Only the steps of clients that accept early answers read
+the applied state.
+
+Rule: R55, early answers.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import msgspec
+from attrs import define
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.meter import RunLater, RunLong
+from twisted_kvs.core.causality import join
+from twisted_kvs.core.errors import Overloaded, StorageFull
+from twisted_kvs.core.messages.requests import Operation
+from twisted_kvs.core.messages.results import Rejected, Result
+from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.replication.own_standing import OwnStanding
+from twisted_kvs.requests.early_answers.at_primary import LACKS_EARLY, EarlyAnswers
+from twisted_kvs.requests.freshness.catch_up_check import CatchUpCheck
+from twisted_kvs.requests.local.durable_reads import DurableReads
+from twisted_kvs.requests.local.queries import LocalQueries
+from twisted_kvs.requests.read_state import APPLIED, UNCHANGED
+from twisted_kvs.requests.request import TOO_BUSY, KeyRequest, Postponed
+from twisted_kvs.storage.committer import Committer
+
+
+@define(eq=False, repr=False, slots=False)
+class EarlyReads:
+    """Answers the routed reads that early answers concern."""
+
+    _runtime: Runtime
+    _replica: Replica
+    _committer: Committer
+    _catch_up_check: CatchUpCheck
+    _standing: OwnStanding
+    _queries: LocalQueries
+    _early_answers: EarlyAnswers
+    _durable_reads: DurableReads
+
+    async def fetch_unsettled(self, request: KeyRequest) -> Rejected | None:
+        """
+        Pull the writes that a read's clients have seen in early answers; return a
+        rejection if they are lost.
+
+        :raises Postponed: if they are missing, but their nodes may only be slow.
+        """
+        if not request.options.unsettled:
+            return None
+        return await self._early_answers.fetch(request)
+
+    def concern(self, request: KeyRequest) -> bool:
+        """Whether a read must use ``read``, and not simply the durable state."""
+        return request.options.accepts_early or bool(self._early_answers.pending)
+
+    async def read(self, request: KeyRequest) -> Result:
+        """Answer a read at once if it may, and otherwise after a commit."""
+        return await self._query_early(request) or await self._read_committed(request)
+
+    async def _query_early(self, request: KeyRequest) -> Result | None:
+        """Run steps without waiting for a commit; None if they must wait (R55)."""
+        if request.options.early is None and not request.options.steps:
+            return None
+        await self._queries.wait_for_turn(request)
+        self._catch_up_check.check(request)
+        if not self._early_answers.has(
+            request.options.early, request.options.placement.site
+        ):
+            raise Postponed(LACKS_EARLY)
+        early = self._early_answers.applied_for(request.options)
+        if early or (self._early_answers.pending and request.options.steps):
+            with suppress(RunLater, RunLong):
+                replied = self._queries.query(request, APPLIED if early else UNCHANGED)
+                return self._standing.mark_if_stale(replied)
+        return None
+
+    async def _read_committed(self, request: KeyRequest) -> Result:
+        """Commit the writes that were answered early, then read the durable state."""
+        early, seen = self._early_answers, request.options.early
+        is_needless = early.is_durable(seen) or (
+            request.operation is Operation.GET
+            and not self._replica.antichains.is_pending(request.key)
+        )
+        if not (
+            is_needless or await early.commit(request.starts_by - self._runtime.now())
+        ):
+            if seen is None and not request.waits:
+                stale = await self._durable_reads.read(request)
+                return msgspec.structs.replace(stale, fresh=False)
+            if not (error := self._committer.commit_error):
+                raise Overloaded(TOO_BUSY)
+            if replied := await self._query_early(request):
+                return replied
+            if early.is_stranded(request.options.placement.site):
+                message = f"{error.means}: its last writes cannot be committed"
+                return Rejected.of(StorageFull(message))
+        if seen:
+            if not request.options.steps:
+                await early.wait_for_copy(seen)
+            vector, lamport = request.payload
+            payload = Payload(join(vector, seen), lamport)
+            request = msgspec.structs.replace(request, payload=payload)
+        return await self._durable_reads.read(request)

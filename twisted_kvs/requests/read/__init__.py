@@ -1,0 +1,1 @@
+"""The stages of a read that takes no shortcut."""
