@@ -142,6 +142,20 @@ class RequestOptions(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         """
         return self.early or EMPTY
 
+    def for_patient_read(self) -> RequestOptions:
+        """
+        Return these options for the second try of a read that needs more time.  Any
+        replica may answer it, from its durable state: the payload of the first answer
+        names all writes that it must see.
+        """
+        return replace(
+            self,
+            max_staleness_s=None,
+            early=None,
+            placement=replace(self.placement, ordered=False),
+            attempt=replace(self.attempt, patient=True),
+        )
+
     def with_selection(self, selection: Selection) -> RequestOptions:
         """Return these options for a listing of other keys."""
         return replace(self, read=replace(self.read, selection=selection))

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.messages.peer import HelloAnswer, PullAnswer
+from twisted_kvs.storage.committer import Committer
 
 from .at_primary import EarlyAnswers
 
@@ -27,6 +28,7 @@ class AcknowledgedWrites:
     """Makes this node's answers to peers cover all writes that it has acknowledged."""
 
     runtime: Runtime
+    committer: Committer
     early_answers: EarlyAnswers
 
     def cover_in_hello(self, answer: HelloAnswer) -> HelloAnswer:
@@ -40,5 +42,5 @@ class AcknowledgedWrites:
         only durable writes, and the asker may need every acknowledged one (R25).
         """
         if early_vv := self.early_answers.logged_vv:
-            await self.early_answers.commit(self.runtime.settings.push_ack_s)
+            await self.committer.commit_within(self.runtime.settings.push_ack_s)
         return replace(make_answer(), early=early_vv)

@@ -68,32 +68,29 @@ class EarlyReads:
 
     async def _query_early(self, request: KeyRequest) -> Result | None:
         """Run steps without waiting for a commit; None if they must wait (R55)."""
-        if request.options.early is None and not request.options.steps:
+        early, options = self._early_answers, request.options
+        if not (options.accepts_early or options.steps):
             return None
         await self._queries.wait_for_turn(request)
         self._catch_up_check.check(request)
-        if not self._early_answers.has(
-            request.options.early, request.options.placement.site
-        ):
+        if not early.has(options.unsettled, options.placement.site):
             raise Postponed(LACKS_EARLY)
-        early = self._early_answers.applied_for(request.options)
-        if early or (self._early_answers.pending and request.options.steps):
+        state = APPLIED if early.applied_for(options) else UNCHANGED
+        if state is APPLIED or (early.pending and options.steps):
             with suppress(RunLater, RunLong):
-                replied = self._queries.query(request, APPLIED if early else UNCHANGED)
-                return self._standing.mark_if_stale(replied)
+                return self._standing.mark_if_stale(self._queries.query(request, state))
         return None
 
     async def _read_committed(self, request: KeyRequest) -> Result:
         """Commit the writes that were answered early, then read the durable state."""
-        early, seen = self._early_answers, request.options.early
+        early, seen = self._early_answers, request.options.unsettled
         is_needless = early.is_durable(seen) or (
             request.operation is Operation.GET
             and not self._replica.antichains.is_pending(request.key)
         )
-        if not (
-            is_needless or await early.commit(request.starts_by - self._runtime.now())
-        ):
-            if seen is None and not request.waits:
+        left_s = request.starts_by - self._runtime.now()
+        if not (is_needless or await self._committer.commit_within(left_s)):
+            if not (request.options.accepts_early or request.waits):
                 stale = await self._durable_reads.read(request)
                 return msgspec.structs.replace(stale, fresh=False)
             if not (error := self._committer.commit_error):

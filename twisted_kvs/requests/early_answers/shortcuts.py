@@ -15,7 +15,8 @@ from attrs import define
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import VersionVector, leq
-from twisted_kvs.core.messages.forwards import DirectRead
+from twisted_kvs.core.formats.wire import WireVector
+from twisted_kvs.core.messages.forwards import DirectAnswer, DirectRead
 from twisted_kvs.core.messages.options import RequestOptions
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.requests.read_state import (
@@ -32,7 +33,7 @@ from .unsettled import UnsettledWrites
 
 @define(eq=False, repr=False, slots=False)
 class EarlyShortcuts:
-    """Tells the door which state a read may show without waiting for a commit."""
+    """Says which state a shortcut may show, and records what its clients then saw."""
 
     _runtime: Runtime
     _replica: Replica
@@ -45,6 +46,8 @@ class EarlyShortcuts:
         self.sets_name_their_past = bool(settings.redis_commit_ms)
         """Whether a SET needs no check of the state: its request names the uncommitted
         writes that clients have seen, and the executor checks them."""
+
+    # At the node that reads its store.
 
     def state_for_session(self) -> ReadState | Declined:
         """
@@ -69,9 +72,7 @@ class EarlyShortcuts:
         """Return the state for a direct read (R54)."""
         if read.early is None:  # Its clients accept no early answers.
             return DECLINED if self._pending else DURABLE
-        # Expand the markers of retired actors (R20): a direct read skips
-        # ``Messenger.read``.
-        seen = read.early and self._replica.durable.retired.unpack(read.early)
+        seen = read.early and self._expanded(read.early)
         return self._state_after(seen, read.site)
 
     def _state_after(self, seen: VersionVector, site: str) -> ReadState | Declined:
@@ -91,3 +92,28 @@ class EarlyShortcuts:
     def is_outdated_on_disk(self, key: str) -> bool:
         """Whether the durable state may lack an acknowledged write of a key."""
         return bool(self._pending) and self._replica.antichains.is_pending(key)
+
+    # At the node that sends a direct read.
+
+    def allow_direct_reads(self) -> bool:
+        """
+        Whether a direct read can name the unsettled writes.  It cannot if this node
+        accepts no early answers, but has learned of such writes from other nodes.
+        """
+        return not self._unsettled.vector or self._unsettled.for_request() is not None
+
+    def for_direct_read(self) -> WireVector | None:
+        """Return ``DirectRead.early`` for this node's clients."""
+        return self._unsettled.for_request()
+
+    def learn(self, answer: DirectAnswer) -> None:
+        """Record the uncommitted writes that an answer shows as unsettled."""
+        if answer.early:
+            self._unsettled.add(self._expanded(answer.early))
+
+    def _expanded(self, vector: VersionVector) -> VersionVector:
+        """
+        Expand the markers of retired actors (R20): direct reads and their answers skip
+        ``Messenger.read``.
+        """
+        return self._replica.durable.retired.unpack(vector)

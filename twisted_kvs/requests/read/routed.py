@@ -70,9 +70,8 @@ class RoutedReads:
         # longer one.  Otherwise the replica would look dead, and a proxy would answer
         # that the keys have no values.
         request = msgspec.structs.replace(
-            request.with_options(max_staleness_s=None, early=None)
-            .with_placement(ordered=False)
-            .with_attempt(patient=True),
+            request,
+            options=request.options.for_patient_read(),
             payload=result.payload,
             deadline=self._runtime.now() + self._runtime.settings.request_s,
         )

@@ -33,7 +33,6 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.speculation import SpeculativeWrites
-from twisted_kvs.requests.early_answers.at_primary import EarlyAnswers
 from twisted_kvs.requests.request import TOO_BUSY, KeyRequest
 from twisted_kvs.requests.routing.forwarding import Forwarder
 from twisted_kvs.storage.committer import Committer
@@ -55,7 +54,6 @@ class SickDisks:
     committer: Committer
     primary_order: PrimaryOrder
     forwarder: Forwarder
-    early_answers: EarlyAnswers
 
     def with_shown_writes(self, request: KeyRequest) -> KeyRequest:
         """Add to a read's payload the writes that peers have shown for this node."""
@@ -82,7 +80,7 @@ class SickDisks:
                 if (found := await self._ask(request, holders)) and found.fresh:
                     self.speculative.note_shown(found.payload.vector)
                     return found
-            if await self.early_answers.commit(0) or self.committer.is_failing:
+            if await self.committer.commit_within(0) or self.committer.is_failing:
                 break
             if self.runtime.now() >= request.starts_by:
                 raise Overloaded(TOO_BUSY)

@@ -60,11 +60,7 @@ class DirectAnswers:
             is_forwarded=True,
         )
         replied = self.queries.query(request, state)
-        if not replied.fresh:
-            return _DECLINING
-        vector, lamport = replied.payload
-        # ``NEEDS_MORE_TIME`` has no replies, so it declines the read, too.
-        return DirectAnswer(vector, lamport, replied.replies, replied.early)
+        return DirectAnswer.of(replied) if replied.fresh else _DECLINING
 
     def _get(self, read: DirectRead, past: Payload, state: ReadState) -> DirectAnswer:
         replica, keys, wall_us = self.replica, read.keys, self.runtime.wall_us()
