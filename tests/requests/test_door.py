@@ -131,3 +131,18 @@ class DoorTests(MetricsCase):
             self.assertGreater(len(named), 5)
             calls = iter(self.calls_of(PRIMARY, request))
             self.assertEqual([module for module in named if module in calls], named)
+
+    def test_walks_of_reads(self) -> None:
+        """Each kind of read runs the modules that the page names, in its order."""
+        self.begin()
+        walks = re.findall(r"(?m)(?:^\d\. .*\n)+", section("A read"))
+        reads = (
+            (PRIMARY, "GET k"),
+            (REPLICA, "GET k"),
+            (REPLICA, "GET /kv-store/k"),
+            (PROXY, "GET /v1/keys?key=k"),
+        )
+        for walk, (at, request) in zip(walks, reads, strict=True):
+            named = re.findall(r"`([\w/]+\.py)`", walk)
+            calls = iter(self.calls_of(at, request))
+            self.assertEqual([module for module in named if module in calls], named)
