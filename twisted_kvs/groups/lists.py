@@ -23,6 +23,7 @@ from twisted_kvs.core.messages.results import Entry, Listed, Rejected
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.queries.listing import KEYS_TOO_LARGE, PAGE_BYTES_MAX
 from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.requests.request import SEVERAL_KEYS
 from twisted_kvs.slots import SlotRange, slot_of_key
 from twisted_kvs.web.bulk.target import BatchResult, NodeTarget
 
@@ -60,7 +61,9 @@ def serve_lists(connections: GroupConnections, node: NodeApi) -> None:
     async def list_keys(argument: tuple[str, RequestOptions]) -> tuple[Listed, str]:
         encoded, options = argument
         payload = node.payloads.decode(encoded)
-        listing = await node.reads.route_read(Operation.KEYS, "", payload, options)
+        listing = await node.reads.route_read(
+            Operation.KEYS, SEVERAL_KEYS, payload, options
+        )
         if isinstance(listing, Rejected):
             raise listing.error
         assert isinstance(listing, Listed), listing

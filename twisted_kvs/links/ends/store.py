@@ -50,6 +50,7 @@ from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.versions import etag_of_name
 from twisted_kvs.links.calls.mirrors import Room
 from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.requests.request import SEVERAL_KEYS
 from twisted_kvs.web.messages.database_lists import list_database
 from twisted_kvs.web.messages.names import after_cursor
 
@@ -243,7 +244,7 @@ class LinkStore:
         selection = Selection(
             prefix=prefix, after=after_cursor(start), limit=LISTED_MAX, values=values
         )
-        read_page = partial(self.node.reads.route_read, Operation.KEYS, "")
+        read_page = partial(self.node.reads.route_read, Operation.KEYS, SEVERAL_KEYS)
         options = RequestOptions(read=ReadOptions(selection=selection))
         result = await list_database(read_page, EMPTY_PAYLOAD, options)
         listing = _expect(result, Listed)
@@ -254,7 +255,7 @@ class LinkStore:
         selection = Selection(prefix=prefix, after=after, limit=LISTED_MAX)
         options = RequestOptions(read=ReadOptions(selection=selection))
         result = await self.node.reads.route_read(
-            Operation.KEYS, "", EMPTY_PAYLOAD, options
+            Operation.KEYS, SEVERAL_KEYS, EMPTY_PAYLOAD, options
         )
         return _check_fresh(_expect(result, Listed))
 
@@ -274,7 +275,9 @@ class LinkStore:
             read=ReadOptions(selection=Selection(keys=tuple(keys)))
         )
         try:
-            result = await self.node.reads.route_read(Operation.KEYS, "", past, options)
+            result = await self.node.reads.route_read(
+                Operation.KEYS, SEVERAL_KEYS, past, options
+            )
             listing = _check_fresh(_expect(result, Listed))
         except TooLarge:
             if len(keys) == 1:
@@ -290,7 +293,9 @@ class LinkStore:
         for at in range(0, len(keys), KEYS_MAX):
             selection = Selection(keys=tuple(keys[at : at + KEYS_MAX]), values=False)
             options = RequestOptions(read=ReadOptions(selection=selection))
-            result = await self.node.reads.route_read(Operation.KEYS, "", past, options)
+            result = await self.node.reads.route_read(
+                Operation.KEYS, SEVERAL_KEYS, past, options
+            )
             listing = _check_fresh(_expect(result, Listed))
             etags |= {one.key: one.etag for one in listing.entries if one.etag}
         return etags

@@ -70,7 +70,7 @@ class CausalFetch:
     async def for_read(self, key: str, vector: VersionVector, deadline: float) -> None:
         """
         Wait until this node has, on disk, the writes of ``vector`` that a read of
-        ``key`` must see, or time is up.
+        ``key`` must see, or time is up.  With ``SEVERAL_KEYS`` it must see them all.
         """
         settings = self.runtime.settings
         left_s = deadline - settings.answer_reserve_s - self.runtime.now()

@@ -12,6 +12,7 @@ from twisted_kvs.core.messages.options import Placement, ReadOptions, RequestOpt
 from twisted_kvs.core.messages.requests import Operation, Selection
 from twisted_kvs.core.messages.results import Listed
 from twisted_kvs.requests.reads import ReadRequests
+from twisted_kvs.requests.request import SEVERAL_KEYS
 from twisted_kvs.requests.session_past import SessionPast
 from twisted_kvs.requests.steps.routes import StepRoutes
 from twisted_kvs.requests.steps.sending import Routing
@@ -37,7 +38,7 @@ class SessionListings:
         )
         await self._past.settle()
         page = await self._reads.route_read(
-            Operation.KEYS, "", self._past.payload, options, waits=True
+            Operation.KEYS, SEVERAL_KEYS, self._past.payload, options, waits=True
         )
         self._past.learn_result(page)
         assert isinstance(page, Listed), page

@@ -36,6 +36,7 @@ from twisted_kvs.core.messages.results import (
 )
 from twisted_kvs.core.payload import Payload, join_payloads
 from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.requests.request import SEVERAL_KEYS
 
 
 class BatchResult(NamedTuple):
@@ -96,7 +97,7 @@ class NodeTarget:
 
     async def list_page(self, options: RequestOptions) -> Listed:
         result = await self._node.reads.route_read(
-            Operation.KEYS, "", self._payload, options
+            Operation.KEYS, SEVERAL_KEYS, self._payload, options
         )
         assert isinstance(result, Listed), result
         self.stale |= not result.fresh
