@@ -15,12 +15,10 @@ from collections.abc import Container, Iterable, Sequence
 
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.cluster.round_trip import RoundTrip
+from twisted_kvs.core.messages.options import WHOLE_CLUSTER
 
 from .runtime import Runtime
 
-WHOLE_CLUSTER = ""
-"""In place of a site, this asks for the primary of the whole cluster.  It equals the
-site of a node without ``KVS_SITE``, whose Redis clients use that primary."""
 ROUND_TRIP_MAX_S = 0.3
 """Each round trip to a peer extends a time limit by at most this many seconds."""
 CONNECT_TRIPS = 2

@@ -20,7 +20,8 @@ from .quotas import Quota, UsageQuestion
 from .requests import ALL_KEYS, EVERYTHING, Hidden, Selection, Step, WatchOptions
 
 WHOLE_CLUSTER = ""
-"""In place of a site: the request is for the primary of the whole cluster (R39)."""
+"""In place of a site, this asks for the primary of the whole cluster.  It equals the
+site of a node without ``KVS_SITE``, whose Redis clients use that primary."""
 
 
 class ReadOptions(msgspec.Struct, frozen=True, kw_only=True, gc=False):
