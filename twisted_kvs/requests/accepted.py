@@ -27,12 +27,16 @@ never)."""
 
 
 class Accepted(Struct):
-    """A write request that has passed its checks, with the values to write."""
+    """A write request whose execution has begun, with the values to write."""
 
     request: KeyRequest
     result: Deferred[Result]
     digest: bytes
     """Tells the request from another one with the same id; see ``digest_of``."""
+    is_link: bool
+    """Whether it has ``LinkOptions``: a link or a restore has made it."""
+    has_lists: bool
+    """``KeyRequest.has_lists``, which looks at each value."""
     values: list[NewValue] = []
     replies: list[bytes] = []
     """The replies of the request's steps."""

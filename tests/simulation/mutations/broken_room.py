@@ -17,8 +17,8 @@ MUTATIONS = (
     Mutation(
         "links",
         "the writes of several mirrors get the same room",
-        "is_measured=is_measured",
-        "is_measured=False",
+        "must_be_alone=is_measured",
+        "must_be_alone=False",
         f"{_ROOM}.LimitTests.test_many_mirrors_at_once_cannot_overshoot",
     ),
     Mutation(

@@ -60,17 +60,16 @@ class Batcher:
         if len(keys) > 1:
             self._replica.antichains.prepare(keys)
 
-    def make_way(self, request: KeyRequest, *, is_measured: bool) -> bool:
+    def make_way(self, accepted: Accepted, *, must_be_alone: bool) -> bool:
         """
-        Mint the open batch, unless ``request`` may join it.
+        Mint the open batch, unless the request may join it.
 
-        :param is_measured: whether the request must fit into the room of a link.  That
-            room is measured without the open batch.
         :returns: whether the request may share a batch with others.
         """
-        options, batch = request.options, self.open_batch
+        request, batch = accepted.request, self.open_batch
+        options = request.options
         may_share = not (
-            options.steps or options.hidden or request.has_lists or is_measured
+            options.steps or options.hidden or accepted.has_lists or must_be_alone
         ) and self._replica.has_all(request.payload.vector, request.upto)
         if request.read_first is not None:
             self.mint()

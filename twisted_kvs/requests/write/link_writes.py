@@ -10,7 +10,7 @@ from __future__ import annotations
 import msgspec
 from attrs import define
 
-from twisted_kvs.core.messages.options import NO_OPTIONS, RequestOptions
+from twisted_kvs.core.messages.options import RequestOptions
 from twisted_kvs.eviction.quotas import Quotas
 from twisted_kvs.eviction.room import Room
 from twisted_kvs.replication.primary import PrimaryOrder
@@ -19,9 +19,6 @@ from twisted_kvs.requests.accepted import Accepted
 from .batch import OpenBatch
 from .mirror_growth import MirrorGrowth
 from .retries import Unchanged
-
-NO_LINK = NO_OPTIONS.link
-"""The ``LinkOptions`` of a request that neither a link nor a restore has made."""
 
 
 @define(eq=False, repr=False, slots=False)

@@ -27,7 +27,7 @@ from twisted_kvs.requests.request import KeyRequest
 
 from .batcher import Batcher
 from .deletes import Deletes
-from .link_writes import NO_LINK, LinkWrites
+from .link_writes import LinkWrites
 from .step_contexts import StepContexts
 
 
@@ -103,13 +103,13 @@ class PlainWrites:
         for write in request.writes:
             if write.value is not None or self._deletes.needs_tombstone(write, request):
                 values.append((write.key, write.value, write.expires_at(batch.wall_us)))
-        if request.has_lists:
+        if accepted.has_lists:
             edits = write_chunks(self._step_contexts.of(request, batch), values)
             # The rows come last: the answer numbers the versions by the writes.
             merged = {key: (value, expires) for key, value, expires in values}
             merged |= {key: edit.held or (None, 0) for key, edit in edits.items()}
             accepted.values = [(key, *held) for key, held in merged.items()]
             batch.classify(edits.items())
-        if request.options.link != NO_LINK:
+        if accepted.is_link:
             self._link_writes.claim_values(accepted, batch)
         return self._batcher.add(batch, accepted)
