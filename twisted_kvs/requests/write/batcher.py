@@ -94,8 +94,11 @@ class Batcher:
         ):
             means = (committer.commit_error or DiskFull).means
             raise StorageFull(f"{means} and no other replica can be reached")
+        payload, unusable = split_payload(self._replica, request.payload)
         return OpenBatch(
-            *split_payload(self._replica, request.payload),
+            vector=payload.vector,
+            lamport=payload.lamport,
+            unusable=unusable,
             wall_us=self._runtime.wall_us(),
             was_fresh=self._standing.is_fresh,
         )
