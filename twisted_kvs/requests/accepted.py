@@ -15,9 +15,7 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.commands.node_state.list_reads import RequestReads
 from twisted_kvs.core.errors import SlowDisk
-from twisted_kvs.core.messages.requests import (
-    ListRead,
-)
+from twisted_kvs.core.messages.requests import ListRead
 from twisted_kvs.core.messages.results import Result
 from twisted_kvs.requests.request import KeyRequest
 

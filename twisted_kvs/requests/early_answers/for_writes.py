@@ -1,13 +1,14 @@
 """
 What early answers change for a write request at the node that executes it (R55).
 
-A request accepts an early answer if ``options.early`` is set.  That vector covers the
-writes that its clients have seen in earlier such answers, and may be empty.
-
 Say that the primary answers ``INCR n`` with 5 before its commit, and then fails.  If
 its successor ran the client's next ``INCR n`` without that write, it would answer 5
 again.  So a request runs only on a state with the writes that its clients have seen,
 and its versions come after them.
+
+Every write passes here, so this module reads ``options.early`` without the calls of
+``accepts_early`` and ``unsettled``: it is None unless the request accepts an early
+answer, and else the writes that its clients have seen in such answers.
 
 Rules: R3, write; R45, eviction; R48, ordered keys and ids; R55, early answers.
 """

@@ -13,13 +13,8 @@ from attrs import define
 from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.core.errors import (
-    DiskFull,
-    StorageFull,
-)
-from twisted_kvs.core.messages.requests import (
-    WRITES_MAX,
-)
+from twisted_kvs.core.errors import DiskFull, StorageFull
+from twisted_kvs.core.messages.requests import WRITES_MAX
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.eviction.evictor import Evictor
 from twisted_kvs.replication.own_standing import OwnStanding

@@ -16,14 +16,9 @@ from attrs import define
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.meter import Pause, paced
-from twisted_kvs.commands.node_state.step_context import (
-    Edit,
-    StepContext,
-)
+from twisted_kvs.commands.node_state.step_context import Edit, StepContext
 from twisted_kvs.core.crdt.contents import has_field_ttls
-from twisted_kvs.core.messages.requests import (
-    Write,
-)
+from twisted_kvs.core.messages.requests import Write
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Antichain, Version, visible
 from twisted_kvs.eviction.evictions import Evictions

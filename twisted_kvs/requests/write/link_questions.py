@@ -17,11 +17,7 @@ from msgspec.msgpack import decode
 from msgspec.structs import replace
 
 from twisted_kvs.core.keys.link_rules import RECORDS
-from twisted_kvs.core.messages.options import (
-    LinkOptions,
-    Placement,
-    RequestOptions,
-)
+from twisted_kvs.core.messages.options import LinkOptions, Placement, RequestOptions
 from twisted_kvs.core.messages.quotas import Quota, ShopUsage, UsageQuestion
 from twisted_kvs.core.messages.requests import Operation, Write
 from twisted_kvs.core.messages.results import Rejected, WriteOutcome

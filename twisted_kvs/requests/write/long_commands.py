@@ -16,19 +16,13 @@ from msgspec.structs import replace
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.meter import paced
 from twisted_kvs.commands.node_state.step_context import StepContext
-from twisted_kvs.core.errors import (
-    NotPrimary,
-)
+from twisted_kvs.core.errors import NotPrimary
 from twisted_kvs.core.replica.crdt_editor import CrdtEditor
 from twisted_kvs.core.replica.records.writers import Writer
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.requests.accepted import NewValue
-from twisted_kvs.requests.local.long_steps import (
-    Interrupted,
-    LongStep,
-    MustRestart,
-)
+from twisted_kvs.requests.local.long_steps import Interrupted, LongStep, MustRestart
 from twisted_kvs.requests.request import KeyRequest
 
 from .batch import OpenBatch

@@ -11,11 +11,7 @@ from attrs import define
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.list_chunks import write_chunks
-from twisted_kvs.core.errors import (
-    KeyLocked,
-    KVSError,
-    StorageFull,
-)
+from twisted_kvs.core.errors import KeyLocked, KVSError, StorageFull
 from twisted_kvs.core.gc.usage import readable_bytes, value_bytes
 from twisted_kvs.core.keys.link_rules import is_record
 from twisted_kvs.core.queries.linked_keys import LinkedKeys

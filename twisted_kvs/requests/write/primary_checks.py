@@ -20,10 +20,7 @@ from twisted_kvs.core.errors import (
     StorageFull,
     Unanswered,
 )
-from twisted_kvs.core.messages.requests import (
-    Operation,
-    meets,
-)
+from twisted_kvs.core.messages.requests import Operation, meets
 from twisted_kvs.core.replica.records.executed import FORWARDED_S
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.own_standing import OwnStanding

@@ -17,14 +17,9 @@ from typing import TypeAlias
 import msgspec
 from attrs import define
 
-from twisted_kvs.core.errors import (
-    IdempotencyMismatch,
-    KVSError,
-)
+from twisted_kvs.core.errors import IdempotencyMismatch, KVSError
 from twisted_kvs.core.lru_cache import LruCache
-from twisted_kvs.core.messages.requests import (
-    Executed,
-)
+from twisted_kvs.core.messages.requests import Executed
 from twisted_kvs.core.replica.records.executed import is_forwarding_id
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.requests.request import KeyRequest

@@ -12,9 +12,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.commands.node_state.step_context import (
-    StepContext,
-)
+from twisted_kvs.commands.node_state.step_context import StepContext
 from twisted_kvs.commands.steps import run_steps
 from twisted_kvs.requests.accepted import Accepted
 from twisted_kvs.requests.freshness.catch_up_check import CatchUpCheck

@@ -20,20 +20,9 @@ from twisted.internet.defer import Deferred, ensureDeferred, succeed
 from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.core.causality import (
-    VersionVector,
-    actor_name,
-    join,
-)
-from twisted_kvs.core.errors import (
-    ConditionFailed,
-    DiskFull,
-    KVSError,
-)
-from twisted_kvs.core.messages.requests import (
-    Executed,
-    Operation,
-)
+from twisted_kvs.core.causality import VersionVector, actor_name, join
+from twisted_kvs.core.errors import ConditionFailed, DiskFull, KVSError
+from twisted_kvs.core.messages.requests import Executed, Operation
 from twisted_kvs.core.messages.results import Rejected, Result, WriteOutcome
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.replica.replica import Replica
