@@ -23,7 +23,7 @@ MUTATIONS = (
         "R55",
         "the payload of an early answer names its write",
         "payload=accepted.request.payload,",
-        "payload=Payload(early, accepted.request.payload.lamport),",
+        "payload=accepted.request.payload._replace(vector=early),",
         History(
             "advance milliseconds=2000; witness draw=1; advance milliseconds=500",
             commit_ms=500,
