@@ -59,7 +59,7 @@ class AbandonedTests(SynchronousTestCase):
                 cluster.client().put(writer, key, 1)
             simulation.injector.heal()
             node = cluster.nodes[reader]
-            receiver, replica = node.delta_receiver, node.replica
+            receiver, replica = node.replication.delta_receiver, node.replica
             cluster.advance(9, until=lambda: receiver.received > 1 and replica.idle)
             return simulation
 

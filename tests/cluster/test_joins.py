@@ -64,7 +64,7 @@ class JoinTests(JoinCase):
         self.cluster.disks[NEW].delay_s = 0.05, 0.05
         self.cluster.advance(8)
         self.assert_joined(NEW)
-        self.assertLess(node.delta_receiver.received, 20)
+        self.assertLess(node.replication.delta_receiver.received, 20)
 
     def test_a_single_node_will_do(self) -> None:
         """A node without a view founds a cluster, and its data is replicated."""
@@ -95,12 +95,12 @@ class JoinTests(JoinCase):
         self.cluster.network.cut(NEW, self.names[0])
         node = self.join(NEW, self.names[0], wait_s=0.1)
         self.cluster.kill(NEW)
-        self.assertIn("no answer yet", node.seed_join.obstacle or "")
+        self.assertIn("no answer yet", node.replication.seed_join.obstacle or "")
 
     def test_an_abandoned_attempt_is_no_error(self) -> None:
         """Python closes an attempt that still waits when its process ends."""
         self.start(2)
-        attempt = self.join(NEW, NOWHERE).seed_join._ask_seeds()
+        attempt = self.join(NEW, NOWHERE).replication.seed_join._ask_seeds()
         attempt.send(None)
         attempt.close()
         self.assertEqual(self.flushLoggedErrors(), [])
@@ -159,7 +159,7 @@ class JoinTests(JoinCase):
         self.cluster.disks[NEW].full = True
 
         def serves_alone() -> bool:
-            return node.standing.serves and not node.members.view
+            return node.replication.standing.serves and not node.members.view
 
         self.assertFalse(self.cluster.advance(5, until=serves_alone))
         self.cluster.disks[NEW].full = False
@@ -223,7 +223,7 @@ class FounderTests(JoinCase):
                     self.assertEqual(node.members.view.members, {*names})
                     self.assertEqual([*node.members.view.order[: len(view)]], view)
                     self.assertEqual(node.members.k, 2)
-                self.assertTrue(self.cluster.nodes[NEW].standing.is_fresh)
+                self.assertTrue(self.cluster.nodes[NEW].replication.standing.is_fresh)
 
     def test_without_its_seeds(self) -> None:
         """The operator can end the wait by a restart without ``KVS_JOIN``."""
@@ -231,7 +231,7 @@ class FounderTests(JoinCase):
         self.found(NEW, [NEW], [NOWHERE])
         self.cluster.kill(NEW)
         self.found(NEW, [NEW], [])
-        self.assertTrue(self.cluster.nodes[NEW].standing.is_fresh)
+        self.assertTrue(self.cluster.nodes[NEW].replication.standing.is_fresh)
         self.assertEqual(self.cluster.nodes[NEW].members.view.order, (NEW,))
 
     def test_advice(self) -> None:

@@ -128,13 +128,17 @@ class MoveTests(ExcuseCase):
         cluster.network.cut(one, two)
         cluster.client().put(two, "late", "v")
         self.succeed_unheard(cluster, successor)
-        self.assertTrue(cluster.wait(successor.exchanges.start(one)))
+        self.assertTrue(cluster.wait(successor.replication.exchanges.start(one)))
         self.assertEqual(cluster.versions(three), {"early": "v"})
         # As at the end of a delta that the first node made while it served.
-        successor.standing.delta_applied(one, Standing.SERVING, successor.runtime.now())
-        self.assertFalse(successor.standing.serves)
+        successor.replication.standing.delta_applied(
+            one, Standing.SERVING, successor.runtime.now()
+        )
+        self.assertFalse(successor.replication.standing.serves)
         cluster.network.heal()
-        self.assertTrue(cluster.advance(5, until=lambda: successor.standing.serves))
+        self.assertTrue(
+            cluster.advance(5, until=lambda: successor.replication.standing.serves)
+        )
         self.assertEqual(cluster.versions(three), {"early": "v", "late": "v"})
 
     def test_equal_hashes_from_before_a_move_confirm_nothing(self) -> None:
@@ -145,23 +149,29 @@ class MoveTests(ExcuseCase):
         cluster.start(names)
         cluster.advance(2)
         successor = cluster.nodes[two]
-        exchanges = successor.exchanges
+        exchanges = successor.replication.exchanges
         cluster.wait(exchanges.start(one))
         # Hold back the answer to one Hello until after a write and the move.
         late: Deferred[PeerAnswer] = Deferred()
-        holding = self.patch(successor.messenger, "ask", lambda *_, **__: late)
+        holding = self.patch(
+            successor.replication.messenger, "ask", lambda *_, **__: late
+        )
         exchange = exchanges.start(one)
         holding.restore()
-        hello = Hello(successor.messenger.header())
-        equal = cluster.nodes[one].gossip.answer_hello(two, hello)
+        hello = Hello(successor.replication.messenger.header())
+        equal = cluster.nodes[one].replication.gossip.answer_hello(two, hello)
         self.assertIsNone(equal.vectors)
         cluster.client().put(one, "late", "v")
         self.succeed_unheard(cluster, successor)
         late.callback(equal)
         self.assertTrue(cluster.wait(exchange))
-        self.assertFalse(cluster.advance(5, until=lambda: successor.standing.serves))
+        self.assertFalse(
+            cluster.advance(5, until=lambda: successor.replication.standing.serves)
+        )
         cluster.network.heal()
-        self.assertTrue(cluster.advance(5, until=lambda: successor.standing.serves))
+        self.assertTrue(
+            cluster.advance(5, until=lambda: successor.replication.standing.serves)
+        )
         self.assertEqual(cluster.versions(two), {"late": "v"})
 
     def test_six_moves_in_a_row(self) -> None:
@@ -186,7 +196,7 @@ class MoveTests(ExcuseCase):
         self.simulation.injector.cut_one_way(0, 1)
         self.simulation.moves.move(2, 0)
         self.cluster.advance(6)
-        self.assertFalse(self.node(1).standing.serves)
+        self.assertFalse(self.node(1).replication.standing.serves)
         self.simulation.end_faults()
         self.assertEqual((client.get(two, "k0"), client.stale), ("v", False))
 
@@ -202,8 +212,10 @@ class MoveTests(ExcuseCase):
         # Without rounds, nothing settles its role before the exchange ends.
         self.patch(former, "beat", lambda: None)
         self.assertTrue(cluster.advance(5, until=lambda: former.members.is_replica))
-        former.standing.delta_applied(names[3], Standing.LAGGING, former.runtime.now())
-        self.assertIsNot(former.standing.level, Standing.SERVING)
+        former.replication.standing.delta_applied(
+            names[3], Standing.LAGGING, former.runtime.now()
+        )
+        self.assertIsNot(former.replication.standing.level, Standing.SERVING)
 
     def test_no_node_catches_up_with_an_earlier_delta(self) -> None:
         """A former replica may still be pulling when it returns."""
@@ -215,14 +227,18 @@ class MoveTests(ExcuseCase):
         former = cluster.nodes[one]
         cluster.disks[one].delay_s = (0.2, 0.2)
         cluster.client().put(three, "pulled", "v")
-        former.pulls.pull_soon(three)
+        former.replication.pulls.pull_soon(three)
         cluster.advance(1, until=lambda: not former.replica.idle)
         cluster.client().put(three, "later", "v")
         moving = cluster.nodes[three].update_view("last", two)
         self.assertTrue(cluster.advance(3, until=lambda: former.members.is_replica))
         # As at the end of a pull that the peer answered before it knew of the move.
-        former.standing.delta_applied(three, Standing.SERVING, former.runtime.now())
-        self.assertFalse(former.standing.serves)
-        self.assertTrue(cluster.advance(3, until=lambda: former.standing.serves))
+        former.replication.standing.delta_applied(
+            three, Standing.SERVING, former.runtime.now()
+        )
+        self.assertFalse(former.replication.standing.serves)
+        self.assertTrue(
+            cluster.advance(3, until=lambda: former.replication.standing.serves)
+        )
         self.assertEqual(cluster.versions(one), {"later": "v", "pulled": "v"})
         cluster.wait(moving)

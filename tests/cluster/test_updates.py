@@ -183,7 +183,9 @@ class UpdateTests(ClusterCase):
         injector.end(0, keep_disk=False)
         self.cluster.start(self.names[:1], view=self.names[:2])
         node, updated = self.node(0), self.node(1)
-        node.messenger.learn_header(updated.me, 1, updated.messenger.header())
+        node.replication.messenger.learn_header(
+            updated.me, 1, updated.replication.messenger.header()
+        )
         node.beat()
         self.cluster.advance(4)
         self.assertEqual(self.versions(), {PROTOCOL_MIN})

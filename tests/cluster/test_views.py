@@ -205,7 +205,7 @@ class ManyChangesTests(ClusterCase):
         self.simulation.injector.partition(0b001)
         for tenth in range(20):
             self.cluster.clock.callLater(
-                tenth / 10, self.node(0).standing.begin_catch_up
+                tenth / 10, self.node(0).replication.standing.begin_catch_up
             )
         self.cluster.advance(0.05)
         asked = self.cluster.clock.seconds()
@@ -443,7 +443,10 @@ class LastMemberTests(ClusterCase):
         self.simulation.testbed.timeline.change_view(self.node(0), "add", FRESH)
         self.assertFalse(
             self.cluster.advance(
-                2, until=lambda: not all(node.standing.serves for node in replicas)
+                2,
+                until=lambda: (
+                    not all(node.replication.standing.serves for node in replicas)
+                ),
             )
         )
         self.assertTrue(all(FRESH in node.members.view.members for node in replicas))
@@ -501,7 +504,7 @@ class RemovalAndCompactionTests(ClusterCase):
         self.start(3)
         self.client().put(self.names[0], "k", "v")
         self.cluster.advance(3)
-        compactor = self.node(0).compactor
+        compactor = self.node(0).replication.compactor
         self.assertNotEqual(compactor.stable, {})
         self.simulation.injector.partition(0b001)
         self.change_view(0, "remove", self.names[2])

@@ -57,7 +57,7 @@ class UnreadTests(CappedCase):
         self.start_capped("noeviction")
         for number in range(5):
             self.ask("RPUSH", f"list{number}", *[VALUE] * 4)
-        rows = self.node(0).compactor.rows
+        rows = self.node(0).replication.compactor.rows
         for number in range(5):
             rows.changed(f"list{number}")
         self.patch(row_sweeper, "SLICE_ROWS", row_sweeper.SEEK_ROWS + 3)
@@ -74,11 +74,11 @@ class UnreadTests(CappedCase):
         [row] = [one for one in disk.open_commit.insert if is_internal(one.key)]
         early = VersionSummary(row.key, len(row.value or b""), row.ts, 0, START)
         patch = self.patch(disk, "by_key", lambda first: iter([early]))
-        node.evictions.evict({"list": math.inf})
-        node.compactor.rows.sweep_at_cap()
+        node.eviction.evictions.evict({"list": math.inf})
+        node.replication.compactor.rows.sweep_at_cap()
         patch.restore()
         self.cluster.advance(20)
-        self.assertEqual(node.compactor.rows.orphaned_bytes, 0)
+        self.assertEqual(node.replication.compactor.rows.orphaned_bytes, 0)
 
     def test_clock_is_set_back(self) -> None:
         """Values that are shown again count again."""

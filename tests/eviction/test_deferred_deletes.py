@@ -26,7 +26,7 @@ class DeferredTests(CappedCase):
         self.cut_off(1)
 
     def evict(self) -> None:
-        self.assertTrue(self.node(0).evictions.evict({"k": math.inf}))
+        self.assertTrue(self.node(0).eviction.evictions.evict({"k": math.inf}))
         self.node(0).committer.kick()
         self.cluster.advance(0.02)
 
@@ -134,7 +134,7 @@ class DeferredTests(CappedCase):
         self.cluster.advance(90)
         self.assertEqual(self.ask("HLEN", "k"), 1)
         self.assertLess(self.figures()["bytes"], 5000)
-        self.assertLess(self.node(0).compactor.rows.orphaned_bytes, 5000)
+        self.assertLess(self.node(0).replication.compactor.rows.orphaned_bytes, 5000)
 
     def test_growth_with_deletes(self) -> None:
         """The limit of a deferred delete also holds if each refill begins with DEL."""

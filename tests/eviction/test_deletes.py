@@ -44,7 +44,7 @@ class DeleteTests(CappedCase):
             self.assertEqual(self.far("EXPIRE", key, 2000), 1)
 
     def evict(self) -> None:
-        self.node(0).evictions.evict(dict.fromkeys(WRITES, math.inf))
+        self.node(0).eviction.evictions.evict(dict.fromkeys(WRITES, math.inf))
         self.node(0).committer.kick()
         self.cluster.advance(1)
         self.assertEqual(self.ask("EXISTS", *WRITES), 0)

@@ -199,7 +199,7 @@ class PartitionTests(CappedCase):
         client.put(self.names[0], "key", "second")
         client.put(self.names[2], "key", "third")
         client.put(self.names[0], "other", 1)
-        self.node(0).evictions.evict({"key": math.inf})
+        self.node(0).eviction.evictions.evict({"key": math.inf})
         self.heal()
         self.assertEqual(self.ask("GET", "key"), b"third")
 
@@ -219,7 +219,7 @@ class SlowClockTests(CappedCase):
         self.cluster.network.partition(*[[name] for name in self.names])
         self.cluster.advance(5)
         for at in evicting:
-            self.assertTrue(self.node(at).evictions.evict({"key": math.inf}))
+            self.assertTrue(self.node(at).eviction.evictions.evict({"key": math.inf}))
             self.node(at).committer.kick()
 
     def assert_ends_with(self, value: bytes | None) -> None:
@@ -269,7 +269,7 @@ class LastResortTests(CappedCase):
     def test_writes_faster_than_eviction(self) -> None:
         """If eviction falls far behind, writes wait, but deletes work."""
         self.start_capped("allkeys-lru", commit_bytes_max=60_000)
-        evictor = self.node(0).evictor
+        evictor = self.node(0).eviction.evictor
         self.fill("k", 100)
         evictor.stop()
         for key in "ab":

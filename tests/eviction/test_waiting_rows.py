@@ -50,18 +50,18 @@ class WaitingTests(CappedCase):
             seeks.append(first)
             return by_key(first)
 
-        while self.node(0).compactor.rows.sweep_at_cap():
+        while self.node(0).replication.compactor.rows.sweep_at_cap():
             pass
         self.patch(disk, "by_key", counting)
         self.rebuild(keys[0])
-        self.node(0).compactor.rows.sweep_at_cap()
+        self.node(0).replication.compactor.rows.sweep_at_cap()
         self.cluster.advance(10)
         self.assertIn(len(seeks), range(1, 10))
         self.assertEqual(self.figures()["bytes"] // len(VALUE), 0)
         self.assertGreater(len(self.held(ROWS)), COUNT)
         self.heal()
         self.assertEqual(self.held(ROWS), [])
-        self.assertEqual(self.node(0).compactor.rows.orphaned_bytes, 0)
+        self.assertEqual(self.node(0).replication.compactor.rows.orphaned_bytes, 0)
 
     def test_many_keys(self) -> None:
         """They are more than the sweeper lists one by one."""

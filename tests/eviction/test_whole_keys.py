@@ -99,7 +99,7 @@ class WholeKeyTests(CappedCase):
         """A list does not come back with holes where its rows were popped."""
         self.change(2)
         self.ask("LPOP", "list", 250)
-        self.node(0).evictions.evict({"list": math.inf})
+        self.node(0).eviction.evictions.evict({"list": math.inf})
         self.heal()
         jobs: Any = self.ask("LRANGE", "list", 0, -41)
         self.assertEqual(jobs[-50:], JOBS[-50:])

@@ -182,7 +182,7 @@ class LimitTests(RoomCase):
         for before in range(0, 20_000, 1000):
             self.mirror(Write(f"{PARTS}a", fields(1000, b"1", before=before).pack()))
         self.assertTrue(
-            CAP // 2 < self.primary.readable_size.durable_bytes <= MIRRORS_MAX
+            CAP // 2 < self.primary.eviction.readable_size.durable_bytes <= MIRRORS_MAX
         )
 
     def test_hashes_count_as_they_are_stored(self) -> None:
@@ -277,7 +277,7 @@ class AboveTheCapTests(RoomCase):
         """Bring the data far above the cap, as the end of a partition can."""
         self.redis.ask("SET", "own", "x" * 2 * CAP)
         self.cluster.advance(1)
-        self.assertTrue(self.primary.evictor.refuses)
+        self.assertTrue(self.primary.eviction.evictor.refuses)
 
     def restart(self) -> None:
         """Start a new process, which is another writer in the history of a CRDT."""

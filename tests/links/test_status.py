@@ -113,13 +113,13 @@ class WaitingTests(StatusCase):
             wait(counts.count(positions))
             self.advance(15)
         self.office("MSET", *pairs("price:", 7))
-        lines = node.watches.lines
+        lines = node.requests.reading.watches.lines
         found = [
             (one.waiting, one.more_may_wait)
             for [one] in wait(counts.count(positions)).values()
         ]
         self.assertEqual(found, [(8, False)] * 10 + [(7, False)] * 20)
-        self.assertEqual(node.watches.lines - lines, 2 * (7 + 1))
+        self.assertEqual(node.requests.reading.watches.lines - lines, 2 * (7 + 1))
 
 
 class RefusalTests(StatusCase):

@@ -41,7 +41,7 @@ class SpeculationCase(FailoverCase):
 
     def hold_back(self) -> None:
         """Let the pushes of node 0 stay on their way."""
-        send = self.node(0).messenger.send
+        send = self.node(0).replication.messenger.send
 
         def held(peer: Any, request: Any, **limits: float) -> Deferred[Any]:
             if not isinstance(request, Push):
@@ -49,10 +49,10 @@ class SpeculationCase(FailoverCase):
             self.pushes.append(request)
             return Deferred()
 
-        self.patch(self.node(0).messenger, "send", held)
+        self.patch(self.node(0).replication.messenger, "send", held)
 
     def deliver(self, push: Push, at: int) -> None:
         assert isinstance(push, SpeculativePush)
-        receiver = self.node(at).push_receiver
+        receiver = self.node(at).replication.push_receiver
         answering = receiver.answer_speculative(self.names[0], push, is_welcome=True)
         self.cluster.wait(ensureDeferred(answering))

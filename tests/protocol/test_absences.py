@@ -115,10 +115,10 @@ class AbsenceTests(CappedCase):
         self.ask("MSET", *[word for key in keys for word in (key, "v")])
         self.ask("DEL", *keys)
         self.cluster.advance(1)
-        passes = self.node(1).compactor._passes
+        passes = self.node(1).replication.compactor._passes
         before = passes._count_writes()
         self.heal()
-        self.assertGreaterEqual(self.node(0).compactor.seals, len(keys))
+        self.assertGreaterEqual(self.node(0).replication.compactor.seals, len(keys))
         self.assertLess(passes._count_writes() - before, len(keys) // 10)
 
     def test_fields_that_come_and_go(self) -> None:
@@ -175,12 +175,15 @@ class HealTests(CappedCase):
             self.ask("SET", number, 1)
             self.ask("DEL", number)
         self.cluster.advance(16)
-        late = self.patch(self.node(0).compactor, "beat", lambda: None)
+        late = self.patch(self.node(0).replication.compactor, "beat", lambda: None)
         self.cluster.network.heal()
         self.cluster.advance(12)
         self.ask("SET", "k", 1)  # The first pass has dropped their pasts.
         self.cluster.advance(12)
-        ends_in_s = self.node(1).compactor._backoff_ends - self.node(1).runtime.now()
+        ends_in_s = (
+            self.node(1).replication.compactor._backoff_ends
+            - self.node(1).runtime.now()
+        )
         self.assertGreater(ends_in_s, 22)
         late.restore()
         self.cluster.advance(22)
@@ -224,12 +227,12 @@ class RolesTests(CappedCase):
         """A proxy that still has the data of its time as a replica does not."""
         self.start_capped("noeviction", 4)
         self.cut_off(0)
-        self.assertTrue(self.node(3).standing.serves)
+        self.assertTrue(self.node(3).replication.standing.serves)
         self.cluster.network.heal()
         self.cluster.advance(5)
         self.cut_off(3)
         self.cluster.advance(10)
-        self.assertFalse(self.node(3).standing.serves)
+        self.assertFalse(self.node(3).replication.standing.serves)
 
     def test_stand_in(self) -> None:
         """A node does that was a replica until it restarted, as that of a site is."""
@@ -239,4 +242,4 @@ class RolesTests(CappedCase):
         self.restart(3)
         self.cluster.advance(6.5)
         self.assertEqual(self.connect(3).ask("SET", "lock", 1, "NX"), "OK")
-        self.assertTrue(self.node(3).standing.serves)
+        self.assertTrue(self.node(3).replication.standing.serves)

@@ -57,7 +57,9 @@ class NewReplicaTests(SynchronousTestCase):
         simulation.cluster.advance(0.02)
         simulation.injector.partition(0b001)
         simulation.cluster.advance(10)
-        self.assertFalse(simulation.cluster.nodes[simulation.names[0]].standing.serves)
+        self.assertFalse(
+            simulation.cluster.nodes[simulation.names[0]].replication.standing.serves
+        )
 
     def test_h15_an_added_node_answers_with_the_clusters_data(self) -> None:
         """A node that was just added, and knows nothing yet, answers for old keys."""
@@ -134,13 +136,13 @@ class ServingTests(SynchronousTestCase):
         cluster.advance(3)
         node = cluster.nodes[A]
         cluster.network.partition([A], [B, C])
-        node.standing.begin_catch_up()
+        node.replication.standing.begin_catch_up()
         cluster.advance(0.31)
-        node.standing.delta_applied(C, Standing.LAGGING, node.runtime.now())
+        node.replication.standing.delta_applied(C, Standing.LAGGING, node.runtime.now())
         node.members.skip(B)
-        node.replica_set.of(C).standing = Standing.LAGGING
-        node.standing.update_role()
-        self.assertIsNot(node.standing.level, Standing.SERVING)
+        node.replication.replica_set.of(C).standing = Standing.LAGGING
+        node.replication.standing.update_role()
+        self.assertIsNot(node.replication.standing.level, Standing.SERVING)
 
 
 class FarCatchUpTests(SynchronousTestCase):
@@ -169,14 +171,14 @@ class CatchUpTests(ClusterCase):
 
     def assert_wait_for_the_first(self, *nodes: int) -> None:
         """Check that nodes serve only when they reach the first one again."""
-        standings = [self.node(at).standing for at in nodes]
+        standings = [self.node(at).replication.standing for at in nodes]
         self.assertFalse(
             self.cluster.advance(10, until=lambda: any(s.serves for s in standings))
         )
         self.injector.heal()
         self.cluster.advance(5)
         for at in nodes:
-            self.assertTrue(self.node(at).standing.serves)
+            self.assertTrue(self.node(at).replication.standing.serves)
             self.assertEqual(self.client().get(self.names[at], "key"), "value")
 
     def test_a_former_replica_stops_serving_at_once(self) -> None:
@@ -186,12 +188,16 @@ class CatchUpTests(ClusterCase):
             node = self.node(0)
             self.patch(node, "beat", lambda: None)
             self.change_view(0, kind, node.me)
-            self.assertIs(node.messenger.header().standing, Standing.LAGGING, kind)
+            self.assertIs(
+                node.replication.messenger.header().standing, Standing.LAGGING, kind
+            )
 
     def test_restart_after_a_move(self) -> None:
         """A new replica that restarts still waits for the former one (R16)."""
         self.begin(k=1)
-        self.patch(self.node(1).delta_receiver, "may_take", lambda *_: False)
+        self.patch(
+            self.node(1).replication.delta_receiver, "may_take", lambda *_: False
+        )
         self.change_view(1, "last", self.names[0])
         self.cluster.advance(0.1)
         self.injector.partition(0b001)
@@ -218,15 +224,19 @@ class CatchUpTests(ClusterCase):
         """A node that hears of its removal only with its return catches up."""
         self.begin(k=3)
         node = self.node(2)
-        held = self.patch(node.delta_receiver, "may_take", lambda *_: False)
-        deaf = self.patch(node.view_changes, "adopt", lambda *_: None)
+        held = self.patch(node.replication.delta_receiver, "may_take", lambda *_: False)
+        deaf = self.patch(node.cluster.view_changes, "adopt", lambda *_: None)
         self.change_view(0, "remove", node.me)
         self.client().put(self.names[0], "key", "new")
         self.change_view(0, "add", node.me)
         deaf.restore()
-        self.assertTrue(self.cluster.advance(5, until=lambda: not node.standing.serves))
+        self.assertTrue(
+            self.cluster.advance(5, until=lambda: not node.replication.standing.serves)
+        )
         held.restore()
-        self.assertTrue(self.cluster.advance(5, until=lambda: node.standing.serves))
+        self.assertTrue(
+            self.cluster.advance(5, until=lambda: node.replication.standing.serves)
+        )
         self.assertEqual(self.client().get(node.me, "key"), "new")
 
 
@@ -239,7 +249,7 @@ class DemotionTests(RedisCase):
         self.line = self.connect(0)
 
     def increment_during_move(self) -> None:
-        coalescer = self.node(0).coalescer
+        coalescer = self.node(0).requests.writing.coalescer
         held = self.patch(coalescer, "flush", lambda: None)
         self.line.send("INCR", "id")
         self.cluster.advance(0.05)

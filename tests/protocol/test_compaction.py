@@ -211,14 +211,14 @@ class ReportTests(DeleteCase):
         one, two = (cluster.nodes[name] for name in names)
         cluster.network.cut(*names)
         cluster.client().put(names[1], "k", "v")
-        told = two.messenger.vectors(names[0])
-        record = one.replica_set.of(names[1])
+        told = two.replication.messenger.vectors(names[0])
+        record = one.replication.replica_set.of(names[1])
         before = record.report
-        one.replica_set.learn_report(names[1], told)
+        one.replication.replica_set.learn_report(names[1], told)
         self.assertIs(record.report, before)
         cluster.network.heal()
         cluster.advance(3)
-        one.replica_set.learn_report(names[1], told)
+        one.replication.replica_set.learn_report(names[1], told)
         self.assertEqual(record.report, told.vv)
 
     @slow
@@ -233,15 +233,16 @@ class ReportTests(DeleteCase):
         simulation.injector.partition(0b0001)
         cluster.advance(cluster.settings.demotion_s + 10)
         first, proxy = cluster.nodes[names[0]], cluster.nodes[names[3]]
-        told = proxy.messenger.vectors(names[0])
+        told = proxy.replication.messenger.vectors(names[0])
         self.assertEqual(told.vv, {})
-        first.replica_set.learn_report(names[3], told)
-        self.assertFalse(first.replica_set.of(names[3]).report)
-        self.assertFalse(proxy.messenger.header().whole)
+        first.replication.replica_set.learn_report(names[3], told)
+        self.assertFalse(first.replication.replica_set.of(names[3]).report)
+        self.assertFalse(proxy.replication.messenger.header().whole)
         simulation.injector.heal()
         cluster.advance(5)
         self.assertEqual(
-            first.replica_set.of(names[3]).report, proxy.replica.durable.clock
+            first.replication.replica_set.of(names[3]).report,
+            proxy.replica.durable.clock,
         )
 
 

@@ -104,7 +104,7 @@ class PassTests(MergingCase):
         self.setUp(compact_versions=1, compact_pause_s=0.01)
         self.ask(0, "MSET a v b v c v")
         self.ask(0, "DEL a b c")
-        passes = self.node(0).compactor._passes
+        passes = self.node(0).replication.compactor._passes
         self.assertTrue(self.cluster.advance(9, until=lambda: passes.examined > 0))
         done = passes.last_goal
         self.injector.pause(0, 2000)

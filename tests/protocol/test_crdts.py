@@ -47,7 +47,9 @@ class RemovedNodeTests(MergingCase):
         """A delete is kept until the members have the node's last writes."""
         self.delete_meanwhile()
         held = [
-            self.patch(self.node(at).delta_receiver, "may_take", lambda *_: False)
+            self.patch(
+                self.node(at).replication.delta_receiver, "may_take", lambda *_: False
+            )
             for at in (0, 1)
         ]
         self.injector.heal()
@@ -183,7 +185,7 @@ class RemovedNodeTests(MergingCase):
         with capturedLogs() as events:
             self.count_meanwhile()
         self.assert_everywhere("GET k", b"14")
-        self.assertGreater(self.node(0).compactor.doubted, 0)
+        self.assertGreater(self.node(0).replication.compactor.doubted, 0)
         self.assertIn("may have been ignored", "\n".join(map(formatEvent, events)))
 
 
@@ -243,7 +245,7 @@ class SealTests(MergingCase):
             self.ask(0, f"SET {key} v EXAT {expires_s}")
         self.remove()
         self.cluster.set_skew(self.names[2], -3600 * 10**6)
-        compactor = self.node(0).compactor
+        compactor = self.node(0).replication.compactor
         self.cluster.advance(2 * REMOVED_S, until=lambda: compactor.seals > 0)
         self.assertEqual(compactor.seals, 1)
         self.take_back()

@@ -67,7 +67,7 @@ class PartTests(ReplicaCase):
         for key, value in (("k0", "a"), ("k1", "old"), ("k1", "new"), ("k2", "b")):
             writer.put(one, key, value)
         simulation.injector.heal()
-        receiver = simulation.cluster.nodes[two].delta_receiver
+        receiver = simulation.cluster.nodes[two].replication.delta_receiver
         for _ in range(9000):
             simulation.cluster.advance(0.001)
             if receiver.received:
@@ -211,7 +211,7 @@ class DeltaTests(ReplicaCase):
         """Make what one of two nodes would send the other now."""
         source, target = simulation.names[sender], simulation.names[1 - sender]
         had = simulation.cluster.nodes[target].replica.durable.vv
-        delta = simulation.cluster.nodes[source].delta_sender.make(
+        delta = simulation.cluster.nodes[source].replication.delta_sender.make(
             target, had, one_part=True
         )
         assert delta is not None
@@ -226,7 +226,7 @@ class DeltaTests(ReplicaCase):
         simulation.injector.start(receiver)
         node = simulation.cluster.nodes[simulation.names[receiver]]
         peer = simulation.names[1 - receiver]
-        taking = ensureDeferred(node.delta_receiver.take(peer, delta, None))
+        taking = ensureDeferred(node.replication.delta_receiver.take(peer, delta, None))
         self.assertFalse(simulation.cluster.wait(taking))
 
 
@@ -260,7 +260,7 @@ class BusyTests(SynchronousTestCase):
         cluster.start([names.A, names.B, names.C])
         cluster.advance(1)
         asked: list[Name] = []
-        pulls = cluster.nodes[names.C].pulls
+        pulls = cluster.nodes[names.C].replication.pulls
         ask = pulls.pull
 
         def busy_at_first(
@@ -273,7 +273,7 @@ class BusyTests(SynchronousTestCase):
 
         pulls.pull = busy_at_first  # type: ignore[method-assign] # the others are busy
         cluster.network.cut(names.B, names.C)
-        cluster.nodes[names.B].pushes._send_next = lambda peer, queue: None  # type: ignore[method-assign] # no peer gets it
+        cluster.nodes[names.B].replication.pushes._send_next = lambda peer, queue: None  # type: ignore[method-assign] # no peer gets it
         client = cluster.client()
         client.put(names.B, "k", "v")
         cluster.network.heal()
@@ -290,7 +290,7 @@ class AbandonedDeltaTests(ClusterCase):
         self.start(3, k=3, delta_part_versions_max=1, delta_sessions_max=2)
         for key in "abc":
             self.client().put(self.names[0], key, "v")
-        sender = self.node(0).delta_sender
+        sender = self.node(0).replication.delta_sender
         for _ in range(2):
             sender.make(self.names[1], {}, one_part=False)
         self.assertEqual(sender.open_transfers, 2)
@@ -312,7 +312,7 @@ class ResumedFullJoinTests(CappedCase):
         self.ask("LPUSH", "jobs", *[VALUE] * 5)
         self.cluster.advance(20)
         self.cluster.network.heal()
-        receiver = self.node(1).delta_receiver
+        receiver = self.node(1).replication.delta_receiver
         self.cluster.advance(5, until=lambda: receiver.receiving_from is not None)
         closed = 0
         for key in range(150):

@@ -34,8 +34,10 @@ class DiskTests(SynchronousTestCase):
         node, missing = cluster.nodes[A], Payload({make_actor(C, 1): 1}, 0)
         answers = Answers(node)
         # B gets a gap in the writes of the second actor, and cannot fill it.
-        self.patch(cluster.nodes[B].delta_receiver, "may_take", lambda *_: False)
-        lost = self.patch(node.pushes, "push", lambda _: None)
+        self.patch(
+            cluster.nodes[B].replication.delta_receiver, "may_take", lambda *_: False
+        )
+        lost = self.patch(node.replication.pushes, "push", lambda _: None)
         cluster.wait(answers.put("gap", b"1", missing))
         lost.restore()
         cluster.disks[A].delay_s = 0.2, 0.2
@@ -112,10 +114,10 @@ class TakenBackTests(SynchronousTestCase):
         cluster.start([B], view=[A, B])
         cluster.advance(1)
         node = cluster.nodes[B]
-        self.assertIs(node.standing.level, Standing.PROVISIONAL)
+        self.assertIs(node.replication.standing.level, Standing.PROVISIONAL)
         cluster.disks[B].full = True
         refused = node.update_view("remove", A).addErrback(lambda _: None)
         cluster.wait(refused)
         self.assertEqual(node.members.view.order, (A, B))
         cluster.advance(1)
-        self.assertIs(node.standing.level, Standing.PROVISIONAL)
+        self.assertIs(node.replication.standing.level, Standing.PROVISIONAL)

@@ -230,7 +230,9 @@ class WholeTests(FieldCase):
         self.send(2, LONG, "kept")
         self.send(2, LONG, "deleted")
         self.cluster.advance(8)
-        evicted = self.node(0).evictions.evict({"kept": math.inf, "deleted": math.inf})
+        evicted = self.node(0).eviction.evictions.evict(
+            {"kept": math.inf, "deleted": math.inf}
+        )
         self.assertEqual(len(evicted), 2)
         self.send(0, "DEL deleted")
         self.injector.heal()

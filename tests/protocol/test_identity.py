@@ -85,7 +85,7 @@ class IdentityTests(ReplicaCase):
         node = simulation.cluster.nodes[one]
         simulation.testbed.timeline.destroy(Cause.OLD_DISK)
         node.replica.writers.first = Writer(actor, 1)
-        node.standing.level = Standing.SERVING
+        node.replication.standing.level = Standing.SERVING
         simulation.injector.heal()
         node.members.answered(two)
         self.assertEqual(client.get(one, "k0"), "3")
@@ -158,7 +158,7 @@ class ClonedMachineTests(ClusterCase):
             shown = {self.client().get(at, key) for at in self.names}
             self.assertEqual(shown, {wanted}, key)
         self.assertFalse(
-            any(node.peer_vectors.hash_mismatches for node in self.nodes())
+            any(node.replication.peer_vectors.hash_mismatches for node in self.nodes())
         )
 
 
@@ -178,7 +178,10 @@ class NameTests(SynchronousTestCase):
         cluster.advance(3)
         globalLogPublisher.addObserver(watch)
         self.addCleanup(globalLogPublisher.removeObserver, watch)
-        node, hello = cluster.nodes[A], Hello(cluster.nodes[B].messenger.header())
+        node, hello = (
+            cluster.nodes[A],
+            Hello(cluster.nodes[B].replication.messenger.header()),
+        )
         for boot_id in [1, 2] * 50:
             cluster.wait(node.answer_peer(B, boot_id, hello))
             cluster.wait(node.answer_peer(A, boot_id, hello))

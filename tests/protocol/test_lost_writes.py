@@ -123,7 +123,9 @@ class GivenUpTests(LostWriteCase):
         self.simulation.injector.heal()
         self.simulation.injector.start(2)
         self.cluster.advance(AFTER_S - 1)
-        self.assertEqual([node.lost_writes.given_up for node in self.nodes()], [0] * 3)
+        self.assertEqual(
+            [node.replication.lost_writes.given_up for node in self.nodes()], [0] * 3
+        )
         self.cluster.advance(HEALED_S)
         self.assertFalse(self.flags(client))
 
@@ -136,11 +138,13 @@ class GivenUpTests(LostWriteCase):
         for number in range(20):
             client.put(self.names[1], f"k{number}", "value")
         self.cluster.advance(HEALED_S)
-        given_up = [p.node.lost_writes.given_up for p in self.cluster.processes]
+        given_up = [
+            p.node.replication.lost_writes.given_up for p in self.cluster.processes
+        ]
         self.assertEqual(given_up, [0] * 4)
         self.simulation.injector.stop_twin(0)
         self.cluster.advance(HEALED_S)
-        self.assertGreater(self.nodes()[0].lost_writes.given_up, 0)
+        self.assertGreater(self.nodes()[0].replication.lost_writes.given_up, 0)
 
     def test_h12_a_busy_cluster_heals_too(self) -> None:
         """Clocks are always a little ahead of what has arrived."""
@@ -228,7 +232,7 @@ class ReturnTests(LostWriteCase):
         self.put_back(disk)
         self.assertEqual(self.shown("key"), {"new"})
         self.assertFalse(
-            any(node.peer_vectors.hash_mismatches for node in self.nodes())
+            any(node.replication.peer_vectors.hash_mismatches for node in self.nodes())
         )
 
     def test_h22_also_after_a_split(self) -> None:
@@ -304,7 +308,7 @@ class ReturnTests(LostWriteCase):
         self.simulation.injector.partition(0b100)
         self.put_back(disk)
         self.simulation.injector.heal()
-        self.node(2).pulls.pull_soon(self.names[0])
+        self.node(2).replication.pulls.pull_soon(self.names[0])
         self.cluster.advance(10)
         siblings = self.cluster.disks[self.names[0]].versions("key")
         self.assertEqual({v.value for v in siblings}, {b'"new"', b'"newer"'})
@@ -368,7 +372,9 @@ class ReturnTests(LostWriteCase):
         self.replace_disk()
         self.assertTrue(self.flags(client))
         self.cluster.advance(HEALED_S)
-        self.assertGreater(sum(node.lost_writes.given_up for node in self.nodes()), 0)
+        self.assertGreater(
+            sum(node.replication.lost_writes.given_up for node in self.nodes()), 0
+        )
         self.simulation.clients.readers.read_all()
 
 
@@ -380,7 +386,9 @@ class DeletedMeanwhileTests(LostWriteCase):
         """Delete the key where its value is missing; let the value be given up."""
         self.assertEqual(client.delete(self.names[1], "key").status, 200)
         self.remove(self.names[2])
-        self.assertGreater(sum(node.lost_writes.given_up for node in self.nodes()), 0)
+        self.assertGreater(
+            sum(node.replication.lost_writes.given_up for node in self.nodes()), 0
+        )
 
     def stored(self, key: str) -> tuple[Version, ...]:
         """Return the versions that the first node has on its disk."""
@@ -456,7 +464,7 @@ class DeletedMeanwhileTests(LostWriteCase):
         client = self.client()
         client.put(self.names[2], "key", "lost")
         # Node 2 would decline a speculative push, and its answer is lost.
-        self.patch(self.node(0).pushes, "speculate", lambda _: None)
+        self.patch(self.node(0).replication.pushes, "speculate", lambda _: None)
         self.client().put(self.names[0], "key", "sibling")
         self.cluster.advance(1)
         self.simulation.injector.partition(0b100)

@@ -196,7 +196,7 @@ class MissingPageTests(PagesCase):
         self.injector.cut(2, 0)
         self.injector.cut_one_way(2, 1)
         # The last node would decline a speculative push, and its answer is lost.
-        self.patch(self.node(1).pushes, "speculate", lambda _: None)
+        self.patch(self.node(1).replication.pushes, "speculate", lambda _: None)
         for command in commands:
             self.ask(0, command)
         self.cluster.advance(0.02)
@@ -305,7 +305,7 @@ class EndedTreeTests(PagesCase):
 
     def test_after_an_eviction(self) -> None:
         """The value returns with all that was written to its pages."""
-        self.assertTrue(self.node(0).evictions.evict({"k": inf}))
+        self.assertTrue(self.node(0).eviction.evictions.evict({"k": inf}))
         self.node(0).committer.kick()
         self.sweep_all()
         self.heal()
@@ -336,7 +336,7 @@ class ShiftingPartitionTests(PagesCase):
         self.isolate(0)
         self.isolate(0, 2)
         self.isolate(2)
-        self.assertTrue(self.node(0).evictions.evict({"k": inf, "list": inf}))
+        self.assertTrue(self.node(0).eviction.evictions.evict({"k": inf, "list": inf}))
         self.node(0).committer.kick()
         self.add(2, "late")
         self.ask(2, "RPUSH list job")

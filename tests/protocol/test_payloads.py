@@ -101,7 +101,9 @@ class PayloadTests(ReplicaCase):
         for turn in range(6):
             writer.put(simulation.names[turn % 3], f"busy{turn}", "v")
             # The writer may have had to fetch its last write, whose push is paced.
-            fetch = simulation.cluster.nodes[simulation.names[turn % 3]].causal_fetch
+            fetch = simulation.cluster.nodes[
+                simulation.names[turn % 3]
+            ].requests.routing.causal_fetch
             before = fetch.fetches
             self.assertEqual(reader.get(simulation.names[turn % 3], "k"), "v")
             self.assertEqual((reader.stale, fetch.fetches), (False, before))

@@ -42,7 +42,7 @@ class QueueTests(FailoverCase):
     def test_an_overtaken_header(self) -> None:
         """A message from before a replica had its place does not take that away."""
         first, other = self.node(self.first), self.node(self.other)
-        header = first.messenger.header()
+        header = first.replication.messenger.header()
         early = msgspec.structs.replace(header, place=0, wall_us=header.wall_us - 10**7)
         self.cluster.wait(
             other.answer_peer(first.me, first.runtime.boot_id, Hello(early))
@@ -80,7 +80,7 @@ class StopTests(FailoverCase):
 
     def test_stop_while_a_request_times_out(self) -> None:
         """The last request of a node may end in the tick of its timer."""
-        keepalive = self.node(3).keepalive
+        keepalive = self.node(3).requests.routing.keepalive
         waiting = ensureDeferred(
             keepalive.wait(Deferred[None](), self.names[0], "id", silence_s=0.1)
         )

@@ -64,7 +64,10 @@ class DroppedWriteTests(SynchronousTestCase):
         cluster = SimulatedCluster(1, k=1)
         cluster.start([A, B])
         cluster.advance(3)
-        standing, wanted = cluster.nodes[A].standing, {Actor(f"{B}#{1:016x}"): 2}
+        standing, wanted = (
+            cluster.nodes[A].replication.standing,
+            {Actor(f"{B}#{1:016x}"): 2},
+        )
         standing.begin_catch_up()
         standing._must_cover[B] = wanted
         cluster.advance(3)

@@ -66,7 +66,10 @@ class LostDotTests(SynchronousTestCase):
         client.put(A, "k", "1")
         self.assertIsNone(client.get(C, "k"))
         self.assertTrue(client.stale)
-        fetch, actor = cluster.nodes[C].causal_fetch, cluster.nodes[A].replica.actor
+        fetch, actor = (
+            cluster.nodes[C].requests.routing.causal_fetch,
+            cluster.nodes[A].replica.actor,
+        )
         self.assertEqual(fetch.obtainable({actor: 1}), {})
         self.assertEqual(fetch.obtainable({actor: 2}), {})
         cluster.network.heal()
@@ -83,9 +86,13 @@ class FarReadTests(SynchronousTestCase):
         cluster, (near, far) = simulation.cluster, simulation.names
         cluster.advance(5)
         node, wanted = cluster.nodes[near], {cluster.nodes[far].replica.actor: 1}
-        ensureDeferred(node.causal_fetch.for_read("", wanted, node.runtime.now() + 0.3))
+        ensureDeferred(
+            node.requests.routing.causal_fetch.for_read(
+                "", wanted, node.runtime.now() + 0.3
+            )
+        )
         cluster.advance(0.25)
-        self.assertEqual(node.causal_fetch.obtainable(wanted), wanted)
+        self.assertEqual(node.requests.routing.causal_fetch.obtainable(wanted), wanted)
 
     @slow
     def test_session_moves_to_a_far_proxy(self) -> None:
@@ -165,8 +172,8 @@ class StalenessTests(ClusterCase):
         """Check that the first node then knows that it has all writes of a peer."""
         node, name = self.node(0), self.names[peer]
         since = node.runtime.moment()
-        self.cluster.wait(node.pulls.pull(name, connect_s=1))
-        self.assertFalse(node.replica_set.has_all_until(name).before(since))
+        self.cluster.wait(node.replication.pulls.pull(name, connect_s=1))
+        self.assertFalse(node.replication.replica_set.has_all_until(name).before(since))
 
     def test_a_proxy_that_has_dropped_writes(self) -> None:
         """Its answer names them."""
@@ -186,9 +193,11 @@ class StalenessTests(ClusterCase):
         self.start(2, k=2)
         for node in self.nodes():
             self.patch(node, "beat", lambda: None)
-        self.patch(self.node(1).pushes, "_send_next", lambda *_: None)
+        self.patch(self.node(1).replication.pushes, "_send_next", lambda *_: None)
         self.client().put(self.names[1], "key", "v")
         node, vv = self.node(0), self.node(1).replica.durable.vv
-        node.replica_set.learn_writes(self.names[1], node.runtime.moment(), vv, vv)
+        node.replication.replica_set.learn_writes(
+            self.names[1], node.runtime.moment(), vv, vv
+        )
         self.cluster.advance(0.1)
         self.assert_one_pull_is_enough(1)

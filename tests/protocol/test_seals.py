@@ -21,7 +21,10 @@ class ManySealsTests(ClusterCase):
             3, compact_versions=2, push_batch_versions_max=2, delta_part_versions_max=6
         )
         self.cluster.advance(1)
-        self.sealer, self.events = self.node(0).compactor, self.simulation.events
+        self.sealer, self.events = (
+            self.node(0).replication.compactor,
+            self.simulation.events,
+        )
         node, wall_us = self.node(0), self.cluster.wall_us(self.names[0])
         deletes = [(key, None, 0) for key in KEYS]
         made = node.replica.put_together(deletes, Payload({}, 0), wall_us=wall_us)
@@ -54,7 +57,7 @@ class ManySealsTests(ClusterCase):
         """A replica leaves their pasts to the seals, also if these take long."""
         self.cluster.disks[self.names[0]].delay_s = 0.2, 0.2
         self.assert_only_graves_are_left()
-        self.assertEqual(self.node(1).compactor.compacted, len(KEYS))
+        self.assertEqual(self.node(1).replication.compactor.compacted, len(KEYS))
 
 
 class BulkSealTests(CappedCase):
@@ -68,7 +71,9 @@ class BulkSealTests(CappedCase):
         self.ask("EXEC")
 
     def count_rows_after_seals(self) -> list[int]:
-        self.cluster.advance(9, until=lambda: self.node(0).compactor.seals > 0)
+        self.cluster.advance(
+            9, until=lambda: self.node(0).replication.compactor.seals > 0
+        )
         self.cluster.advance(0.2)
         return [disk.count() for disk in self.cluster.disks.values()]
 

@@ -41,14 +41,16 @@ class NearFetchTests(SitesCase):
         self.spread("aabb", k=2)
         self.simulation.injector.return_after_failover(2)
         replica, demoted = self.node(2), self.node(3)
-        self.assertTrue(replica.standing.serves and demoted.replica.holds_all)
+        self.assertTrue(
+            replica.replication.standing.serves and demoted.replica.holds_all
+        )
         for node in self.nodes():
             self.patch(node, "beat", lambda: None)
         self.simulation.injector.cut(0, 2)
         self.cluster.advance(1)
         client = self.client()
         client.put(self.names[0], "key", "far")
-        self.cluster.wait(demoted.pulls.pull(self.names[0], connect_s=1))
+        self.cluster.wait(demoted.replication.pulls.pull(self.names[0], connect_s=1))
         self.assertEqual(self.cluster.versions(replica.me), {})
         began = self.cluster.clock.seconds()
         self.assertEqual(client.get(replica.me, "key"), "far")

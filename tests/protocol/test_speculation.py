@@ -32,7 +32,7 @@ class HealthyTests(SpeculationCase):
         """Another one gets the push, so the client still waits only once."""
         self.node(2).primary_order.resign(may_return=True)
         self.cluster.advance(1.5)
-        self.node(0).pushes._fastest = self.names[2]
+        self.node(0).replication.pushes._fastest = self.names[2]
         self.slow_down(0, 1, 2)
         self.lines[0].send("SET", "k", "new")
         self.cluster.advance(0.06)
@@ -46,7 +46,9 @@ class HealthyTests(SpeculationCase):
             Answers(self.node(at)).put(f"other{at}", b"1", EMPTY_PAYLOAD)
         self.assertEqual(self.lines[0].ask("SET", "k", "new", limit_s=0.03), "OK")
         [push] = self.speculative()
-        self.assertGreater(self.node(0).replica_set.copies(push.versions[0].dot), 1)
+        self.assertGreater(
+            self.node(0).replication.replica_set.copies(push.versions[0].dot), 1
+        )
 
     def test_a_past_that_is_not_durable(self) -> None:
         """A write stays if it comes after a peer's write in the same commit."""
@@ -317,7 +319,7 @@ class EarlyAnswerTests(EarlyCase):
 
         self.patch(self.cluster.network, "sends", note)
         self.injector.full(0, True)
-        self.node(1).pushes._fastest = self.names[0]
+        self.node(1).replication.pushes._fastest = self.names[0]
         self.cluster.clock.callLater(0.015, self.lines[0].send, "SET", "k", "new")
         self.client().put(self.names[1], "other", "1")
         self.cluster.advance(0.1)

@@ -28,8 +28,8 @@ class ReportTests(SynchronousTestCase):
         cluster.wait(Answers(cluster.nodes[A]).put("k", b"1", EMPTY_PAYLOAD))
         cluster.advance(1)
         replica_set, vectors = (
-            cluster.nodes[B].replica_set,
-            cluster.nodes[A].messenger.vectors(B),
+            cluster.nodes[B].replication.replica_set,
+            cluster.nodes[A].replication.messenger.vectors(B),
         )
         self.assertIsNotNone(replica_set.of(A).report)
         # The old data is on disk until the next commit.
@@ -49,14 +49,18 @@ class RemovalTests(ClusterCase):
         self.cluster.advance(1)
         node, removed = self.node(0), self.names[2]
         self.simulation.testbed.timeline.destroy(Cause.ONLY_COPY)
-        node.lost_writes.learn(self.names[1], {Actor(f"{A}#0123456789abcdef"): 0})
+        node.replication.lost_writes.learn(
+            self.names[1], {Actor(f"{A}#0123456789abcdef"): 0}
+        )
         self.cluster.advance(0.1)
         vectors = msgspec.structs.replace(
-            self.node(2).messenger.vectors(node.me),
+            self.node(2).replication.messenger.vectors(node.me),
             view=dict(node.members.view.entries),
         )
         request = Exchange(
-            header=self.node(2).messenger.header(), vectors=vectors, delta=None
+            header=self.node(2).replication.messenger.header(),
+            vectors=vectors,
+            delta=None,
         )
         node.answer_peer(removed, self.node(2).runtime.boot_id, request)
         self.assertEqual(node.members.unaware(), [removed])

@@ -53,14 +53,18 @@ class ReplyTimeTests(FailoverCase):
     def test_many_silent_tries(self) -> None:
         """All tries of an increment together end within the promised 12 s."""
         for at in range(3):
-            self.patch(self.node(at).forwarded, "answer", lambda *_: Deferred())
+            self.patch(
+                self.node(at).requests.from_peers.forwarded,
+                "answer",
+                lambda *_: Deferred(),
+            )
         self.lines[3].send("INCR", "n")
         self.cluster.advance(12)
         self.assertEqual(len(self.lines[3].received()), 1)
 
     def test_request_that_is_passed_on_to_a_silent_primary(self) -> None:
         """The node in between stops confirming it, so both timeouts run at once."""
-        keepalive = self.node(3).keepalive
+        keepalive = self.node(3).requests.routing.keepalive
         waiting = keepalive.wait(Deferred[None](), self.names[0], "id", silence_s=3)
         ensureDeferred(waiting)
         self.assertEqual(keepalive.without_silent(["id"]), ["id"])
@@ -76,9 +80,11 @@ class ReplyTimeTests(FailoverCase):
             return Deferred()
 
         late: Deferred[None] = deferLater(clock, 0.8)
-        self.patch(self.node(3).forwarder, "ready", lambda: late)
+        self.patch(self.node(3).requests.routing.forwarder, "ready", lambda: late)
         self.patch(Forwarder, "is_ready", False)
-        self.patch(self.node(self.first).replica_writes, "execute", execute)
+        self.patch(
+            self.node(self.first).requests.writing.replica_writes, "execute", execute
+        )
         began = clock.seconds()
         self.lines[3].send("SET", "k", "v", "EX", 9)  # A plain SET would be no step.
         self.assertTrue(self.cluster.advance(1, until=lambda: bool(deadlines)))
@@ -96,7 +102,7 @@ class SentBackTests(FailoverCase):
         async def refuse(*_: object) -> Refused:
             return Refused(421, "not serving")
 
-        self.patch(self.node(0).forwarded, "answer", refuse)
+        self.patch(self.node(0).requests.from_peers.forwarded, "answer", refuse)
         self.patch(meter, "SHORT_US_MAX", 1)
 
     def assert_shared_reads_in_time(self) -> None:
@@ -113,7 +119,10 @@ class SentBackTests(FailoverCase):
 
     def test_a_later_wait(self) -> None:
         """The wait of another client does not make the node forget the earlier one."""
-        began, policy = self.cluster.clock.seconds(), self.node(1).policy
+        began, policy = (
+            self.cluster.clock.seconds(),
+            self.node(1).requests.routing.policy,
+        )
         self.assert_shared_reads_in_time()
         self.connect(1).send("GET", "a")
         self.cluster.advance(0.1)
@@ -175,7 +184,7 @@ class DeafPrimaryTests(EarlyCase):
     def test_held_commands(self) -> None:
         """A client that has seen the window is disconnected within four seconds."""
         self.begin(nodes=2)
-        self.patch(self.node(0).pushes, "_send_next", lambda *_: None)
+        self.patch(self.node(0).replication.pushes, "_send_next", lambda *_: None)
         self.write_early(1)
         self.cluster.network.faults.jams.add((self.names[1], self.names[0]))
         self.lines[1].send("GET", "k")
@@ -186,10 +195,10 @@ class DeafPrimaryTests(EarlyCase):
         """A message that was lost seconds ago does not shorten the wait."""
         self.begin()
         # In a large cluster, a node may send nothing to the primary for this long.
-        self.patch(self.node(1).exchanges, "start", lambda *_: None)
+        self.patch(self.node(1).replication.exchanges, "start", lambda *_: None)
         jams = self.cluster.network.faults.jams
         jams.add((self.names[1], self.names[0]))
-        self.node(1).probes.start(self.names[0])
+        self.node(1).replication.probes.start(self.names[0])
         self.cluster.advance(0.05)
         jams.clear()
         self.cluster.advance(3)
@@ -220,7 +229,7 @@ class RefusalTests(SitesCase):
                 await Deferred()
             return Refused(421, "not serving")
 
-        self.patch(self.node(first).forwarded, "answer", answer)
+        self.patch(self.node(first).requests.from_peers.forwarded, "answer", answer)
         began = self.cluster.clock.seconds()
         reply = self.lines[2].ask(*command.split(), limit_s=12)
         self.assertNotIsInstance(reply, RefusedCommand)

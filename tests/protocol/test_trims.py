@@ -13,8 +13,10 @@ class SilentPrimaryTests(SitesCase):
         self.spread("aa", 0, k=2, named=False)
         producer, consumer = self.lines
         consumer.ask("LLEN", "jobs")
-        self.patch(self.node(1).delta_receiver, "may_take", lambda *_: False)
-        self.patch(self.node(0).pushes, "_send_next", lambda *_: None)
+        self.patch(
+            self.node(1).replication.delta_receiver, "may_take", lambda *_: False
+        )
+        self.patch(self.node(0).replication.pushes, "_send_next", lambda *_: None)
         producer.ask("RPUSH", "jobs", "read")
         self.assertEqual(consumer.ask("LRANGE", "jobs", 0, 0), [b"read"])
         self.simulation.injector.cut(0, 1)

@@ -178,7 +178,7 @@ class BacklogTests(PrimaryCase):
         self.assertEqual(self.shown(), 0)
 
     def stored(self) -> int:
-        return self.node(0).delta_receiver.received
+        return self.node(0).replication.delta_receiver.received
 
     def shown(self) -> int:
         """Count the keys of the batch that the first node has applied."""
@@ -195,7 +195,7 @@ class BacklogTests(PrimaryCase):
     def test_a_slow_answer(self) -> None:
         """The first part takes longer than a dialled peer may be silent."""
         self.spread("aa", 0, delta_part_versions_max=50)
-        polls, clock = self.node(1).polls, self.cluster.clock
+        polls, clock = self.node(1).replication.polls, self.cluster.clock
         self.patch(polls, "_answer", partial(deferLater, clock, 3, polls._answer))
         self.simulation.injector.partition(1)
         self.lines[1].ask("MSET", *[word for key in self.keys for word in (key, key)])
@@ -210,7 +210,7 @@ class BacklogTests(PrimaryCase):
         self.spread("aa", 0)
         self.patch(polls.Polls, "poll", lambda *_: Deferred())
         hide(self.simulation, 1)
-        asking = self.node(0).polls.ask(
+        asking = self.node(0).replication.polls.ask(
             self.names[1], NextPart(session=0, index=1), connect_s=1, total_s=30
         )
         self.assertRaises(
@@ -236,7 +236,8 @@ class BacklogTests(PrimaryCase):
         self.simulation.injector.partition(1)
         self.cluster.advance(10)
         self.assertEqual(
-            (self.shown(), self.node(0).delta_receiver.receiving_from), (0, None)
+            (self.shown(), self.node(0).replication.delta_receiver.receiving_from),
+            (0, None),
         )
         self.simulation.injector.heal()
         hide(self.simulation, 1, seconds=0)
@@ -259,7 +260,7 @@ class BacklogTests(PrimaryCase):
         """The transfer resumes, and keeps the parts that are stored."""
         self.diverge()
         self.cluster.advance(1, until=lambda: self.stored() >= 50)
-        self.node(1).delta_sender.stop()
+        self.node(1).replication.delta_sender.stop()
         self.assert_arrives()
         self.assertLess(self.node(0).replica.staging.parts_stored, 25)
 
@@ -278,7 +279,7 @@ class BacklogTests(PrimaryCase):
         self.simulation.injector.kill(0, keep_disk=False)
         self.simulation.injector.start(0)
         self.assert_arrives()
-        self.assertTrue(self.node(0).standing.is_fresh)
+        self.assertTrue(self.node(0).replication.standing.is_fresh)
 
     def test_polling_ends(self) -> None:
         """No poll is sent once the node can be dialled."""

@@ -107,7 +107,7 @@ class ClosedPastTests(ReplicaCase):
         self.assertEqual(held, {y[0]: 1})
         network.heal()
         network.partition([n0], [n1], [n2, n3])
-        hearing = simulation.cluster.nodes[n3].exchanges.start(n2)
+        hearing = simulation.cluster.nodes[n3].replication.exchanges.start(n2)
         self.assertTrue(simulation.cluster.wait(hearing))
         network.partition([n2], [n3])
         simulation.injector.skew(3, -1000)

@@ -60,7 +60,7 @@ class CausalityTests(ClusterCase):
         self.simulation.injector.heal()
         self.assertEqual(client.get(three, "k"), "v")
         self.assertFalse(client.stale)
-        self.assertEqual(self.node(2).causal_fetch.fetches, 1)
+        self.assertEqual(self.node(2).requests.routing.causal_fetch.fetches, 1)
 
     def test_a_write_looks_first_whether_it_creates(self) -> None:
         """201 and 200 are right even where the node lags behind its client."""
@@ -216,7 +216,7 @@ class DurabilityTests(ClusterCase):
             handed_on.append(targets)
             raise Overloaded("busy")
 
-        self.patch(self.node(0).forwarder, "forward", busy)
+        self.patch(self.node(0).requests.routing.forwarder, "forward", busy)
         self.simulation.injector.partition(0b001)
         writer.put(two, "k", "v")
         self.simulation.injector.heal()
@@ -241,7 +241,7 @@ class DurabilityTests(ClusterCase):
         for number in range(120):
             client.put(one, f"k{number}", str(number))
         self.simulation.injector.heal()
-        receiver, seen = self.node(1).delta_receiver, set()
+        receiver, seen = self.node(1).replication.delta_receiver, set()
         for _ in range(8000):
             self.cluster.advance(0.001)
             shown = len(self.node(1).replica.durable.vv) > 0
@@ -265,7 +265,7 @@ class DurabilityTests(ClusterCase):
         for number in range(30):
             client.put(one, f"k{number}", "v")
         self.simulation.injector.heal()
-        receiver = self.node(1).delta_receiver
+        receiver = self.node(1).replication.delta_receiver
         for _ in range(8000):
             self.cluster.advance(0.001)
             if receiver.received >= 4:
@@ -308,7 +308,7 @@ class RoleTests(ClusterCase):
         client.put(self.names[0], "k", "v")
         self.cluster.advance(3)
         asked: list[tuple[Name, Deferred[Reply]]] = []
-        transport = self.node(3).messenger._transport
+        transport = self.node(3).replication.messenger._transport
         ask = transport.ask
 
         def noted(peer: Name, request: PeerRequest, **limits: Any) -> Deferred[Reply]:
@@ -469,11 +469,11 @@ class GossipTests(ClusterCase):
         self.start(2, k=2)
         self.client().put(self.names[0], "k0", "v")
         self.cluster.advance(3)
-        self.assertEqual(self.node(0).peer_vectors.hash_mismatches, 0)
+        self.assertEqual(self.node(0).replication.peer_vectors.hash_mismatches, 0)
         self.cluster.disks[self.names[1]].flip_checksum()
         self.client().put(self.names[0], "k1", "v")
         self.cluster.advance(3)
-        self.assertGreater(self.node(0).peer_vectors.hash_mismatches, 0)
+        self.assertGreater(self.node(0).replication.peer_vectors.hash_mismatches, 0)
         self.flushLoggedErrors()
 
     def test_a_node_that_stops_finishes_what_it_took(self) -> None:

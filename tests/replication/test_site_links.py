@@ -106,7 +106,11 @@ class CatchUpTests(SiteLinksCase):
         self.diverge(80)
 
         def fetching() -> list[Name]:
-            return [n for n in self.names[:2] if self.cluster.nodes[n].pulls.receiving]
+            return [
+                n
+                for n in self.names[:2]
+                if self.cluster.nodes[n].replication.pulls.receiving
+            ]
 
         self.cluster.advance(10, until=lambda: bool(fetching()))
         [name] = fetching()
@@ -123,7 +127,7 @@ class CatchUpTests(SiteLinksCase):
                 self.write(name, 1, 9000)
                 self.cluster.advance(0.005)
         for node in self.cluster.nodes.values():
-            self.assertTrue(leq(vv, node.compactor.stable), node.me)
+            self.assertTrue(leq(vv, node.replication.compactor.stable), node.me)
 
 
 @slow

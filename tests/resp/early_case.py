@@ -43,12 +43,12 @@ class EarlyCase(SitesCase):
         before = self.node(primary).replica.durable.vv
         self.lines[at].ask(*command.split())
         self.assertEqual(self.node(primary).replica.durable.vv, before)
-        self.assertTrue(self.node(primary).early_answers.pending)
+        self.assertTrue(self.node(primary).requests.local.early_answers.pending)
 
     def assert_waits(self, command: str, why: Fallback) -> None:
         self.lines[0].ask(*command.split(), limit_s=5)
-        self.assertFalse(self.node(0).early_answers.pending)
-        self.assertEqual(self.node(0).early_answers.fallbacks[why], 1)
+        self.assertFalse(self.node(0).requests.local.early_answers.pending)
+        self.assertEqual(self.node(0).requests.local.early_answers.fallbacks[why], 1)
 
     def assert_closed(self, line: SimulatedRedisClient) -> None:
         self.assertTrue(self.cluster.advance(8, until=lambda: line.closed))

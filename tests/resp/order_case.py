@@ -60,7 +60,7 @@ class FailoverCase(OrderCase):
 
     def hold_pushes(self, at: int) -> None:
         """Let a node keep its writes to itself, until others ask for them."""
-        self.patch(self.node(at).pushes, "_send_next", lambda *_: None)
+        self.patch(self.node(at).replication.pushes, "_send_next", lambda *_: None)
 
     def count_during(self, change: Callable[[], object], *, without: int) -> None:
         """Check that clients of the other nodes get each number once, and no error."""

@@ -35,7 +35,7 @@ class CatchingUpTests(RedisCase):
 
     def hold_copies(self, *nodes: int) -> Callable[[], None]:
         """Let these nodes receive no data until the returned function is called."""
-        receivers = [self.node(at).delta_receiver for at in nodes]
+        receivers = [self.node(at).replication.delta_receiver for at in nodes]
         patches = [self.patch(one, "may_take", lambda *_: False) for one in receivers]
 
         def release() -> None:
@@ -73,7 +73,7 @@ class CatchingUpTests(RedisCase):
         """Only a transfer that a new replica has begun as one ends its catch-up."""
         self.begin(3, k=2)
         self.hold_copies(2)
-        standing, now = self.node(2).standing, self.node(2).runtime.now
+        standing, now = self.node(2).replication.standing, self.node(2).runtime.now
         as_a_proxy = now()
         self.cluster.advance(0.01)
         self.change_view(2, "remove", self.names[0])
@@ -86,12 +86,12 @@ class CatchingUpTests(RedisCase):
         """Cut the second node off, write at the first, and let the second lag."""
         self.cluster.network.partition(self.names[:1], self.names[1:])
         self.assertEqual(self.connect(0).ask("SET", "text", "new"), "OK")
-        self.node(1).standing.begin_catch_up()
+        self.node(1).replication.standing.begin_catch_up()
         self.cluster.advance(0.5)
 
     def assert_catches_up(self) -> None:
         """Check that the second node serves only when it has the write it missed."""
-        standing = self.node(1).standing
+        standing = self.node(1).replication.standing
         self.assertFalse(self.cluster.advance(0.2, until=lambda: standing.serves))
         self.cluster.network.heal()
         self.assertTrue(self.cluster.advance(5, until=lambda: standing.serves))
@@ -100,9 +100,9 @@ class CatchingUpTests(RedisCase):
     def test_late_hello(self) -> None:
         """Equal digests that a replica has not asked for do not end its catch-up."""
         self.begin(2, k=2)
-        hello = Hello(self.node(0).messenger.header())
+        hello = Hello(self.node(0).replication.messenger.header())
         self.miss_a_write()
-        self.node(1).peer_vectors.learn_hello(self.names[0], hello)
+        self.node(1).replication.peer_vectors.learn_hello(self.names[0], hello)
         self.assert_catches_up()
 
     def test_late_delta(self) -> None:
@@ -110,12 +110,12 @@ class CatchingUpTests(RedisCase):
         self.begin(2, k=2)
         peer, name = self.node(0), self.names[1]
         exchange = Exchange(
-            header=peer.messenger.header(),
-            vectors=peer.messenger.vectors(name),
-            delta=peer.delta_sender.make(name, {}, one_part=True),
+            header=peer.replication.messenger.header(),
+            vectors=peer.replication.messenger.vectors(name),
+            delta=peer.replication.delta_sender.make(name, {}, one_part=True),
         )
         self.miss_a_write()
-        answering = self.node(1).gossip.answer_exchange(peer.me, exchange)
+        answering = self.node(1).replication.gossip.answer_exchange(peer.me, exchange)
         self.cluster.wait(ensureDeferred(answering))
         self.assert_catches_up()
 
@@ -139,8 +139,8 @@ class CatchingUpTests(RedisCase):
     def test_replica_refuses(self) -> None:
         """A proxy waits for as long as its replica answers."""
         self.begin(2, k=1)
-        busy = self.patch(self.node(0).standing, "level", Standing.LAGGING)
-        self.patch(self.node(0).standing, "_settle_standing", lambda: None)
+        busy = self.patch(self.node(0).replication.standing, "level", Standing.LAGGING)
+        self.patch(self.node(0).replication.standing, "_settle_standing", lambda: None)
         line = self.connect(1)
         line.send("GET", "text")
         self.cluster.advance(2)

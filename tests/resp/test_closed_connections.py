@@ -60,7 +60,7 @@ class SlowCommandTests(LongStepCase):
 
     def test_retry_of_a_node(self) -> None:
         """Its request id proves that it is a repeat, so the script runs once."""
-        forwarder = self.node(3).forwarder
+        forwarder = self.node(3).requests.routing.forwarder
         try_replica, tries = forwarder.try_replica, []
 
         async def twice(*args: Any) -> object:

@@ -117,7 +117,7 @@ class DatabaseTests(RedisCase):
             (WatchOptions(all=True), 14),
             (WatchOptions(all=True, prefix="pl"), 2),
         ):
-            feed = node.watches.begin(watch_options)
+            feed = node.requests.reading.watches.begin(watch_options)
             read = feed.read(node.replica.antichains, node.replica.durable)
             self.assertEqual(len(read.keys), count)
             self.one.ask("SET", "plain", 2)

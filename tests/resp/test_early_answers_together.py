@@ -239,7 +239,8 @@ class NoLossTests(TogetherCase):
             self.assertEqual(self.reply(1, "GET k"), b"new")
         routed.restore()
         self.assertEqual(
-            self.node(1).unsettled.vector, self.node(0).early_answers.logged_vv
+            self.node(1).requests.local.unsettled.vector,
+            self.node(0).requests.local.early_answers.logged_vv,
         )
         self.count_during(lambda: self.injector.view(1, 0), 1)
 
@@ -375,7 +376,7 @@ class CapTests(TogetherCase):
     def test_no_eviction(self) -> None:
         """No other key has to go for the next write."""
         self.fill("volatile-ttl", 750)
-        before = self.node(0).evictor.evicted
+        before = self.node(0).eviction.evictor.evicted
         self.assertEqual(self.replace_list(), "OK")
         self.cluster.advance(3)
-        self.assertEqual(self.node(0).evictor.evicted, before)
+        self.assertEqual(self.node(0).eviction.evictor.evicted, before)

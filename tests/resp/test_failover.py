@@ -172,7 +172,10 @@ class SlownessTests(FailoverCase):
         async def refuse(*_: object) -> Refused:
             return Refused(503, "overloaded")
 
-        others = [self.node(at).forwarded for at in {0, 1, 2} - {self.first}]
+        others = [
+            self.node(at).requests.from_peers.forwarded
+            for at in {0, 1, 2} - {self.first}
+        ]
         patches = [self.patch(one, "answer", refuse) for one in others]
         lines = self.connect(3), self.connect(3)
         lines[0].send("GET", "k")
@@ -189,7 +192,7 @@ class SlownessTests(FailoverCase):
             await deferLater(self.cluster.clock, after_s)
             return Refused(421, "not the primary any more")
 
-        forwarded = self.node(self.first).forwarded
+        forwarded = self.node(self.first).requests.from_peers.forwarded
         patch: MonkeyPatcher = self.patch(forwarded, "answer", refuse)
         return patch
 
@@ -229,7 +232,11 @@ class RepeatTests(FailoverCase):
             replica = self.node(self.other).replica
         else:
             self.hold_pushes(self.first)
-        self.patch(self.node(self.first).pushes, "acknowledged", lambda _: Deferred())
+        self.patch(
+            self.node(self.first).replication.pushes,
+            "acknowledged",
+            lambda _: Deferred(),
+        )
         line.write(b"".join([encode_command(*one.split()) for one in commands]))
         self.cluster.advance(0.1, until=lambda: replica.durable.vv != before)
         self.simulation.injector.kill(self.first)
@@ -306,7 +313,7 @@ class RepeatTests(FailoverCase):
             self.simulation.injector.view(3, 3)
             raise Unanswered("no answer")
 
-        self.patch(node.forwarder, "ask", lose)
+        self.patch(node.requests.routing.forwarder, "ask", lose)
         self.assert_refused(self.lines[3].ask("INCR", "n"), "UNKNOWN")
 
     def test_a_silent_death(self) -> None:

@@ -274,7 +274,10 @@ class NoRoomTests(RedisCase):
         super().setUp()
         self.start(1, 1)
         self.cluster.advance(2)
-        self.line, self.expiry = self.connect(0), self.node(0).active_expiry
+        self.line, self.expiry = (
+            self.connect(0),
+            self.node(0).requests.redis.active_expiry,
+        )
 
     def write_refused_hash(self) -> None:
         drop, refused = self.expiry._drop, []

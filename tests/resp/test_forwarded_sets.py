@@ -54,7 +54,7 @@ class ForwardedSetTests(LongStepCase):
     def test_locked_after_a_lost_try(self) -> None:
         """The repeated request waits for the key."""
         self.start_long("SET k new", "SLEEP 1")
-        transport = self.node(1).direct_reads.messenger._transport
+        transport = self.node(1).requests.reading.direct_reads.messenger._transport
         ask, losses = transport.ask, [PeerTimedOut("the connection was lost")]
 
         def lossy(peer: Any, request: PeerRequest, **limits: Any) -> Deferred[Any]:

@@ -300,7 +300,7 @@ class HandoverTests(LongStepCase):
         self.cluster.disks[self.names[1]].delay_s = 0.1, 0.1
         (line := self.own_client(1)).send("MSET", *MANY.split())
         self.cluster.advance(0.5)
-        self.assertTrue(self.node(1).long_steps.running)
+        self.assertTrue(self.node(1).requests.local.long_steps.running)
         self.stop(1, 15)
         self.assertEqual(line.received(), ["OK"])
         self.assertEqual(self.lines[0].ask("GET", "m7"), b"new")

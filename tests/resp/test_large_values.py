@@ -146,7 +146,7 @@ class PreloadTests(RedisCase):
     def test_stop_while_a_peer_is_silent(self) -> None:
         """The node refuses the write, and does not end without an answer."""
         silent = SimpleNamespace(ask=lambda *_, **__: Deferred())
-        self.patch(self.node(1).large_values, "messenger", silent)
+        self.patch(self.node(1).replication.large_values, "messenger", silent)
         value = b'"%b"' % (b"x" * 3 * MIB)
         answer = Answers(self.node(1)).put("k", value, EMPTY_PAYLOAD)
         self.cluster.advance(0.05)

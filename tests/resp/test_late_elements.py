@@ -360,7 +360,9 @@ class RepeatTests(SitesCase):
         self.cluster.advance(5)
         self.lines[3].ask("RPUSH", "log", "unread")
         consumer.ask("RPUSH", "log", "b")
-        self.patch(self.node(0).pushes, "acknowledged", lambda _: Deferred())
+        self.patch(
+            self.node(0).replication.pushes, "acknowledged", lambda _: Deferred()
+        )
         send_together(consumer, "LRANGE log 0 9", "SET flushing 1")
         self.cluster.advance(0.1)
         injector.kill(0)

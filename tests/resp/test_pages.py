@@ -90,8 +90,8 @@ class SizeTests(PagesCase):
         """One new member writes a page and the head, whatever the size."""
         self.assertEqual(self.ask("SADD", "k", *self.members), self.COUNT)
         written: list[Any] = []
-        self.patch(self.node(0).pushes, "push", written.extend)
-        self.patch(self.node(0).pushes, "speculate", lambda _: None)
+        self.patch(self.node(0).replication.pushes, "push", written.extend)
+        self.patch(self.node(0).replication.pushes, "speculate", lambda _: None)
         self.assertEqual(self.ask("SADD", "k", "x"), 1)
         self.assertEqual(len(written), 2)
         self.assertLess(sum([len(one.value) for one in written]), 2500)

@@ -38,7 +38,9 @@ class RestTests(FailoverCase):
             line.ask("GET", "k")
         before = primary.replica.durable.vv
         self.hold_pushes(self.first)
-        mute = self.patch(primary.pushes, "acknowledged", lambda _: Deferred())
+        mute = self.patch(
+            primary.replication.pushes, "acknowledged", lambda _: Deferred()
+        )
         for line, commands in zip(lines, pipelines, strict=True):
             line.write(b"".join([encode_command(*one.split()) for one in commands]))
         self.cluster.advance(0.1, until=lambda: primary.replica.durable.vv != before)
@@ -99,7 +101,11 @@ class RestTests(FailoverCase):
         self.assertEqual(self.lines[3].ask("HLEN", "h"), 30)
         for at in {0, 1, 2} - {self.first}:
             self.node(at).replica.antichains.summaries.clear()
-            self.patch(self.node(at).summarizer, "_is_primary_or_next", lambda: False)
+            self.patch(
+                self.node(at).requests.writing.summarizer,
+                "_is_primary_or_next",
+                lambda: False,
+            )
         [line] = self.lose_answer(["MULTI", "HLEN h", "INCRBY n 100", "EXEC"])
         self.cluster.advance(7)
         self.assert_refused(line.received()[-1], "UNKNOWN")
@@ -138,13 +144,17 @@ class RestTests(FailoverCase):
         [line] = self.lose_answer(["SET a 1"])
         self.patch(Evictor, "refuses", True)
         for node in self.nodes():
-            self.patch(node.evictor, "refusal", lambda: CapReached("full"))
+            self.patch(node.eviction.evictor, "refusal", lambda: CapReached("full"))
         self.assert_refused(line.answer(limit_s=7), "UNKNOWN")
 
     def test_a_first_try_that_is_known(self) -> None:
         """The steps that it has left over have not run, so they do now."""
         self.patch(steps, "REQUEST_US", -1)
-        self.patch(self.node(self.first).pushes, "acknowledged", lambda _: Deferred())
+        self.patch(
+            self.node(self.first).replication.pushes,
+            "acknowledged",
+            lambda _: Deferred(),
+        )
         self.lines[3].write(encode_command("INCR", "n") * 3)
         self.cluster.advance(0.1)
         self.simulation.injector.partition(1 << self.first)

@@ -71,7 +71,7 @@ class SlowScriptCase(LongStepCase):
     def assert_runs(self, times: int) -> None:
         self.cluster.advance(12)
         self.assert_everywhere("GET runs", b"%d" % times)
-        self.assertEqual(self.node(PRIMARY).slow_scripts.runs, {})
+        self.assertEqual(self.node(PRIMARY).requests.local.slow_scripts.runs, {})
 
 
 @slow
@@ -176,7 +176,7 @@ class RefusalTests(SlowScriptCase):
 
     def test_slow_commit(self) -> None:
         """A script runs until its client gets the reply."""
-        long_writes = self.node(PRIMARY).long_writes
+        long_writes = self.node(PRIMARY).requests.writing.long_writes
         attempt: Any = long_writes._attempt
 
         async def answer_late(*args: Any) -> Any:
@@ -270,14 +270,14 @@ class OwnCallTests(SlowScriptCase):
     def test_retry_of_a_node(self) -> None:
         """It gets the result of its request."""
         node = self.node(PROXY)
-        try_replica = node.forwarder.try_replica
+        try_replica = node.requests.routing.forwarder.try_replica
 
         async def twice(*args: Any) -> object:
             ensureDeferred(try_replica(*args))
             await deferLater(node.runtime.clock, 6)
             return await try_replica(*args)
 
-        patch = self.patch(node.forwarder, "try_replica", twice)
+        patch = self.patch(node.requests.routing.forwarder, "try_replica", twice)
         self.long.send(*count())
         self.cluster.advance(10)
         patch.restore()

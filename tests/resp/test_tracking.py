@@ -148,7 +148,7 @@ class ModeTests(TrackingCase, OneNodeCase):
         lines[1].ask("RESET")
         lines[2].hang_up()
         self.assertFalse(self.port_of().shared.tracking.readers)
-        self.assertFalse(self.node(0).watches.readers)
+        self.assertFalse(self.node(0).requests.reading.watches.readers)
 
 
 class AccessTests(TrackingCase, OneNodeCase):
@@ -269,7 +269,7 @@ class ClusterTests(TrackingCase):
 
     def test_a_primary_behind_the_feed(self) -> None:
         """A read sees what the feed has passed, though the primary lacks it yet."""
-        self.patch(self.node(1).pushes, "speculate", lambda _: None)
+        self.patch(self.node(1).replication.pushes, "speculate", lambda _: None)
         line = self.track(3, "", "GET other")
         self.injector.slow(0, 300)
         self.client().put(self.names[1], "k", "new")

@@ -76,7 +76,9 @@ def hear_of_missing_write(sim: Simulation, node: int, key: int) -> None:
     if sealer is None:
         return
     known = sealer.replica.applied.vv
-    sim.cluster.advance(REPORTED_S, until=lambda: leq(known, sealer.compactor.stable))
+    sim.cluster.advance(
+        REPORTED_S, until=lambda: leq(known, sealer.replication.compactor.stable)
+    )
     sim.injector.partition(1 << sim.names.index(name))
     sim.clients.forget(1)
     sim.clients.put(1, node, key)
@@ -180,11 +182,11 @@ def seal_without_loser(sim: Simulation, node: int, key: int) -> None:
     if at is None or sealer is None:
         return
     sim.scenarios.leave(node)
-    seals = sealer.compactor.seals
+    seals = sealer.replication.compactor.seals
     sim.injector.view(at, node)
     sim.cluster.advance(
         sim.cluster.settings.leaving_s + COMPACTED_S,
-        until=lambda: sealer.compactor.seals > seals,
+        until=lambda: sealer.replication.compactor.seals > seals,
     )
     sim.injector.heal()
     sim.injector.join(at, node)
@@ -202,7 +204,7 @@ def miss_seals(sim: Simulation, node: int, key: int) -> None:
     if at is None or sealer is None:
         return
     sim.clients.fill_and_flush(0, at)
-    deleted, compactor = sealer.replica.applied.vv, sealer.compactor
+    deleted, compactor = sealer.replica.applied.vv, sealer.replication.compactor
     sim.cluster.advance(REPORTED_S, until=lambda: leq(deleted, compactor.stable))
     sim.injector.partition(1 << node % len(sim.names))
     sim.clients.put(1, node, key)

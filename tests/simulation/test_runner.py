@@ -241,10 +241,10 @@ class CheckerTests(SynchronousTestCase):
         simulation = Simulation(Settings(push_queue_versions_max=2), nodes=3)
         node = simulation.cluster.nodes[simulation.names[0]]
         node.replica.lacks = lambda key, vector: {}  # type: ignore[method-assign] # a node that never waits
-        node.pushes._send_next = lambda peer, queue: None  # type: ignore[method-assign] # and no push reaches a peer
+        node.replication.pushes._send_next = lambda peer, queue: None  # type: ignore[method-assign] # and no push reaches a peer
         for name in simulation.names[1:]:
             other = simulation.cluster.nodes[name]
-            other.pushes._send_next = lambda peer, queue: None  # type: ignore[method-assign] # as above
+            other.replication.pushes._send_next = lambda peer, queue: None  # type: ignore[method-assign] # as above
         history: list[Op] = list(
             parse("put node=n1; advance milliseconds=100; get node=n0")
         )

@@ -99,7 +99,7 @@ class FormatTests(MetricsCase):
     def test_a_bug(self) -> None:
         """A bug is a 500 without details, which are in the log."""
         self.open()
-        del self.node(0).pulls.pulls
+        del self.node(0).replication.pulls.pulls
         answer = self.ask(b"GET", b"/metrics")
         self.assertEqual(answer.status, 500)
         self.assertEqual(set(answer.json), {"result", "msg"})
@@ -310,7 +310,9 @@ class ReplicationTests(MetricsCase):
         self.assertEqual({one for (one,) in ends}, {one.value for one in Outcome})
         self.assertGreater(ends["equal",], 3)
         self.assertEqual(ends["unreachable",] + ends["timed_out",], 0)
-        self.assertLessEqual(sum(ends.values()), self.node(0).exchanges.exchanges)
+        self.assertLessEqual(
+            sum(ends.values()), self.node(0).replication.exchanges.exchanges
+        )
         self.simulation.injector.partition(0b001)
         self.client().put(self.names[0], "k", "v")
         self.cluster.advance(5)

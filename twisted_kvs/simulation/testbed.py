@@ -125,7 +125,7 @@ class Testbed:
         # made a cut has ended, only proxies may know it.
         lost = {actor for other in others for actor in other.replica.durable.cuts}
         has_writes = durable.vv == self.joined_vv() and lost <= durable.cuts.keys()
-        return has_writes and node.standing.serves
+        return has_writes and node.replication.standing.serves
 
     def joined_vv(self) -> VersionVector:
         """Return the join of the durable version vectors of all running nodes."""

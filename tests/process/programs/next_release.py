@@ -37,8 +37,10 @@ def greet(node: Node) -> None:
     beat(node)
     if node.protocol.version == protocol.PROTOCOL_VERSION:
         for peer in node.members.alive() - {node.me}:
-            greeting = Greeting(node.messenger.header())
-            asked = node.messenger.ask(peer, greeting, connect_s=1, total_s=1)
+            greeting = Greeting(node.replication.messenger.header())
+            asked = node.replication.messenger.ask(
+                peer, greeting, connect_s=1, total_s=1
+            )
             ensureDeferred(asked).addErrback(lambda _: None)
 
 

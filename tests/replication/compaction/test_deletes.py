@@ -114,13 +114,13 @@ class CompactionTests(DeleteCase):
         client.delete(self.names[1], "k")
         self.cluster.advance(REST_S)
         self.assertEqual(self.stored(), {1})
-        held = self.node(0).compactor.blocked_by()
+        held = self.node(0).replication.compactor.blocked_by()
         self.assertEqual(list(held), [self.names[3]])
         self.assertEqual(client.put(self.names[0], "other", "v").status, 201)
         self.change_view(0, "remove", self.names[3])
         self.cluster.advance(self.cluster.settings.leaving_s + REST_S)
         self.assertEqual(self.stored(), {1})
-        self.assertEqual(self.node(0).compactor.blocked_by(), {})
+        self.assertEqual(self.node(0).replication.compactor.blocked_by(), {})
         self.assertEqual(self.values("k"), {None})
 
     def test_the_last_write_of_a_removed_member_stays_deleted(self) -> None:
@@ -160,14 +160,14 @@ class CompactionTests(DeleteCase):
         self.simulation.injector.heal()
         self.simulation.injector.start(2)
         self.cluster.advance(2)
-        self.assertEqual(self.node(0).compactor.missing(), {})
+        self.assertEqual(self.node(0).replication.compactor.missing(), {})
         client.put(self.names[0], "k", "after")
         client.delete(self.names[0], "k")
         self.cluster.advance(REST_S)
         self.assertEqual(self.stored(), {1})
         for node in self.nodes():
-            self.assertEqual(node.compactor.blocked_by(), {})
-            self.assertEqual(node.compactor.missing(), {gone: 1})
+            self.assertEqual(node.replication.compactor.blocked_by(), {})
+            self.assertEqual(node.replication.compactor.missing(), {gone: 1})
             self.assertIn(gone, repr(node.reports.status()["compaction"]))
 
     def test_what_waits_for_others_is_not_looked_at_all_the_time(self) -> None:
@@ -201,12 +201,12 @@ class CompactionTests(DeleteCase):
             return whole(upto, after, versions_max=versions_max, bytes_max=bytes_max)
 
         self.patch(storage, "uncompacted", counted)
-        compacted = self.node(0).compactor.compacted
+        compacted = self.node(0).replication.compactor.compacted
         for number in range(100):
             client.put(self.names[0], "k0", str(number))
             self.cluster.advance(0.9)
         self.assertLess(slices, 150, "of 900 that would fit")
-        self.assertEqual(self.node(0).compactor.compacted, compacted)
+        self.assertEqual(self.node(0).replication.compactor.compacted, compacted)
 
     def test_a_slice_is_one_turn_and_one_commit(self) -> None:
         """However many keys there are, few of them are looked at in one turn."""
@@ -214,7 +214,7 @@ class CompactionTests(DeleteCase):
         client = self.client()
         for number in range(23):
             client.put(self.names[0], f"k{number}", LARGE)
-        compacting = self.node(0).compactor
+        compacting = self.node(0).replication.compactor
         most, before = 0, compacting.compacted
         for _ in range(3000):
             self.cluster.advance(0.001)
@@ -304,7 +304,7 @@ class ProxyTests(DeleteCase):
         self.assertEqual(self.node(3).replica.durable.vv, {})
         # They told what was all here then, and is not any more (R12).
         for name in self.names[:3]:
-            self.assertIsNone(self.node(3).replica_set.of(name).report)
+            self.assertIsNone(self.node(3).replication.replica_set.of(name).report)
         self.simulation.injector.partition(0b1000)
         self.cluster.advance(5)
         self.assertIsNone(self.client().get(proxy, "k0"))
@@ -394,9 +394,10 @@ class GrowthTests(DeleteCase):
         client.get(self.names[1], "probe")
         node = self.node(0)
         told = HelloAnswer(
-            node.messenger.header(), node.messenger.vectors(self.names[1])
+            node.replication.messenger.header(),
+            node.replication.messenger.vectors(self.names[1]),
         )
-        vectors = node.messenger.shorten_for(self.names[1], told)
+        vectors = node.replication.messenger.shorten_for(self.names[1], told)
         return (
             max(put, len(client.token)),
             len(Codec().encode(vectors)),
@@ -589,7 +590,7 @@ class GrowthTests(DeleteCase):
     def test_the_feed_asks_for_a_marker_that_its_node_does_not_know(self) -> None:
         """Else its pages would pass the marker on as an actor."""
         token, node = self.marked_for_two().token, self.node(2)
-        opening = node.watches.open(
+        opening = node.requests.reading.watches.open(
             WatchOptions(), node.tokens.decode(token), ends=True
         )
         watch = self.cluster.wait(ensureDeferred(opening))

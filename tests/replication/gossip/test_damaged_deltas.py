@@ -23,7 +23,7 @@ class DamagedDeltaTests(RedisCase):
         for at in 0, 1:
             self.client().put(self.names[at], f"k{at}", "v")
         self.cluster.advance(3)
-        self.patch(self.node(0).delta_sender, "make", damaged)
+        self.patch(self.node(0).replication.delta_sender, "make", damaged)
         with capturedLogs() as events:
             self.simulation.injector.heal()
             self.cluster.advance(5)

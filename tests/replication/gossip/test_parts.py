@@ -46,7 +46,7 @@ class SessionTests(ClusterCase):
 
     def pull(self, *, one_part: bool = False, by: Name | None = None) -> Delta | None:
         """Ask for all."""
-        header = self.node(1).messenger.header()
+        header = self.node(1).replication.messenger.header()
         answer = self.ask(Pull(header=header, base={}, one_part=one_part), by=by)
         assert isinstance(answer, PullAnswer)
         return answer.delta
@@ -101,7 +101,7 @@ class SessionTests(ClusterCase):
     def test_a_withheld_delta_is_not_read(self) -> None:
         """A peer that is far behind asks for one part in every exchange."""
         self.patch(
-            self.node(0).delta_sender,
+            self.node(0).replication.delta_sender,
             "_missing_versions",
             lambda *_: self.fail("was read"),
         )
@@ -112,7 +112,7 @@ class SessionTests(ClusterCase):
         sessions = [self.pull(), self.pull(by=parse_name("10.0.0.201:8080"))]
         self.assertNotIn(None, sessions)
         self.assertIsNone(self.pull(by=STRANGER))
-        self.assertEqual(self.node(0).delta_sender.open_transfers, 2)
+        self.assertEqual(self.node(0).replication.delta_sender.open_transfers, 2)
         first = sessions[0]
         assert first is not None
         self.part(first.session, 1)
@@ -134,7 +134,7 @@ class SessionTests(ClusterCase):
         first, second = self.pull(), self.pull()
         third = self.pull()
         assert first is not None and second is not None and third is not None
-        self.assertEqual(self.node(0).delta_sender.open_transfers, 2)
+        self.assertEqual(self.node(0).replication.delta_sender.open_transfers, 2)
         self.assertIsInstance(self.part(first.session, 1), Refused)
         self.assertIsInstance(self.part(second.session, 1), PartAnswer)
         self.cluster.advance(1.5)
@@ -149,7 +149,7 @@ class SessionTests(ClusterCase):
         first = self.pull()
         assert first is not None
         self.cluster.advance(11)
-        self.assertEqual(self.node(0).delta_sender.open_transfers, 0)
+        self.assertEqual(self.node(0).replication.delta_sender.open_transfers, 0)
         self.assertIsInstance(self.part(first.session, 1), Refused)
         self.simulation.end_faults()
 
@@ -159,7 +159,7 @@ class FullJoinTests(ClusterCase):
 
     def pull(self) -> Delta | None:
         """Ask as a node that has lost its disk."""
-        header = self.node(1).messenger.header()
+        header = self.node(1).replication.messenger.header()
         request = Pull(header=header, base={}, one_part=False)
         answer = self.cluster.wait(self.node(0).answer_peer(self.names[1], 5, request))
         assert isinstance(answer, PullAnswer)
@@ -176,7 +176,7 @@ class FullJoinTests(ClusterCase):
             delta = self.pull()
             assert delta is not None
             self.assertTrue(delta.full)
-        self.assertEqual(self.node(0).delta_sender.open_transfers, 2)
+        self.assertEqual(self.node(0).replication.delta_sender.open_transfers, 2)
 
 
 @slow
@@ -196,9 +196,9 @@ class ReceiverTests(ClusterCase):
             session=1,
             floor={make_actor(peer, 1): 1},
         )
-        taking = ensureDeferred(node.delta_receiver.take(peer, bad, None))
+        taking = ensureDeferred(node.replication.delta_receiver.take(peer, bad, None))
         self.assertRaises(BadPeerMessage, self.cluster.wait, taking)
-        self.assertIsNone(node.delta_receiver.receiving_from)
+        self.assertIsNone(node.replication.delta_receiver.receiving_from)
 
     def test_a_copy_ends_although_messages_are_lost(self) -> None:
         """An empty node gets 300 parts, and the network loses one message in 50."""
@@ -209,7 +209,7 @@ class ReceiverTests(ClusterCase):
         self.simulation.injector.lose(2)
         self.simulation.injector.start(1)
         copied = self.cluster.advance(
-            60, until=lambda: self.node(1).delta_receiver.applied == 300
+            60, until=lambda: self.node(1).replication.delta_receiver.applied == 300
         )
         self.assertTrue(copied)
 
@@ -225,12 +225,12 @@ class ReceiverTests(ClusterCase):
             self.client().put(self.names[0], f"k{number}", "new")
             self.simulation.injector.close_snapshots(0)
         self.assertEqual(self.client().get(self.names[1], "k199"), "v")
-        self.assertGreaterEqual(self.node(1).delta_receiver.applied, 200)
+        self.assertGreaterEqual(self.node(1).replication.delta_receiver.applied, 200)
         self.simulation.end_faults()
 
     def is_copying(self) -> bool:
         """Whether the last node receives a delta in parts."""
-        return self.nodes()[-1].delta_receiver.receiving_from is not None
+        return self.nodes()[-1].replication.delta_receiver.receiving_from is not None
 
     def test_a_copy_that_goes_on_removes_what_was_deleted(self) -> None:
         """A member returns with old data, wherever its copy breaks off (H11)."""
@@ -266,9 +266,11 @@ class ReceiverTests(ClusterCase):
         self.client().put(two, "k", "v")
         node, peer = self.node(0), self.node(1)
         told = Exchange(
-            header=peer.messenger.header(),
-            vectors=peer.messenger.vectors(one),
-            delta=peer.delta_sender.make(one, node.replica.durable.vv, one_part=True),
+            header=peer.replication.messenger.header(),
+            vectors=peer.replication.messenger.vectors(one),
+            delta=peer.replication.delta_sender.make(
+                one, node.replica.durable.vv, one_part=True
+            ),
             pull_me=False,
             one_part=False,
             wants=False,
@@ -276,6 +278,6 @@ class ReceiverTests(ClusterCase):
         waiting = node.answer_peer(two, 5, told)
         self.cluster.wait(node.answer_peer(two, 6, Hello(told.header)))
         self.cluster.wait(waiting)
-        self.assertIsNone(node.replica_set.of(two).report)
+        self.assertIsNone(node.replication.replica_set.of(two).report)
         self.cluster.wait(node.answer_peer(two, 6, told))
-        self.assertEqual(node.replica_set.of(two).report, told.vectors.vv)
+        self.assertEqual(node.replication.replica_set.of(two).report, told.vectors.vv)

@@ -145,10 +145,10 @@ class WatchTests(ClusterCase):
         first, *others = readers
         for other in others:
             self.assertIs(other.texts[-1], first.texts[-1])
-        self.assertEqual(self.node(0).watches.resets, 0)
+        self.assertEqual(self.node(0).requests.reading.watches.resets, 0)
         new = [Reader(self, 0) for _ in range(2)]
         self.assertIs(new[0].texts[0], new[1].texts[0])
-        self.assertEqual(self.node(0).watches.resets, 2)
+        self.assertEqual(self.node(0).requests.reading.watches.resets, 2)
 
     def test_readers_at_different_paces(self) -> None:
         """Each gets all keys, however their pages and the writes are interleaved."""

@@ -24,7 +24,7 @@ class RaceTests(ChangeCase):
 
     def hold_pushes(self, at: int) -> None:
         """Let a node keep its writes to itself, until others ask for them."""
-        self.patch(self.node(at).pushes, "_send_next", lambda *_: None)
+        self.patch(self.node(at).replication.pushes, "_send_next", lambda *_: None)
 
     def stop(self, at: int) -> Deferred[None]:
         """Tell a node to stop, without a drain."""
@@ -67,7 +67,7 @@ class RaceTests(ChangeCase):
 
     def test_a_stop_waits_for_a_slow_disk(self) -> None:
         """The primary keeps its port open until its last decision is on its disk."""
-        self.patch(self.node(0).pushes, "speculate", lambda _: None)
+        self.patch(self.node(0).replication.pushes, "speculate", lambda _: None)
         self.cluster.disks[self.names[0]].delay_s = 0.85, 0.85
         first = self.send(0, PUT, Write("k", b"1", NO_VALUE))
         self.cluster.advance(0.01)
@@ -91,13 +91,13 @@ class RaceTests(ChangeCase):
         """A write that it took as a serving replica gets no stale mark."""
         self.simulation.injector.partition(0b0010)
         self.cluster.advance(6)
-        self.assertTrue(self.node(3).standing.serves)
+        self.assertTrue(self.node(3).replication.standing.serves)
         self.cluster.disks[self.names[3]].delay_s = 0.8, 0.8
         sent = self.send(3, PUT, Write("k", b"1"))
         self.cluster.advance(0.01)
         self.simulation.injector.heal()
         answer = self.cluster.wait(sent)
-        self.assertFalse(self.node(3).standing.serves)
+        self.assertFalse(self.node(3).replication.standing.serves)
         self.assertEqual((answer.status, header(answer, "KVS-Stale")), (201, None))
 
     def test_during_a_rolling_restart(self) -> None:

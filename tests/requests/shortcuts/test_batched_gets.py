@@ -40,7 +40,7 @@ class ProxyCase(ClusterCase):
         self.cluster.advance(1)
         self.sent: list[PeerRequest] = []
         self.asked: list[Name] = []
-        transport = self.node(PROXY).messenger._transport
+        transport = self.node(PROXY).replication.messenger._transport
         ask = transport.ask
 
         def noted(peer: Name, request: PeerRequest, **limits: Any) -> Deferred[Reply]:
@@ -197,7 +197,7 @@ class SeveralReplicasTests(ProxyCase):
     def test_a_slow_replica_is_asked_again_if_the_next_cannot_answer(self) -> None:
         """Its answer is late, but better than that of the proxy itself."""
         self.simulation.injector.pause(0, 250)
-        self.node(1).in_flight.refuse()
+        self.node(1).requests.routing.in_flight.refuse()
         self.read(2)
 
     def test_all_replicas_are_overloaded(self) -> None:

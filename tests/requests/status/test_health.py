@@ -48,8 +48,8 @@ class ReadyTests(ClusterCase):
         self.cluster.start([self.names[2]], view=self.names)
         self.assertEqual(self.ready()[2], False)
         node = self.node(2)
-        while node.standing.level is not Standing.SERVING:
-            serving = bool(node.replica_set.serving_peers())
+        while node.replication.standing.level is not Standing.SERVING:
+            serving = bool(node.replication.replica_set.serving_peers())
             self.assertEqual(self.ready()[2], serving)
             self.cluster.advance(0.001)
         self.assertEqual(self.ready(), [True] * 3)
@@ -62,7 +62,7 @@ class ReadyTests(ClusterCase):
         self.client().get(self.names[3], "k")
         self.assertEqual(self.ready(), [True, True, True, False])
         self.cluster.advance(5)
-        self.assertIs(self.node(3).standing.level, Standing.PROVISIONAL)
+        self.assertIs(self.node(3).replication.standing.level, Standing.PROVISIONAL)
         self.assertEqual(self.ready(), [True] * 4)
         self.simulation.injector.heal()
         self.cluster.advance(10)

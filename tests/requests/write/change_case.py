@@ -51,7 +51,7 @@ class ChangeCase(ClusterCase):
 
     def first_asked(self) -> int:
         """Return the replica that the proxy will ask next."""
-        targets = self.node(3).forwarder.targets()
+        targets = self.node(3).requests.routing.forwarder.targets()
         return self.names.index(targets[1])
 
 

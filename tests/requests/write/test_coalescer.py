@@ -88,7 +88,7 @@ class TurnTests(ChangeCase):
                 payload=node.payloads.decode(given),
                 deadline=node.runtime.now() + 1,
             )
-            node.coalescer.execute(request)
+            node.requests.writing.coalescer.execute(request)
         self.cluster.advance(0.2)
         [far] = self.node(1).replica.antichains.durable("far")
         pasts = [self.node(0).replica.antichains.durable(key)[0].past for key in "abc"]

@@ -24,7 +24,7 @@ class CopyTests(OrderCase):
 
     def setUp(self) -> None:
         super().setUp()
-        forwarder = self.node(PROXY).forwarder
+        forwarder = self.node(PROXY).requests.routing.forwarder
         self.send = forwarder.send
         self.forwards: list[tuple[Name, Forward]] = []
 
@@ -78,5 +78,5 @@ class CopyTests(OrderCase):
         disk.delay_s = usual
         self.simulation.injector.full(self.first, False)
         self.cluster.advance(10)
-        unwritten = self.node(self.first).retries._unwritten
+        unwritten = self.node(self.first).requests.routing.retries._unwritten
         self.assertIsNone(unwritten.get(self.forwards[0][1].options.id))

@@ -271,7 +271,7 @@ class RepeatedTests(ChangeCase):
 
     def test_a_write_that_found_the_disk_full(self) -> None:
         """Another replica executes the write, and this one does not repeat it later."""
-        self.patch(self.node(0).pushes, "speculate", lambda _: None)
+        self.patch(self.node(0).replication.pushes, "speculate", lambda _: None)
         self.simulation.injector.full(0, True)
         first = self.ask(0, PUT, Write("k", b"1"), id="7")
         self.assertEqual(first.status, 201)

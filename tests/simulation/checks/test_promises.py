@@ -41,7 +41,7 @@ class PromiseTests(SynchronousTestCase):
     def test_vote(self) -> None:
         """It needs the watermark on disk, beside the writes."""
         self.cluster.advance(1)
-        header = self.primary.node.messenger.header()
+        header = self.primary.node.replication.messenger.header()
         asked = AskVote(header=header, base={}, upto=self.written)
         self.cluster.network.sends(self.primary.boot_id, Vote(granted=True), asked)
         self.assert_broken("votes")
@@ -67,7 +67,7 @@ class KeptPrimaryTests(SynchronousTestCase):
         self.cluster.advance(after_s)
         for process in self.cluster.processes:
             self.assertTrue(process.node.primary_order.is_primary)
-            self.patch(process.node.pushes, "_send_next", lambda *_: None)
+            self.patch(process.node.replication.pushes, "_send_next", lambda *_: None)
         for at, line in enumerate(self.lines):
             line.send("SETNX", f"b{at}", "1")
         self.cluster.advance(1)
@@ -75,7 +75,7 @@ class KeptPrimaryTests(SynchronousTestCase):
 
     def test_writes_are_missing(self) -> None:
         """The second keeps its role while the first cannot store its writes."""
-        receiver = self.cluster.processes[0].node.delta_receiver
+        receiver = self.cluster.processes[0].node.replication.delta_receiver
         self.patch(receiver, "may_take", lambda *_: False)
         self.decide_late(12)
 

@@ -29,7 +29,7 @@ class LocalReplyTests(SynchronousTestCase):
     def test_long_step(self) -> None:
         """It holds keys only at its own site."""
         node = self.simulation.cluster.processes[0].node
-        self.patch(node.long_steps, "running", [object()])
+        self.patch(node.requests.local.long_steps, "running", [object()])
         self.assert_only_first_may_wait()
 
     def test_slow_disk(self) -> None:

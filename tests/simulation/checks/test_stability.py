@@ -24,8 +24,8 @@ class ResumeTests(ClusterCase):
         for seed in range(4):
             simulation = play(f"{STANDS_IN}; {RESTARTS_APART}", nodes=4, seed=seed)
             node = simulation.cluster.nodes[simulation.names[3]]
-            self.assertTrue(node.standing.serves)
-            self.assertFalse(node.standing.is_fresh)
+            self.assertTrue(node.replication.standing.serves)
+            self.assertFalse(node.replication.standing.is_fresh)
 
     def test_a_former_stand_in(self) -> None:
         """It was demoted before the restart, and is caught if it resumes."""

@@ -194,7 +194,9 @@ class AfterLostDiskTests(ExcuseCase):
 
     def test_no_write_is_given_up(self) -> None:
         """Here a replica gives up writes although nothing is lost."""
-        self.node(1).lost_writes.learn(self.names[0], {self.node(2).replica.actor: 0})
+        self.node(1).replication.lost_writes.learn(
+            self.names[0], {self.node(2).replica.actor: 0}
+        )
         with self.caught("durability", "gives up"):
             self.clients.put(0, 1, 0)
 

@@ -57,7 +57,7 @@ MUTATIONS = (
     Mutation(
         "R55",
         "idle clients do not learn of a loss",
-        "self.settler.beat()",
+        "self.requests.reading.settler.beat()",
         "pass",
         "tests.resp.test_early_answers.FaultTests.test_idle_client",
     ),

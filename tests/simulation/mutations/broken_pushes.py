@@ -29,7 +29,7 @@ MUTATIONS = (
     Mutation(
         "R8",
         "a node stops without its paced pushes",
-        "await self.pushes.finish()",
+        "await self.replication.pushes.finish()",
         "pass",
         "tests.resp.test_write_copies.OneCopyTests.test_stop",
     ),

@@ -10,8 +10,8 @@ MUTATIONS = (
     Mutation(
         "R15",
         "a restarted node is ready while its peers have its old address",
-        "self.obstacle(draining=draining) or self.first_contact.check()",
-        "self.obstacle(draining=draining)",
+        "or self.requests.status.first_contact.check()",
+        "",
         History("restart_at_new_address node=n1 dns_ms=6000"),
     ),
     Mutation(

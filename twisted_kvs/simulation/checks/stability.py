@@ -142,8 +142,8 @@ class StabilityChecks:
         """
         writer = applied.process
         had = writer.node.replica.applied.vv
-        reports = [writer.node.compactor.stable] + [
-            other.node.replica_set.of(writer.name).report or {}
+        reports = [writer.node.replication.compactor.stable] + [
+            other.node.replication.replica_set.of(writer.name).report or {}
             for other in self._cluster.processes
             if writer.name in other.node.members.peers
             if other.node.members.peer(writer.name).boot_id == writer.boot_id
@@ -165,13 +165,15 @@ class StabilityChecks:
     def _check_stable(self, process: Process) -> None:
         node = process.node
         own_vv = node.replica.durable.vv
-        reports = [node.replica_set.of(peer).report for peer in node.members.peers]
+        reports = [
+            node.replication.replica_set.of(peer).report for peer in node.members.peers
+        ]
         inputs = (own_vv, *reports)
         last = self._last_inputs.get(process.boot_id, ())
         if len(last) == len(inputs) and all(map(is_, last, inputs)):
             return
         self._last_inputs[process.boot_id] = inputs
-        stable = node.compactor.stable
+        stable = node.replication.compactor.stable
         if leq(stable, self._stable_at.get(process.boot_id, {})):
             return
         self._stable_at[process.boot_id] = stable
@@ -209,7 +211,7 @@ class StabilityChecks:
             node = process.node
             # Use the role at the last gossip round: the present one changes with the
             # members believed alive.
-            if not node.standing.was_replica:
+            if not node.replication.standing.was_replica:
                 self._owed.pop(process.boot_id, None)
                 self._serving.discard(process.boot_id)
                 if not self._has_only_restarted(process):
@@ -223,7 +225,7 @@ class StabilityChecks:
                     self._common() if required is None else required
                 )
                 self._first_owed.setdefault(process.name, (process.boot_id, required))
-            if node.standing.level is not Standing.SERVING:
+            if node.replication.standing.level is not Standing.SERVING:
                 self._serving.discard(process.boot_id)
                 continue
             vv = node.replica.durable.vv

@@ -100,7 +100,8 @@ class DrivenCluster:
             nodes = [self.cluster.nodes[self._names[at]] for at in side]
             vv = nodes[0].replica.applied.vv
             if not all(
-                n.standing.serves and n.replica.durable.vv == n.replica.applied.vv == vv
+                n.replication.standing.serves
+                and n.replica.durable.vv == n.replica.applied.vv == vv
                 for n in nodes
             ):
                 return False
@@ -116,7 +117,7 @@ class DrivenCluster:
     def evict(self, at: int, key: str) -> bool:
         """Let a replica evict a key; return whether it did."""
         node = self.cluster.nodes[self._names[self._plan.site(at)]]
-        evictions = node.evictions.evict({key: math.inf})
+        evictions = node.eviction.evictions.evict({key: math.inf})
         node.committer.kick()
         return bool(evictions)
 
@@ -131,7 +132,10 @@ class DrivenCluster:
             assert isinstance(replies, list), f"at {at}: EXEC gives {replies}"
             for command, reply in zip(sent[at], replies, strict=True):
                 results[command] = _comparable(command.name, reply)
-        while any(node.early_answers.pending for node in self.cluster.nodes.values()):
+        while any(
+            node.requests.local.early_answers.pending
+            for node in self.cluster.nodes.values()
+        ):
             # Only the commit of early answers fills ``written``.
             self.cluster.advance(0.005)
         return results

@@ -119,5 +119,5 @@ class EvictionScenarios:
 
     def _evict(self, node: int, key: str) -> None:
         if process := self._testbed.awake(node):
-            process.node.evictions.evict({key: math.inf})
+            process.node.eviction.evictions.evict({key: math.inf})
             process.node.committer.kick()

@@ -129,7 +129,7 @@ class MajorityClients(ScriptedClients):
             if is_awake and rng.random() < _EVICT_CHANCE:
                 old = f"{_LOCK}{rng.randint(0, len(self._holders))}"
                 key = rng.choice((_COUNTER, _LIST, _VALUE, self._lock(rng), old, old))
-                process.node.evictions.evict({key: math.inf})
+                process.node.eviction.evictions.evict({key: math.inf})
                 process.node.committer.kick()
 
     def _work(self, rng: Random) -> Script:
@@ -222,7 +222,7 @@ class MajorityClients(ScriptedClients):
         holders = [
             process.name
             for process in self._cluster.processes
-            if process.node.majority.rounds.is_lease_valid
+            if process.node.requests.routing.majority.rounds.is_lease_valid
             and not find(causes, since=now - SETTLED_S, node=process.name)
         ]
         gap, judges = self._gaps.between(now, now), self._testbed.verdicts.judges

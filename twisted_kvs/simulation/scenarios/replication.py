@@ -189,7 +189,10 @@ class Scenarios:
 
     def _receives(self, node: int) -> bool:
         running = self.cluster.nodes.get(self.at(node))
-        return running is not None and running.delta_receiver.receiving_from is not None
+        return (
+            running is not None
+            and running.replication.delta_receiver.receiving_from is not None
+        )
 
     @operation
     def remove_all_replicas(self, at: int, key: int) -> None:
@@ -204,10 +207,14 @@ class Scenarios:
         self.clients.put(0, at, key)
         self.cluster.advance(REPLICATED_S)
         nodes = self.cluster.nodes
-        replicas = [n for n in self.names if n in nodes and nodes[n].standing.serves]
+        replicas = [
+            n for n in self.names if n in nodes and nodes[n].replication.standing.serves
+        ]
         # Use the roles of the last gossip round: a cut-off node has served on its side.
         promoted = [
-            n for n in self.names if n in nodes and not nodes[n].standing.was_replica
+            n
+            for n in self.names
+            if n in nodes and not nodes[n].replication.standing.was_replica
         ]
         agree = len({node.members.view for node in nodes.values()}) == 1
         # A successor does not wait for a replica that was silent, as after a pause.
@@ -236,7 +243,7 @@ class Scenarios:
         def check() -> bool:
             for name in successors:
                 node = self.cluster.nodes[name]
-                if node.standing.serves:
+                if node.replication.standing.serves:
                     vv = node.replica.durable.vv
                     assert leq(had, vv), f"{name} serves and lacks {had}: it has {vv}"
             return False

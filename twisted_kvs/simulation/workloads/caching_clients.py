@@ -150,7 +150,7 @@ class CachingClients:
         self._testbed.deliver(cache.process, write)
 
     def _obsolete_keys(self, cache: _Cache) -> list[str]:
-        serves = cache.process.node.standing.serves
+        serves = cache.process.node.replication.standing.serves
         copies = [cache.process] if serves else self._cluster.processes
         copies = [one for one in copies if one.node.members.is_replica]
         return [

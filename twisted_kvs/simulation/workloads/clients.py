@@ -399,7 +399,7 @@ class Clients:
         operation, options = request.operation, request.options
         if not operation.reads:
             return Answers(node).change(operation, request.writes, payload, options)
-        if node.standing.serves and not self.cluster.settings.spread:
+        if node.replication.standing.serves and not self.cluster.settings.spread:
             request.forwards = self.cluster.network.forwards[node.me]
         if operation is Operation.KEYS:
             return Answers(node).list_entries(operation, "", payload, options)

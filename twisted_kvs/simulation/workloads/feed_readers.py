@@ -198,4 +198,4 @@ def _copy(reader: Reader) -> Reader:
 
 def serves(node: Node) -> bool:
     """Return whether a node is a caught-up replica, which can serve the change feed."""
-    return node.standing.serves and node.replica.holds_all
+    return node.replication.standing.serves and node.replica.holds_all

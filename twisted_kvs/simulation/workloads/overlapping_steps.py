@@ -126,7 +126,7 @@ class OverlappingSteps(ScriptedClients):
         super().on_time_step()
         for process in self._cluster.processes:
             readers = process.node.queries._long_steps.running
-            for step in *readers, *process.node.long_steps.running:
+            for step in *readers, *process.node.requests.local.long_steps.running:
                 if step._has_begun and not step.snapshot.is_fixed:
                     self._check_snapshot(step.snapshot)
         disk = self._cluster.disks.get(self._testbed.at(self._primary))

@@ -96,7 +96,11 @@ class QueueDrain:
         roles = {(n.members.replicas(), *n.primary_order.queue()[:1]) for n in nodes}
         if len(roles) > 1:
             return "the nodes disagree on the replicas or the primary"
-        if any(node.in_flight.count or len(node.pop_server.room) for node in nodes):
+        if any(
+            node.requests.routing.in_flight.count
+            or len(node.requests.writing.pop_server.room)
+            for node in nodes
+        ):
             return "a node keeps a request, or a client that has left"
         behind = [p.name for p in self._replicas() if not self.testbed.has_all(p.node)]
         return f"{behind} lack writes" if behind else None

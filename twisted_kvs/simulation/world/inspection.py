@@ -20,14 +20,17 @@ from .cluster import SimulatedCluster
 def is_idle(node: Node) -> bool:
     """Return whether a node has no work under way, and skips no peer."""
     return (
-        not node.in_flight.count
+        not node.requests.routing.in_flight.count
         and node.replica.idle
-        and node.delta_receiver.receiving_from is None
+        and node.replication.delta_receiver.receiving_from is None
         and not node.committer.result.unfolded
         and not node.committer.is_failing
-        and not node.pulls._running
-        and not any(q.is_in_flight or q.versions for q in node.pushes._queues.values())
-        and not node.exchanges.under_way
+        and not node.replication.pulls._running
+        and not any(
+            q.is_in_flight or q.versions
+            for q in node.replication.pushes._queues.values()
+        )
+        and not node.replication.exchanges.under_way
         and not any(node.members.skipped(peer) for peer in node.members.peers)
     )
 

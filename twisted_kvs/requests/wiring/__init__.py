@@ -1,0 +1,1 @@
+"""Creates the parts of ``requests/``, and connects them; begin at ``requests.py``."""

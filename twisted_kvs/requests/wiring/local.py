@@ -1,0 +1,110 @@
+"""Creates the parts through which reads and writes use this node's store."""
+
+from __future__ import annotations
+
+from twisted_kvs.cluster.wiring import ClusterParts
+from twisted_kvs.core.queries.linked_keys import LinkedKeys
+from twisted_kvs.lua.process import LuaProcess
+from twisted_kvs.metrics import Parts
+from twisted_kvs.replication.wiring import ReplicationParts
+from twisted_kvs.requests.door import Door
+from twisted_kvs.requests.early_answers.at_primary import EarlyAnswers
+from twisted_kvs.requests.early_answers.shortcuts import EarlyShortcuts
+from twisted_kvs.requests.early_answers.unsettled import UnsettledWrites
+from twisted_kvs.requests.freshness.catch_up_check import CatchUpCheck
+from twisted_kvs.requests.local.long_steps import LongSteps
+from twisted_kvs.requests.local.queries import LocalQueries
+from twisted_kvs.requests.local.site_rules import SiteRules
+from twisted_kvs.requests.local.slow_scripts import SlowScripts
+from twisted_kvs.requests.local.state_readers import node_parts
+
+from .routing import RoutingParts
+
+
+class LocalParts(Parts):
+    """The door, and what runs commands on the store."""
+
+    def __init__(
+        self,
+        cluster: ClusterParts,
+        replication: ReplicationParts,
+        routing: RoutingParts,
+        *,
+        linked_keys: LinkedKeys,
+        lua: LuaProcess,
+    ) -> None:
+        runtime, members = cluster.runtime, cluster.members
+        replica, committer = cluster.replica, cluster.committer
+        storage = cluster.storage
+        self.catch_up_check = CatchUpCheck(runtime, replication.standing)
+        self.site_rules = SiteRules(
+            runtime.settings, members, replica, replication.standing
+        )
+        self.early_answers = EarlyAnswers(
+            runtime,
+            members,
+            replication.replica_set,
+            replica,
+            committer,
+            replication.primary_order,
+            replication.pushes,
+            routing.staleness_bound,
+        )
+        self.unsettled = UnsettledWrites(runtime)
+        self.early_shortcuts = EarlyShortcuts(
+            runtime, replica, self.early_answers, self.unsettled
+        )
+        self.slow_scripts = SlowScripts(runtime)
+        self.long_steps = LongSteps(
+            runtime,
+            replica,
+            writes=True,
+            lua=lua,
+            check=self.catch_up_check.check,
+            in_flight=routing.in_flight,
+            slow_scripts=self.slow_scripts,
+            may_block=routing.keepalive.may_block,
+        )
+        self.door = door = Door(
+            runtime,
+            members,
+            replication.speculative,
+            replica,
+            committer,
+            replication.standing,
+            replication.primary_order,
+            routing.in_flight,
+            self.early_shortcuts,
+            linked_keys,
+            ordered_keys=self.site_rules.ordered_keys or (),
+        )
+        self.parts = node_parts(
+            runtime,
+            replica,
+            lua=lua,
+            site_rules=self.site_rules,
+            may_use=door.may_use,
+            has_shortcuts=door.has_shortcuts,
+            linked_keys=linked_keys,
+        )
+        self.queries = LocalQueries(
+            runtime,
+            members,
+            replication.replica_set,
+            replica,
+            committer,
+            storage,
+            self.parts,
+            routing.keepalive.may_block,
+            self.site_rules,
+            long_steps=LongSteps(
+                runtime,
+                replica,
+                writes=False,
+                lua=lua,
+                check=self.catch_up_check.check,
+                in_flight=routing.in_flight,
+                slow_scripts=self.slow_scripts,
+                may_block=routing.keepalive.may_block,
+            ),
+        )

@@ -1,0 +1,86 @@
+"""Connects the groups of parts in ``requests/``."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+
+from twisted_kvs.cluster.wiring import ClusterParts
+from twisted_kvs.commands.table import SERVE
+from twisted_kvs.core.payload import PayloadCodec
+from twisted_kvs.core.queries.linked_keys import LinkedKeys
+from twisted_kvs.eviction.wiring import EvictionParts
+from twisted_kvs.lua.process import LuaProcess
+from twisted_kvs.metrics import Parts
+from twisted_kvs.replication.wiring import ReplicationParts
+from twisted_kvs.requests.write.batch_writer import OnMinted
+
+from .from_peers import PeerParts
+from .local import LocalParts
+from .reading import ReadingParts
+from .redis import RedisParts
+from .routing import RoutingParts
+from .status import StatusParts
+from .writing import WritingParts
+
+
+class RequestParts(Parts):
+    """The parts of ``requests/``, in groups; each group uses only earlier ones."""
+
+    def __init__(
+        self,
+        cluster: ClusterParts,
+        replication: ReplicationParts,
+        eviction: EvictionParts,
+        *,
+        payloads: PayloadCodec,
+        linked_keys: LinkedKeys,
+        lua: LuaProcess,
+        on_minted: OnMinted | None,
+    ) -> None:
+        self.routing = routing = RoutingParts(cluster, replication, payloads=payloads)
+        self.local = local = LocalParts(
+            cluster, replication, routing, linked_keys=linked_keys, lua=lua
+        )
+        self.reading = reading = ReadingParts(cluster, replication, routing, local)
+        self.writing = writing = WritingParts(
+            cluster=cluster,
+            replication=replication,
+            eviction=eviction,
+            routing=routing,
+            local=local,
+            reading=reading,
+            linked_keys=linked_keys,
+            serve_blocked=self._serve_blocked,
+            on_minted=on_minted,
+        )
+        self.redis = redis = RedisParts(
+            cluster=cluster,
+            replication=replication,
+            routing=routing,
+            local=local,
+            reading=reading,
+            writing=writing,
+        )
+        self.status = status = StatusParts(
+            cluster=cluster,
+            replication=replication,
+            eviction=eviction,
+            routing=routing,
+            reading=reading,
+            redis=redis,
+        )
+        self.from_peers = PeerParts(
+            cluster=cluster,
+            replication=replication,
+            eviction=eviction,
+            routing=routing,
+            local=local,
+            reading=reading,
+            writing=writing,
+            redis=redis,
+            status=status,
+        )
+
+    def _serve_blocked(self, site: str, majority: bool) -> Awaitable[object]:
+        # The one call upwards: a write wakes blocked clients, and their pops write.
+        return self.redis.node_steps.run(SERVE, [[]], site=site, majority=majority)

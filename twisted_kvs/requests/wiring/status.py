@@ -1,0 +1,108 @@
+"""Creates the parts that answer operators."""
+
+from __future__ import annotations
+
+from twisted_kvs.cluster.wiring import ClusterParts
+from twisted_kvs.eviction.wiring import EvictionParts
+from twisted_kvs.metrics import Parts
+from twisted_kvs.replication.wiring import ReplicationParts
+from twisted_kvs.requests.status.conflicts import Conflicts
+from twisted_kvs.requests.status.first_contact import FirstContact
+from twisted_kvs.requests.status.key_counts import KeyCounter
+from twisted_kvs.requests.status.member_status import MemberStatus
+from twisted_kvs.requests.status.outage_trends import OutageTrends
+from twisted_kvs.requests.status.peer_status import PeerStatus
+from twisted_kvs.requests.status.peers import Peers
+from twisted_kvs.requests.status.reports import NodeStatus
+from twisted_kvs.requests.status.store_status import StoreStatus
+from twisted_kvs.requests.view_changes import ViewRequests
+
+from .reading import ReadingParts
+from .redis import RedisParts
+from .routing import RoutingParts
+
+
+class StatusParts(Parts):
+    """The parts of ``status/``, and changes of the view."""
+
+    def __init__(
+        self,
+        *,
+        cluster: ClusterParts,
+        replication: ReplicationParts,
+        eviction: EvictionParts,
+        routing: RoutingParts,
+        reading: ReadingParts,
+        redis: RedisParts,
+    ) -> None:
+        runtime, members = cluster.runtime, cluster.members
+        replica, committer = cluster.replica, cluster.committer
+        storage = cluster.storage
+        self.view_requests = ViewRequests(
+            runtime,
+            members,
+            replica,
+            committer,
+            replication.standing,
+            cluster.view_changes,
+            replication.messenger,
+        )
+        self.conflicts = Conflicts(
+            runtime, members, replica, storage, replication.messenger
+        )
+        self.key_counter = KeyCounter(runtime, reading.reads)
+        self.peers = Peers(
+            runtime,
+            members,
+            replication.replica_set,
+            replica,
+            replication.messenger,
+            replication.probes,
+            replication.pushes,
+            replication.exchanges,
+        )
+        self.trends = OutageTrends(
+            runtime,
+            members,
+            replication.replica_set,
+            replica,
+            committer,
+            storage,
+            replication.compactor,
+            eviction.readable_size,
+            replication.primary_order,
+        )
+        self.first_contact = FirstContact(runtime, members, replication.primary_order)
+        self.peer_status = PeerStatus(
+            runtime, members, replication.replica_set, replica, replication.peer_vectors
+        )
+        self.member_status = MemberStatus(
+            runtime,
+            members,
+            replication.standing,
+            replication.primary_order,
+            replication.seed_join,
+            self.trends,
+        )
+        self.store_status = StoreStatus(
+            runtime,
+            replica,
+            committer,
+            storage,
+            replication.compactor,
+            eviction.evictor,
+            eviction.readable_size,
+            eviction.capacity,
+            eviction.outdated,
+            self.trends,
+        )
+        self.reports = NodeStatus(
+            runtime,
+            replica,
+            cluster.protocol,
+            redis.advice,
+            routing.majority,
+            self.member_status,
+            self.store_status,
+            self.peer_status,
+        )
