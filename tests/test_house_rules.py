@@ -1,20 +1,23 @@
 """
 The rules of our house style that neither ruff nor import-linter can check.
 
-Each rule is a regular expression that finds what breaks it.  A file is one text: its
-path on the first line, then its source, in the form that ``ruff format`` gives it.
+Most rules are a regular expression that finds what breaks them.  A file is one text:
+its path on the first line, then its source, in the form that ``ruff format`` gives it.
 """
 
 from __future__ import annotations
 
+import ast
 import re
 from collections import Counter
 from collections.abc import Iterator
+from functools import lru_cache
 from pathlib import Path
 from typing import NamedTuple
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.ownership import Modules, set_from_outside, shared_private_state
 from tests.sources import ROOTS
 
 PROJECT = Path(__file__).parent.parent
@@ -210,3 +213,50 @@ class HouseRuleTests(SynchronousTestCase):
                 list(find_faults(rule.breaks)), [f"{path}:1: {rule.fault}"]
             )
             self.assertEqual(list(find_faults(rule.keeps)), [], rule.fault)
+
+
+@lru_cache(maxsize=1)
+def _modules() -> Modules:
+    """Parse the package, but not the simulator, which looks into nodes as tests do."""
+    package = PROJECT / "twisted_kvs"
+    paths = set(package.rglob("*.py")) - set(package.glob("simulation/**/*.py"))
+    return {
+        path.relative_to(package).as_posix(): ast.parse(path.read_text("utf-8"))
+        for path in sorted(paths)
+    }
+
+
+def _beside_a_part(source: str) -> Modules:
+    part = "class Part:\n def __init__(self): self._count = self.size = 0"
+    record = "class Record:\n length: int"
+    return {"part.py": ast.parse(f"{part}\n{record}"), "user.py": ast.parse(source)}
+
+
+class OwnershipTests(SynchronousTestCase):
+    """The module of a class shows all that can happen to its state."""
+
+    def test_private_state_stays_in_its_module(self) -> None:
+        """
+        No class uses a private attribute of a class in another module.
+
+        In the client an underscore only keeps a name out of the public interface.
+        """
+        faults = shared_private_state(_modules())
+        self.assertEqual([one for one in faults if not one.startswith("client/")], [])
+
+    def test_no_attribute_is_set_from_outside(self) -> None:
+        """A part changes a collaborator, and gives it callbacks, only by calling it."""
+        self.assertEqual(list(set_from_outside(_modules())), [])
+
+    def test_rules_can_fail(self) -> None:
+        """Each search finds the code that breaks its rule, and not the code beside."""
+        for search, breaks, keeps in (
+            (shared_private_state, "self._count += 1", "self._own = self.size"),
+            (shared_private_state, "other._count", "other._replace()"),
+            (set_from_outside, "self._part.size = 1", "self._record.length = 1"),
+            (set_from_outside, "other.on_end = print", "self.on_end = print"),
+            (set_from_outside, "other.on_end.append(print)", "other.when_ended(print)"),
+        ):
+            for line, count in (breaks, 1), (keeps, 0):
+                source = f"class User(Part):\n def use(self, other): {line}"
+                self.assertEqual(len(list(search(_beside_a_part(source)))), count, line)
