@@ -16,8 +16,8 @@ class ReadState(enum.Enum):
     DURABLE = enum.auto()
     """The committed writes.  Nearly all reads show this state."""
     APPLIED = enum.auto()
-    """Also the writes that wait for their commit.  A GET needs them if it follows a SET
-    of its pipeline, and so does a read that follows an early answer (R55)."""
+    """Also the writes that wait for their commit.  A read needs them if it follows an
+    early answer (R55)."""
     UNCHANGED = enum.auto()
     """The keys that have no uncommitted write, so that both other states agree.  A read
     of any other key raises ``RunLater``."""

@@ -6,7 +6,7 @@ Rule: R59, shared requests.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import TypeAlias
 
@@ -23,7 +23,6 @@ from twisted_kvs.core.messages.results import Result
 from twisted_kvs.requests.door import Door
 from twisted_kvs.requests.early_answers.settling import Settler, Terms
 from twisted_kvs.requests.in_flight import InFlight
-from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.requests.session_past import SessionPast
 from twisted_kvs.requests.shortcuts.direct_reads import DirectReads
 from twisted_kvs.requests.write.coalescer import WriteCoalescer
@@ -112,37 +111,6 @@ class SessionSets:
             client_left=client_left,
         )
         return writing.addCallback(self._written, terms, len(writes))
-
-    def write_and_read(
-        self,
-        writes: tuple[Write, ...],
-        client_left: Callable[[], bool],
-        read: Callable[[], None],
-    ) -> Deferred[list[Reply]]:
-        """
-        Execute fast-path SETs that GETs follow: all or none, never at another node.
-
-        :param read: answers the GETs; called just before the writes are executed.
-        """
-        runtime, now = self._runtime, self._runtime.now()
-        self._in_flight.check()
-        terms = self._settler.terms_for_sets()
-        request = KeyRequest(
-            operation=_BATCH,
-            keys=[write.key for write in writes],
-            writes=writes,
-            options=terms.add_to(
-                RequestOptions(placement=Placement(site=self._sites.own))
-            ),
-            payload=self._past.payload,
-            deadline=now + runtime.settings.request_s,
-            waits_until=now + runtime.settings.redis_wait_s,
-            client_left=client_left,
-            read_first=read,
-        )
-        return self._coalescer.execute(request).addCallback(
-            self._written, terms, len(writes)
-        )
 
     def _written(self, result: Result, terms: Terms, count: int) -> list[Reply]:
         if not self._settler.take_set(result, terms):

@@ -66,10 +66,7 @@ class Batcher:
         may_share = not (
             options.steps or options.hidden or accepted.has_lists or must_be_alone
         ) and self._replica.has_all(request.payload.vector, request.upto)
-        if request.read_first is not None:
-            self.mint()
-            request.read_first()
-        elif batch is not None and not (
+        if batch is not None and not (
             may_share
             and batch.admits(request)
             and self._early_write_answers.may_share(request, batch.accepted[0].request)
