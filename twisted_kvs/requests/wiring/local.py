@@ -60,9 +60,8 @@ class LocalParts(Parts):
             replica,
             writes=True,
             lua=lua,
-            check=self.catch_up_check.check,
+            catch_up_check=self.catch_up_check,
             in_flight=routing.in_flight,
-            slow_scripts=self.slow_scripts,
             may_block=routing.keepalive.may_block,
         )
         self.door = door = Door(
@@ -102,9 +101,9 @@ class LocalParts(Parts):
                 replica,
                 writes=False,
                 lua=lua,
-                check=self.catch_up_check.check,
+                catch_up_check=self.catch_up_check,
                 in_flight=routing.in_flight,
-                slow_scripts=self.slow_scripts,
                 may_block=routing.keepalive.may_block,
             ),
+            slow_scripts=self.slow_scripts,
         )
