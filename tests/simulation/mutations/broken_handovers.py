@@ -22,7 +22,7 @@ MUTATIONS = (
     Mutation(
         "R38",
         "a primary takes a successor whose commit fails for one that has stopped",
-        "self._find_placeless() if orders and room_s else []",
+        "self._successors.find_placeless() if orders and room_s else []",
         "[]",
         "tests.resp.test_handover.HandoverTests.test_successor_fills_at_the_last_write",
     ),

@@ -37,7 +37,6 @@ from twisted_kvs.core.messages.peer import (
     Committed,
     Hello,
     HelloAnswer,
-    Standing,
     TryCommit,
 )
 from twisted_kvs.core.replica.replica import Replica
@@ -49,6 +48,7 @@ from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.committer import Committer
 
+from .successors import Successors
 from .takeover import Takeover
 
 STALLED_S = 20.0
@@ -95,7 +95,7 @@ class Handover:
         self._orders_to_hand_over: dict[PrimaryOrder, None] = {}
         """The failover orders, of the cluster or of sites, whose next primary needs
         this node's writes."""
-        self._successors: dict[PrimaryOrder, Name] = {}
+        self._successors = Successors(self.members, self.replica_set)
         self._role_handover: Deferred[None] = succeed(None)
         self._stall_handover: Deferred[None] = succeed(None)
         self._is_stopping = False
@@ -176,7 +176,7 @@ class Handover:
         self._is_stopping = True
         self.messenger.announce_stop()
         self._role_handover.cancel()
-        self._successors.clear()
+        self._successors.forget()
         others = set(self.primary_order.queue()) - {self.members.me}
         if not all(map(self.members.sites.is_remote, others)):
             self._drain_handover = ensureDeferred(self._hand_over(may_return=True))
@@ -260,8 +260,8 @@ class Handover:
         last_progress: tuple[object, float] = None, began
         had_room_at = began
         committer.kick()
-        while names := self._find_successors(orders) or (
-            self._find_placeless() if orders and room_s else []
+        while names := self._successors.find(orders) or (
+            self._successors.find_placeless() if orders and room_s else []
         ):
             now = runtime.now()
             # After a failed commit, pass on the writes that are durable.
@@ -308,40 +308,3 @@ class Handover:
     def _gossip_with(self, names: list[Name]) -> None:
         for name in names:
             self.exchanges.start(name)
-
-    def _find_successors(self, orders: list[PrimaryOrder]) -> list[Name]:
-        """
-        List the next primaries.  If a failover order has no other replica, use its last
-        known successor, even if that node is out of reach.
-        """
-        me, known = self.members.me, self._successors
-        for order in orders:
-            # Fall back to a replica that this node cannot connect to: such a replica
-            # fetches the writes itself.
-            others = [name for name in order.queue() if name != me] or [
-                n for n in self.members.undiallable() if n in order.unreachable()
-            ]
-            known[order] = others[0] if others else known.get(order, me)
-        names = sorted({known[order] for order in orders} - {me})
-        return [name for name in names if not self._has_stopped(name)]
-
-    def _find_placeless(self) -> list[Name]:
-        """
-        List the other replicas if none has a place in the failover order.  One whose
-        commit has failed gets its place back if its disk has room at the next try.
-        """
-        members, state_of = self.members, self.replica_set.of
-        others = [
-            name
-            for name in members.replicas()
-            if name != members.me and not members.peer(name).unreachable
-        ]
-        if any(state_of(name).has_place for name in others):
-            return []
-        return [name for name in others if state_of(name).standing is Standing.SERVING]
-
-    def _has_stopped(self, name: Name) -> bool:
-        peer = self.members.peer(name)
-        return not self.replica_set.of(name).has_place or (
-            peer.unreachable and peer.refused and not peer.undiallable
-        )
