@@ -12,7 +12,8 @@ from __future__ import annotations
 
 NO_PLACE = 0
 """Stands for the place of a node that cannot be the primary now: it is a proxy, has not
-caught up, is stopping, or its disk is full or stalls.  It is the only false place."""
+caught up, is stopping, or its disk is full or stalls.  A serving replica says which, by
+a ``Hindrance``.  ``NO_PLACE`` is the only false place."""
 FREE_SPACE, LOW_ON_SPACE, FALLS_BEHIND = range(3)
 """The tiers, best first: the replicas with free disk space, those that can only delete,
 and those that cannot store their peers' writes."""
