@@ -39,11 +39,13 @@ class MemberStatus:
         joined (R37), and that name the replicas and the primaries.
         """
         members, no_primary_s = self._members, self._trends.no_primary_s()
+        hindrance = self._primary_order.hindrance
         return {
             "role": "replica" if members.is_replica else "proxy",
             "removed": members.removed,
             "joining": self._seed_join.obstacle,
             "standing": self._standing.level.name.lower(),
+            "hindrance": hindrance and hindrance.name.lower(),
             "replica_count": members.k,
             "replicas": list(members.replicas()),
             "primary": self._primary(WHOLE_CLUSTER),

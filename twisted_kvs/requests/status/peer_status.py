@@ -72,6 +72,7 @@ class PeerStatus:
             "heard_s_ago": None if heard_s is None else round(heard_s, 3),
             "clock_ahead_s": ahead_s,
             "standing": state.standing.name.lower(),
+            "hindrance": state.hindrance and state.hindrance.name.lower(),
             "lag_s": None if lag_s is None else round(lag_s, 3),
             "writes_behind": _writes_behind(durable, state.vv)
             if state.holds_all
