@@ -256,6 +256,11 @@ class HandoverTests(LongStepCase):
         self.assertNotIn("handover has failed", " ".join(map(formatEvent, logs)))
         self.assertTrue(self.node(1).replica.antichains.durable("k"))
 
+    def test_slow_commit_in_older_cluster(self) -> None:
+        """The replica gets the write although it does not say that it drains."""
+        self.older = True
+        self.test_slow_commit_without_successor()
+
     def test_stall_after_durable_writes(self) -> None:
         """The only other replica has room again, and gets them at once."""
         self.write_past_a_full_disk()
@@ -270,7 +275,7 @@ class HandoverTests(LongStepCase):
         self.write_past_a_full_disk()
         with capturedLogs() as logs:
             self.stop(0, 10)
-        cause = f"node failure: {self.names[1]} cannot store the writes"
+        cause = f"node failure: the disk of {self.names[1]} is full"
         self.assertIn(cause, " ".join(map(formatEvent, logs)))
 
     def test_pop_with_a_late_reply(self) -> None:

@@ -14,8 +14,8 @@ order without them, as if it had crashed, but only if the successor shows that i
 disk works.
 
 Invariant: the handover of a primary that stops ends only when its successor has all
-writes that clients may have seen, when there is no successor, or after ``STALLED_S``
-without progress.
+writes that clients may have seen, when there is no successor, when the successor has
+tried its disk again in vain, or after ``STALLED_S`` without progress.
 
 Rules: R23, the primary; R38, failover and handover; R39, sites.
 """
@@ -95,7 +95,7 @@ class Handover:
         self._orders_to_hand_over: dict[PrimaryOrder, None] = {}
         """The failover orders, of the cluster or of sites, whose next primary needs
         this node's writes."""
-        self._successors = Successors(self.members, self.replica_set)
+        self._successors = Successors(self.runtime, self.members, self.replica_set)
         self._role_handover: Deferred[None] = succeed(None)
         self._stall_handover: Deferred[None] = succeed(None)
         self._is_stopping = False
@@ -202,13 +202,13 @@ class Handover:
         for one in orders:
             if one.is_first() or one.last_decision or runs_commands:
                 self._orders_to_hand_over[one] = None
-        room_s = 0.0 if may_return else self._disk_retry_s()
-        obstacle = await self._close_gap([o for o in orders if o.is_primary], room_s)
+        is_final, primary_of = not may_return, [o for o in orders if o.is_primary]
+        obstacle = await self._close_gap(primary_of, is_final=is_final)
         order.resign(may_return=may_return)
         probes = self._tell_members()
         led_orders = list(self._orders_to_hand_over)
-        obstacle = obstacle or await self._pass_writes(led_orders, room_s=room_s)
-        if obstacle and not may_return:
+        obstacle = obstacle or await self._pass_writes(led_orders, is_final=is_final)
+        if obstacle and is_final:
             self._log.warn(
                 "the handover has failed, so this stop is a node failure: {obstacle}; "
                 "start this node again",
@@ -223,13 +223,8 @@ class Handover:
         ):
             await deferLater(runtime.clock, _POLL_S[0])
 
-    def _disk_retry_s(self) -> float:
-        """Return the time within which a peer tries its full disk again and reports."""
-        retry_s = self.runtime.settings.full_disk_retry_s
-        return 1.5 * retry_s + 2 * self.members.longest_delay_s()
-
     async def _close_gap(
-        self, orders: list[PrimaryOrder], room_s: float = 0.0
+        self, orders: list[PrimaryOrder], *, is_final: bool = False
     ) -> str | None:
         """
         Pass on writes repeatedly, until a round is quick or no quicker than the last;
@@ -239,48 +234,51 @@ class Handover:
         with self.primary_order.handing_over():
             while True:
                 began = self.runtime.now()
-                obstacle = await self._pass_writes(orders, room_s=room_s)
+                obstacle = await self._pass_writes(orders, is_final=is_final)
                 took_s = self.runtime.now() - began
                 if obstacle or not quick_s < took_s < 0.9 * before_s:
                     return obstacle
                 before_s = took_s
 
     async def _pass_writes(
-        self, orders: list[PrimaryOrder], until: float = math.inf, room_s: float = 0.0
+        self,
+        orders: list[PrimaryOrder],
+        until: float = math.inf,
+        *,
+        is_final: bool = False,
     ) -> str | None:
         """
         Gossip until the successors have all writes so far; else return why not.
 
-        :param room_s: how long to wait for replicas that cannot store writes for now.
+        :param is_final: whether this is the last chance to pass the writes on.  Only
+            then does the node wait for replicas that have no room or no place.
         """
         runtime, committer = self.runtime, self.committer
         replica, state_of = self.replica, self.replica_set.of
         commit, began = replica.last_commit, runtime.now()
         written: VersionVector | None = None
         last_progress: tuple[object, float] = None, began
-        had_room_at = began
+        had_room_at, successors = began, self._successors
+        awaited: list[Name] = []
         committer.kick()
-        while names := self._successors.find(orders) or (
-            self._successors.find_placeless() if orders and room_s else []
-        ):
+        while names := self._find_receivers(orders, is_final=is_final):
             now = runtime.now()
             # After a failed commit, pass on the writes that are durable.
             is_stored = replica.durable_commit >= commit
             if written is None and (is_stored or committer.is_failing):
                 written = replica.durable.vv
-            waiting_for, marker = "its disk", list[object]([replica.durable_commit])
+            marker = list[object]([replica.durable_commit])
             if written is not None:
                 if not (
                     names := [n for n in names if not leq(written, state_of(n).vv)]
                 ):
                     return None
-                if any(map(self._has_room, names)):
+                retry_s = max(map(successors.retry_s, names)) if is_final else 0.0
+                if any(map(successors.has_room, names)):
                     had_room_at = now
-                elif now >= had_room_at + room_s:
-                    if state_of(names[0]).has_place:
-                        return f"the disk of {names[0]} is full"
-                    return f"{names[0]} cannot store the writes of this node"
-                waiting_for = names[0]
+                elif now >= had_room_at + retry_s:
+                    no_reason = f"{names[0]} lacks its last writes, and gives no reason"
+                    return successors.cause(names[0]) or no_reason
                 marker = [
                     (state_of(n).parts_stored, meet(written, state_of(n).vv))
                     for n in names
@@ -289,21 +287,31 @@ class Handover:
             elif committer.is_stalled and not state_of(names[0]).has_place:
                 return "its disk has not committed its last writes"
             else:
-                had_room_at = now  # ``room_s`` counts from the commit.
-                self._gossip_with([n for n in names if not self._has_room(n)])
+                had_room_at = now  # The wait for a retry counts from the commit.
+                self._gossip_with([n for n in names if not state_of(n).keeps_up])
             if marker != last_progress[0]:
                 last_progress = marker, now
             if now >= min(last_progress[1] + STALLED_S, until):
-                return f"{waiting_for} has made no progress for {STALLED_S:.0f} s"
+                stuck = f"has made no progress for {STALLED_S:.0f} s"
+                if written is None:
+                    return f"its disk {stuck}"
+                return successors.with_cause(f"{names[0]} {stuck}", names[0])
+            awaited = names
             pause_s = min(_POLL_S[0] + (now - began) / 10, _POLL_S[1])
             await deferLater(runtime.clock, pause_s)
         # No successor is left.  That is no failure if it happens at once, as when nodes
         # are stopped together.
-        lost_successor = runtime.now() - began > self.takeover.probe_s()
-        return "no other replica takes its writes" if lost_successor else None
+        if not awaited or runtime.now() - began <= self.takeover.probe_s():
+            return None
+        return successors.with_cause("no other replica takes its writes", awaited[0])
 
-    def _has_room(self, name: Name) -> bool:
-        return self.replica_set.of(name).keeps_up
+    def _find_receivers(
+        self, orders: list[PrimaryOrder], *, is_final: bool
+    ) -> list[Name]:
+        names = self._successors.find(orders)
+        if not names and orders and is_final:
+            return self._successors.find_placeless()
+        return names
 
     def _gossip_with(self, names: list[Name]) -> None:
         for name in names:

@@ -1,24 +1,42 @@
 """
-The replicas to which a handover passes this node's writes (R38).
+The replicas to which a handover passes this node's writes, and how long it waits for
+one that cannot be the primary now (R38).
+
+Say that a delta did not fit on the disk of the only other replica.  The operator frees
+space, and stops the primary at once.  The replica refuses deltas for 5 s.  A primary
+that gave up before then would take acknowledged writes with it.  A wait for a replica
+that stops would be in vain, however.  So the replica's hindrance decides:
+
+- A full disk or a locked database is tried again: wait for that try.
+- A stall may end at any moment, and a replica that drains or catches up stores writes:
+  wait as for a healthy replica, until there is no progress.
+- A replica that stops never returns: do not wait for it.
+- A replica that names no reason runs in a cluster with an older release: wait for one
+  try of a full disk.
 
 Rule: R38, failover and handover.
 """
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 
 from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.messages.peer import Standing
+from twisted_kvs.core.messages.peer import Hindrance, Standing
+from twisted_kvs.replication.places import falls_behind
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.storage.committer import DELTA_PAUSE_S
 
 
 @dataclass(eq=False, repr=False)
 class Successors:
-    """Finds the replicas that must get this node's writes."""
+    """Finds the replicas that must get this node's writes, and judges their delays."""
 
+    runtime: Runtime
     members: Members
     replica_set: ReplicaSet
 
@@ -47,8 +65,8 @@ class Successors:
 
     def find_placeless(self) -> list[Name]:
         """
-        List the other replicas if none has a place in the failover order.  One whose
-        commit has failed gets its place back if its disk has room at the next try.
+        List the other replicas that may get a place in the failover order again, if
+        none has one.
         """
         members, state_of = self.members, self.replica_set.of
         others = [
@@ -58,7 +76,54 @@ class Successors:
         ]
         if any(state_of(name).has_place for name in others):
             return []
-        return [name for name in others if state_of(name).standing is Standing.SERVING]
+        return [
+            name
+            for name in others
+            if state_of(name).standing is Standing.SERVING
+            and state_of(name).hindrance is not Hindrance.STOPPING
+        ]
+
+    def has_room(self, name: Name) -> bool:
+        """Whether no failed commit or delta keeps a replica from storing writes."""
+        state = self.replica_set.of(name)
+        may_end_soon = state.hindrance in (Hindrance.DISK_STALLED, Hindrance.DRAINING)
+        return state.keeps_up or may_end_soon
+
+    def retry_s(self, name: Name) -> float:
+        """
+        Return the time within which a replica without room tries again and reports;
+        infinity while that try is under way.
+        """
+        hindrance = self.replica_set.of(name).hindrance
+        if hindrance is Hindrance.CATCHING_UP:
+            return math.inf
+        pause_s = DELTA_PAUSE_S if hindrance is Hindrance.DISK_FULL else 0.0
+        commit_s = 1.5 * self.runtime.settings.full_disk_retry_s
+        return pause_s + commit_s + 2 * self.members.longest_delay_s()
+
+    def cause(self, name: Name) -> str | None:
+        """Return a replica's hindrance in words, for the log; None if it names none."""
+        state = self.replica_set.of(name)
+        match state.hindrance:
+            case Hindrance.DISK_FULL:
+                return f"the disk of {name} is full"
+            case Hindrance.STORE_LOCKED:
+                return f"the database of {name} is locked"
+            case Hindrance.CATCHING_UP:
+                return f"{name} catches up after a full disk"
+            case Hindrance.DISK_STALLED:
+                return f"the disk of {name} stalls"
+            case Hindrance.DRAINING | Hindrance.STOPPING:
+                return f"{name} is stopping, too"
+            case None if falls_behind(state.place):
+                # An older release says this much by its place.
+                return f"the disk of {name} is full"
+        return None
+
+    def with_cause(self, obstacle: str, name: Name) -> str:
+        """Add a replica's hindrance to a text for the log, if it names one."""
+        cause = self.cause(name)
+        return obstacle if cause is None else f"{obstacle} ({cause})"
 
     def _has_stopped(self, name: Name) -> bool:
         peer = self.members.peer(name)
