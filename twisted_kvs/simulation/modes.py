@@ -135,6 +135,22 @@ PLAIN = Mode(
         form("move_primary", NODE, DRAW, needs="stop views"),
         form("restart_slow_primary", DRAW, needs="slow-disk stop"),
         form(
+            "stop_at_full_disks",
+            DRAW,
+            (0, 200, 3000, 30_000),
+            YES_NO,
+            (False, False, True),
+            needs="full-disk stop",
+        ),
+        form(
+            "stop_at_stalled_disks",
+            DRAW,
+            (500, 3000, 12_000, 30_000),
+            YES_NO,
+            (False, False, True),
+            needs="slow-disk stop",
+        ),
+        form(
             "restart_at_new_address",
             NODE,
             (1000, 6000, 12000),

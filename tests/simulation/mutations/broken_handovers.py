@@ -2,27 +2,27 @@
 
 from __future__ import annotations
 
-from tests.simulation.mutations.mutation import Mutation
+from tests.simulation.mutations.mutation import History, Mutation
 
 MUTATIONS = (
     Mutation(
         "R38",
         "a primary resigns while its successor is far behind",
-        "await self._close_gap([o for o in orders if o.is_primary], room_s)",
+        "await self._close_gap(primary_of, is_final=is_final)",
         "None",
         "tests.resp.test_handover.HandoverTests.test_next_large_transaction",
     ),
     Mutation(
         "R38",
         "a primary stops before a full successor has tried its disk again",
-        "0.0 if may_return else self._disk_retry_s()",
+        "pause_s + commit_s + 2 * self.members.longest_delay_s()",
         "0.0",
         "tests.resp.test_handover.HandoverTests.test_successor_with_room_again",
     ),
     Mutation(
         "R38",
         "a primary takes a successor whose commit fails for one that has stopped",
-        "self._successors.find_placeless() if orders and room_s else []",
+        "self._successors.find_placeless()",
         "[]",
         "tests.resp.test_handover.HandoverTests.test_successor_fills_at_the_last_write",
     ),
@@ -36,14 +36,14 @@ MUTATIONS = (
     Mutation(
         "R38",
         "a slow commit uses up the time of a replica without a place",
-        "had_room_at = now  # ``room_s`` counts from the commit.",
+        "had_room_at = now  # The wait for a retry counts from the commit.",
         "pass",
-        "tests.resp.test_handover.HandoverTests.test_slow_commit_without_successor",
+        "tests.resp.test_handover.HandoverTests.test_slow_commit_in_older_cluster",
     ),
     Mutation(
         "R38",
         "a primary keeps its durable writes from a replica until its last commit ends",
-        "self._gossip_with([n for n in names if not self._has_room(n)])",
+        "self._gossip_with([n for n in names if not state_of(n).keeps_up])",
         "pass",
         "tests.resp.test_handover.HandoverTests.test_stall_after_durable_writes",
     ),
@@ -60,5 +60,69 @@ MUTATIONS = (
         "if (is_working := self.is_working()) or has_worked:",
         "if is_working := False:",
         "tests.resp.test_handover.HandoverTests.test_long_command_of_own_client",
+    ),
+    Mutation(
+        "R38",
+        "a primary stops while its successor pauses deltas",
+        "DELTA_PAUSE_S if hindrance is Hindrance.DISK_FULL else 0.0",
+        "0.0",
+        History("stop_at_full_disks draw=1 milliseconds=0 drains=False together=False"),
+    ),
+    Mutation(
+        "R38",
+        "a primary stops during the retry of a delta",
+        "if hindrance is Hindrance.CATCHING_UP:",
+        "if False:",
+        "tests.protocol.test_hindrances."
+        "FullDiskTests.test_room_again_and_a_long_transfer",
+    ),
+    Mutation(
+        "R38",
+        "a locked database is logged as a full disk",
+        "return Hindrance.STORE_LOCKED",
+        "return Hindrance.DISK_FULL",
+        "tests.protocol.test_hindrances."
+        "FullDiskTests.test_locked_database_is_no_full_disk",
+    ),
+    Mutation(
+        "R38",
+        "a stall is logged as a full disk",
+        "return Hindrance.DISK_STALLED",
+        "return Hindrance.DISK_FULL",
+        History(
+            "stop_at_stalled_disks draw=1 milliseconds=30000 drains=False "
+            "together=False"
+        ),
+    ),
+    Mutation(
+        "R38",
+        "a primary does not wait for the end of a stall",
+        "in (Hindrance.DISK_STALLED, Hindrance.DRAINING)",
+        "is Hindrance.DRAINING",
+        "tests.protocol.test_hindrances."
+        "StallTests.test_stall_of_a_replica_without_a_place",
+    ),
+    Mutation(
+        "R38",
+        "a primary gives up on a slow replica that drains",
+        "in (Hindrance.DISK_STALLED, Hindrance.DRAINING)",
+        "is Hindrance.DISK_STALLED",
+        "tests.protocol.test_hindrances."
+        "TwoStopsTests.test_draining_replica_with_a_slow_disk",
+    ),
+    Mutation(
+        "R38",
+        "a primary waits for a replica that never returns",
+        "and state_of(name).hindrance is not Hindrance.STOPPING",
+        "",
+        "tests.protocol.test_hindrances."
+        "TwoStopsTests.test_no_wait_for_a_replica_whose_drain_is_over",
+    ),
+    Mutation(
+        "R38",
+        "a header names a hindrance in a cluster with the last release",
+        "self._protocol.version >= HINDRANCE_PROTOCOL",
+        "True",
+        "tests.protocol.test_hindrances.MixedClusterTests.test_no_cause_is_guessed",
     ),
 )

@@ -45,6 +45,8 @@ UNDISTURBED = frozenset(
         "stop",
         "restart_at_work",
         "restart_slow_primary",
+        "stop_at_full_disks",
+        "stop_at_stalled_disks",
         "restart_at_new_address",
         "push_behind_clock",
         "cancel_job",
