@@ -56,7 +56,7 @@ class HindranceCase(ClusterCase):
 
     def heard(self) -> Hindrance | None:
         """Return what the primary knows of its successor."""
-        return self.node(0).replica_set.of(self.names[1]).hindrance
+        return self.node(0).replication.replica_set.of(self.names[1]).hindrance
 
     def assert_passed_on(self, obstacle: str, to: int = 1) -> None:
         self.assertEqual(obstacle, "")

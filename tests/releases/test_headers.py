@@ -29,7 +29,7 @@ class HeaderTests(ClusterCase):
     def test_released_program_drops_only_the_hindrance(self) -> None:
         """A header that it sends back names no reason."""
         self.start(2, 2)
-        header = self.node(0).messenger.header()
+        header = self.node(0).replication.messenger.header()
         hindered = msgspec.structs.replace(header, hindrance=Hindrance.DISK_FULL)
         [wheel] = Path(__file__).parent.glob("*/*.whl")
         ran = subprocess.run(

@@ -126,7 +126,7 @@ class SickSuccessors:
                 stop_primary()
 
         if has_reasons:
-            handover = process.node.handover
+            handover = process.node.replication.handover
             own_lines = [one for one in logged if one["log_source"] is handover]
             checks.check_causes(own_lines, ailments, excuse)
             if stop.is_brief and len(others) > stop.together:
