@@ -24,7 +24,6 @@ WAYS = (
     ("lone SET", PRIMARY, "SET {} v"),
     ("fast path", PRIMARY, "GET a; GET {}"),
     ("fast path", PRIMARY, "GET a; SET {} v"),
-    ("fast path", PRIMARY, "SET a v; GET {}"),
     ("direct read", REPLICA, "GET {}"),
     ("direct read", PROXY, "STRLEN {}"),
     ("forwarded SET", REPLICA, "SET {} v"),

@@ -11,6 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.cluster.runtime import Moment
 from twisted_kvs.core.causality import Name
+from twisted_kvs.core.messages.options import Attempt, RequestOptions
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.requests.freshness.staleness import StalenessBound
 
@@ -57,7 +58,7 @@ class SilentReplicaTests(SynchronousTestCase):
         bound = StalenessBound(runtime, members, Fake(), Fake(), pulls=pulls)
 
         def waits(*, conditional: bool) -> bool:
-            options = Fake(tried=(silent,), id="")
+            options = RequestOptions(attempt=Attempt(tried=(silent,)))
             request = Fake(options=options, conditional=conditional, deadline=10)
             pulling = Deferred.fromCoroutine(bound.pull_from([silent], request))
             has_ended = pulling.called
