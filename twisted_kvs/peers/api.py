@@ -25,7 +25,12 @@ class Reply(Struct, frozen=True, gc=False):
 
 
 class PeerTransport(Protocol):
-    """Sends requests to peers and returns their answers."""
+    """
+    Sends requests to peers and returns their answers.
+
+    ``PooledTransport`` in ``transport.py`` implements it, and the peer receives the
+    request in ``web/peer_api.py``.
+    """
 
     def ask(
         self,

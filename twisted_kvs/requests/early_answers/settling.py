@@ -117,12 +117,11 @@ class Settler:
         """Note an early answer, or close the connections if writes are lost."""
         self._unsettled.learn(result, terms.losses)
 
-    def take_set(self, result: Result, terms: Terms) -> bool:
+    def awaits_own_commit(self, result: Result) -> bool:
         """
-        Do as ``learn`` for SETs.  Return True if the result has nothing else for the
-        session: it is an early answer, and this node's commit is still to come.
+        Whether a result is an early answer, and this node's commit is still to come.
+        A session can learn nothing from such a result.
         """
-        self._unsettled.learn(result, terms.losses)
         return bool(self._pending and isinstance(result, WriteOutcome) and result.early)
 
     def follow(self, request: KeyRequest, result: WriteOutcome) -> KeyRequest:

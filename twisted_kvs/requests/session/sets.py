@@ -101,6 +101,7 @@ class SessionSets:
         last = tuple({write.key: write for write in writes}.values())
         operation = _BATCH if len(last) > 1 else _PUT
         terms = self._settler.terms_for_sets()
+        # If another node is the primary, ``ordered`` makes the request go there.
         placement = Placement(ordered=not self._sites.is_solitary, site=site)
         writing = self._writes.change(
             operation,
@@ -113,7 +114,8 @@ class SessionSets:
         return writing.addCallback(self._written, terms, len(writes))
 
     def _written(self, result: Result, terms: Terms, count: int) -> list[Reply]:
-        if not self._settler.take_set(result, terms):
+        self._settler.learn(result, terms)
+        if not self._settler.awaits_own_commit(result):
             if self._door.serves:
                 self._past.advance()
             self._past.learn_result(result)

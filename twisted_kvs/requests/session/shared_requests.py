@@ -53,8 +53,9 @@ class Part(Struct, Generic[_Item]):
 
     items: Sequence[_Item]
     """Its steps, or the writes of its SETs."""
-    keys: int
+    key_count: int
     size: int
+    """The bytes of its values."""
     has_left: HasLeft
     done: Done
 
@@ -64,7 +65,7 @@ class _Request(Struct, Generic[_Item]):
 
     since: float
     parts: list[Part[_Item]]
-    keys: int
+    key_count: int
     size: int
 
 
@@ -112,14 +113,14 @@ class SharedRequests(Generic[_Route, _Item]):
         """
         request = self._open.get(route)
         if request is not None:
-            keys, size = request.keys + part.keys, request.size + part.size
+            keys, size = request.key_count + part.key_count, request.size + part.size
             if keys <= WRITES_MAX and size <= SHARED_BYTES_MAX:
                 request.parts.append(part)
-                request.keys, request.size = keys, size
+                request.key_count, request.size = keys, size
                 return True
         elif not self._postpone(lambda: self._end_turn(route)):
             return False
-        self._open[route] = _Request(self._now(), [part], part.keys, part.size)
+        self._open[route] = _Request(self._now(), [part], part.key_count, part.size)
         if request is not None:
             # Send the full request now, so that the turn's budget sees how long it
             # takes.

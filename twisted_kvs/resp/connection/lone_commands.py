@@ -80,6 +80,7 @@ class LoneCommands:
         if state.draining or len(data) > UNCOUNTED_BYTES or not runtime.turn.has_time():
             return False
         began, wall_us = runtime.now(), runtime.wall_us()
+        # This is the key of a GET, the write of a SET, or None for other input.
         command = lone_command(
             data, client.database, wall_us, state.settings.value_bytes_max
         )
@@ -103,7 +104,14 @@ class LoneCommands:
         ):
             self._connection.begin_alone(began, data)
             done = partial(self._finish_set, data)
-            self._sets.set(queue, Part((command,), 1, len(data), client.has_left, done))
+            part = Part(
+                (command,),
+                key_count=1,
+                size=len(data),
+                has_left=client.has_left,
+                done=done,
+            )
+            self._sets.set(queue, part)
             return True
         short = parse_short(data, 0, state.settings.body_bytes_max)
         if short is None or short[1] != len(data):
