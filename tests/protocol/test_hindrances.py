@@ -205,6 +205,30 @@ class TwoStopsTests(HindranceCase):
 
 
 @slow
+class LostSuccessorTests(HindranceCase):
+    """The successor falls silent, so its last hindrance may be over."""
+
+    def test_partition_after_a_full_disk(self) -> None:
+        """The log does not blame a disk that has room again."""
+        self.begin()
+        self.refuse_a_delta()
+        self.injector.cut(0, 1)
+        self.injector.full(1, False)
+        obstacle = self.stop_primary()[1]
+        self.assertIn(f"{self.names[1]} does not answer", obstacle)
+        self.assertNotIn("disk", obstacle)
+
+    def test_crash_during_a_stall(self) -> None:
+        """The primary gives up at the crash, and does not blame the stall."""
+        self.begin()
+        self.stall(60)
+        self.cluster.clock.callLater(3, self.injector.end, 1)
+        took_s, obstacle = self.stop_primary()
+        self.assertIn(f"{self.names[1]} does not answer", obstacle)
+        self.assertLess(took_s, 4)
+
+
+@slow
 class MixedClusterTests(HindranceCase):
     """Only the primary is upgraded, so its successor names no reason."""
 

@@ -102,9 +102,14 @@ class Successors:
         return pause_s + commit_s + 2 * self.members.longest_delay_s()
 
     def cause(self, name: Name) -> str | None:
-        """Return a replica's hindrance in words, for the log; None if it names none."""
+        """Return what hinders a replica, for the log; None if nothing is known."""
         state = self.replica_set.of(name)
         match state.hindrance:
+            case Hindrance.DRAINING | Hindrance.STOPPING:
+                return f"{name} is stopping, too"
+            case _ if self._is_silent(name):
+                # The hindrance that it named last may have ended since.
+                return f"{name} does not answer"
             case Hindrance.DISK_FULL:
                 return f"the disk of {name} is full"
             case Hindrance.STORE_LOCKED:
@@ -113,17 +118,20 @@ class Successors:
                 return f"{name} catches up after a full disk"
             case Hindrance.DISK_STALLED:
                 return f"the disk of {name} stalls"
-            case Hindrance.DRAINING | Hindrance.STOPPING:
-                return f"{name} is stopping, too"
             case None if falls_behind(state.place):
                 # An older release says this much by its place.
                 return f"the disk of {name} is full"
         return None
 
     def with_cause(self, obstacle: str, name: Name) -> str:
-        """Add a replica's hindrance to a text for the log, if it names one."""
+        """Add what hinders a replica to a text for the log, if that is known."""
         cause = self.cause(name)
         return obstacle if cause is None else f"{obstacle} ({cause})"
+
+    def _is_silent(self, name: Name) -> bool:
+        peer = self.members.peer(name)
+        is_cut_off = peer.unreachable and not peer.undiallable
+        return is_cut_off or name not in self.members.alive()
 
     def _has_stopped(self, name: Name) -> bool:
         peer = self.members.peer(name)
