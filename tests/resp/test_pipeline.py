@@ -8,6 +8,7 @@ from tests.resp.redis_case import RedisCase
 from tests.selection import slow
 from twisted_kvs.resp.fast_path import FEW_WRITES
 from twisted_kvs.simulation.world.redis_client import (
+    RefusedCommand,
     SimulatedRedisClient,
     encode_command,
 )
@@ -111,6 +112,18 @@ class PipelineTests(RedisCase):
         self.simulation.injector.full(0, True)
         replies = self.replies(line, "SET a 1", "GET a", "GET b")
         self.assertEqual(replies, ["OK", b"1", None])
+
+    def test_a_get_before_a_refused_set_is_no_error(self) -> None:
+        """INFO counts only the commands whose reply was an error."""
+        line = self.line(0)
+        for at in range(4):
+            self.simulation.injector.full(at, True)
+        found, refusal = self.replies(line, "GET a", "SET a 1")
+        self.assertIsNone(found)
+        self.assertIsInstance(refusal, RefusedCommand)
+        stats = str(line.ask("INFO", "commandstats"))
+        self.assertIn("cmdstat_set", stats)
+        self.assertNotIn("cmdstat_get", stats)
 
     def test_times_to_live(self) -> None:
         """Every form of SET gives the time that it names, or its error."""
