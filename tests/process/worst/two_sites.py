@@ -84,7 +84,9 @@ class TwoSites:
         first, second, self.lone = self.nodes
 
         def east_primary() -> str | None:
+            # East's primary may still change while west has the cluster's primary.
             named = {primary_of("east", node) for node in self.nodes}
+            named |= {status(node.name)["primary"] for node in self.nodes}
             return named.pop() if len(named) == 1 else None
 
         self.mortal = self._case.named(wait_until("east has a primary", east_primary))
