@@ -56,6 +56,14 @@ MUTATIONS = (
     ),
     Mutation(
         "R55",
+        "a pipeline goes on after its command has found a loss",
+        "CLOSING if self.phase is CLOSING else RUNNING",
+        "RUNNING",
+        "tests.resp.test_early_answers.FaultTests"
+        ".test_pipeline_that_finds_the_loss_at_once",
+    ),
+    Mutation(
+        "R55",
         "idle clients do not learn of a loss",
         "self.requests.reading.settler.beat()",
         "pass",
