@@ -3,17 +3,24 @@
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import replace
+from random import Random
 
+from twisted.python.monkey import MonkeyPatcher
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
 from tests.simulation.command import ask
+from twisted_kvs.commands import meter
 from twisted_kvs.core.causality import Name
+from twisted_kvs.requests.write import long_writes
+from twisted_kvs.requests.write.staged_copies import StagedCopies
 from twisted_kvs.simulation.checks.job_log import JobLog
 from twisted_kvs.simulation.checks.monitor import Monitor
 from twisted_kvs.simulation.checks.queues import QueueChecks
 from twisted_kvs.simulation.excuses.events import Cause, Timeline, Verdicts
 from twisted_kvs.simulation.excuses.fault_log import FaultLog
+from twisted_kvs.simulation.excuses.lost_rows import lost_elements
 from twisted_kvs.simulation.fault_kinds import Op
 from twisted_kvs.simulation.histories import SETTINGS
 from twisted_kvs.simulation.model.jobs import MOVED, QUEUE, Act, QueueCall
@@ -23,6 +30,8 @@ from twisted_kvs.simulation.report import command
 from twisted_kvs.simulation.runner import RunOptions, run_seeds
 from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.violation import Violation
+from twisted_kvs.simulation.workloads.queue_clients import Script
+from twisted_kvs.simulation.workloads.queue_drain import QueueDrain
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
 from twisted_kvs.simulation.world.sites import Sites
 
@@ -144,6 +153,70 @@ class MovedJobTests(SynchronousTestCase):
         for evicted_at in {}, {MOVED: 1}:
             error = self.assertRaises(Violation, self.check, evicted_at)
             self.assertIn("element 1 is lost", str(error))
+
+
+class LostRowTests(SynchronousTestCase):
+    """A push is a lost write, but a later version of its list's head survives."""
+
+    def setUp(self) -> None:
+        # With rare gossip, a new head takes a while to become stable.
+        settings = replace(SETTINGS["brisk"], gossip_interval_s=1.0)
+        self.simulation = simulation = Simulation(settings, nodes=2, k=2)
+        injector = simulation.injector
+        simulation.cluster.advance(3)
+        # A staged long step has its own actor, and no push carries it (R52).  So the
+        # push of a later head has no gap, although the row has not arrived.
+        with MonkeyPatcher((meter, "SHORT_US_MAX", 0), (long_writes, "APPLIED_MAX", 0)):
+            self.push()
+            injector.backup(0)
+            with MonkeyPatcher((StagedCopies, "wait", lambda _, answer, __: answer)):
+                self.push()
+        self.push()
+        injector.restore(0)
+
+    def push(self) -> None:
+        workers = self.simulation.workers
+
+        def script() -> Script:
+            yield workers.push(Random(0), QUEUE, 1, left=False, sizes=[2100])
+
+        workers.connect(0, script())
+        self.simulation.cluster.advance(0.02)
+
+    def await_giving_up(self) -> None:
+        cluster = self.simulation.cluster
+        replicas = [process.node.replica for process in cluster.processes]
+        self.assertTrue(
+            cluster.advance(60, until=lambda: all(r.durable.cuts for r in replicas))
+        )
+
+    def lost(self) -> list[int]:
+        cluster, oracle = self.simulation.cluster, self.simulation.oracle
+        return [lost_elements(one, QUEUE, oracle) for one in cluster.processes]
+
+    def test_accepted(self) -> None:
+        """LLEN may count the element, and the last pop removes it."""
+        self.simulation.run([])
+        *_, last = [c for c in self.simulation.workers.calls if c.jobs]
+        self.assertEqual(last.jobs, [1, 3])
+
+    def test_head_that_is_not_stable(self) -> None:
+        """The last pop waits until it can remove the element."""
+        simulation = self.simulation
+        self.await_giving_up()
+        # After a fault the list is popped, not deleted.
+        simulation.testbed.timeline.record(Cause.BUSY)
+        self.push()
+        QueueDrain(
+            simulation.testbed, simulation.workers, simulation.streams
+        ).conclude()
+        self.assertEqual(self.lost(), [0, 0])
+
+    def test_only_a_write_that_is_given_up(self) -> None:
+        """A missing row is no excuse by itself, and excuses only its own elements."""
+        self.assertEqual(self.lost(), [0, 0])
+        self.await_giving_up()
+        self.assertEqual(self.lost(), [1, 1])
 
 
 class AllowedOutcomeTests(SynchronousTestCase):

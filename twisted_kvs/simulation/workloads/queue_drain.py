@@ -15,6 +15,7 @@ from twisted_kvs.simulation.checks.consumer_groups import ConsumerGroupChecks
 from twisted_kvs.simulation.checks.promises import PUSH_QUEUE_MIN
 from twisted_kvs.simulation.checks.queues import SERVED_S, SERVED_TRIPS, QueueChecks
 from twisted_kvs.simulation.excuses.events import Cause
+from twisted_kvs.simulation.excuses.lost_rows import lost_elements
 from twisted_kvs.simulation.excuses.promises import DISK_RETRY_S, SETTLED_S
 from twisted_kvs.simulation.model.jobs import LINE, MOVED, QUEUE, SCORED, Act
 from twisted_kvs.simulation.testbed import POLL_S, Testbed
@@ -46,6 +47,7 @@ class QueueDrain:
         self.cluster.advance(POLL_S + trip_s)
         self._await(lambda: self._obstacle() or self._stored_key(RECEIPTS, seals=False))
         self._compare_replicas()
+        self._await(self._unstable_head)
         self.workers.connect(self.testbed.primary(), self._drain())
         for key in self.streams.deletes:
             self.streams.connect(self.testbed.primary(), self.streams.drain(key))
@@ -128,22 +130,42 @@ class QueueDrain:
             if row.key.startswith(prefix)
         ]
 
+    def _lost_elements(self, process: Process, key: str) -> int:
+        return lost_elements(process, key, self.testbed.monitor.oracle)
+
+    def _unstable_head(self) -> str | None:
+        """
+        Describe a head that names lost elements and is not stable; None if there is
+        none.  A pop removes such elements only from a stable head (R42).
+        """
+        for process in self._replicas():
+            for key in _LISTS:
+                is_stable = process.node.replica.is_stable
+                if self._lost_elements(process, key) and not is_stable(key):
+                    return f"the head of {key} is not stable at {process.name}"
+        return None
+
     def _compare_replicas(self) -> None:
-        """Check that all replicas show the same lists, and that LLEN counts them."""
+        """
+        Check that all replicas show the same lists, and that LLEN counts them.  It may
+        also count elements whose rows are lost writes, since it reads few rows.
+        """
         shown: dict[str, object] = {}
 
-        def read() -> Script:
+        def read(process: Process) -> Script:
             yield call_of(Act.READ, QUEUE, "READONLY")
             for key in self._used_keys(_LISTS):
                 length = yield call_of(Act.READ, key, f"LLEN {key}")
                 items = yield (call := call_of(Act.READ, key, f"LRANGE {key} 0 -1"))
                 self.testbed.verdicts.count("queues: replicas")
+                size, lost = len(call.jobs), self._lost_elements(process, key)
                 with checking("queues"):
-                    assert length == len(call.jobs), f"LLEN is {length}: {call}"
+                    lengths = range(size, size + lost + 1)
+                    assert length in lengths, f"LLEN is {length}: {call}"
                     assert shown.setdefault(key, items) == items, f"differs: {call}"
 
         for process in self._replicas():
-            self.workers.connect(self.names.index(process.name), read())
+            self.workers.connect(self.names.index(process.name), read(process))
         self.workers.finish()
 
     def _drain(self) -> Script:
