@@ -16,6 +16,7 @@ from tests.resp.sites_case import SitesCase
 from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.commands import meter
+from twisted_kvs.core.errors import Unanswered
 from twisted_kvs.core.messages.peer import Refused
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.requests.routing.forwarding import Forwarder
@@ -168,6 +169,18 @@ class FollowUpTests(FailoverCase):
         self.jam(1)
         self.send_pipeline(self.lines[1])
         self.assert_in_time(self.lines[1])
+
+    def test_one_wait_for_a_primary(self) -> None:
+        """The primary refuses all further tries, and no other node takes over."""
+        statuses = iter([Unanswered.status])
+
+        async def refuse(*_: object) -> Refused:
+            return Refused(next(statuses, 421), "not serving")
+
+        self.patch(self.node(0).requests.from_peers.forwarded, "answer", refuse)
+        self.send_pipeline(self.lines[1])
+        self.cluster.advance(1)
+        self.assertEqual(self.lines[1].received(), ["OK"] * 4)
 
     def test_new_connection(self) -> None:
         """The pull before the first step of a connection is not repeated."""

@@ -14,6 +14,13 @@ MUTATIONS = (
     ),
     Mutation(
         "R58",
+        "each follow-up request waits for a primary again",
+        "settings.request_s - min(waited_s, settings.handover_s)",
+        "settings.request_s",
+        "tests.protocol.test_time_limits.FollowUpTests.test_one_wait_for_a_primary",
+    ),
+    Mutation(
+        "R58",
         "a new wait for a primary replaces the last one",
         "while waits and waits[0][1] < now - self.runtime.settings.request_s:",
         "while waits:",

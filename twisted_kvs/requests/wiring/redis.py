@@ -53,7 +53,7 @@ class RedisParts(Parts):
         sites = members.sites
         self.barriers = Barriers(runtime, sites, reading.reads)
         self.resender = StepResender(
-            runtime, writing.writes, self.barriers, reading.settler
+            runtime, writing.writes, self.barriers, reading.settler, routing.policy
         )
         self.step_sender = StepSender(
             runtime,
