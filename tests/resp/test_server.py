@@ -5,7 +5,8 @@ from __future__ import annotations
 import re
 
 from tests.selection import slow
-from twisted_kvs.requests import reads
+from twisted_kvs.requests.local import durable_reads
+from twisted_kvs.requests.read import at_replica
 from twisted_kvs.requests.status import key_counts
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
@@ -146,7 +147,8 @@ class FigureTests(RedisCase):
 
     def test_replicas_without_counts(self) -> None:
         """The keys are listed seldom, and INFO does not wait."""
-        self.patch(reads, "COUNTS", None)
+        self.patch(durable_reads, "COUNTS", None)
+        self.patch(at_replica, "COUNTS", None)
         self.patch(key_counts, "LISTED_MAX", 10)
         line, ask = self.connect(3), self.connect().ask
         ask("MSET", *[word for number in range(200) for word in (number, "v")])
