@@ -24,6 +24,7 @@ from twisted_kvs.simulation.excuses.events import STALL_S, Cause, Timeline, Verd
 from twisted_kvs.simulation.excuses.promises import (
     DISK_RETRY_S,
     HANDOVER,
+    LARGE_READ_S,
     NO_ANSWER,
     NO_REPLICA,
     SETTLED_S,
@@ -50,6 +51,9 @@ class Requires(Flag):
     NEAR_PRIMARY = auto()
     """It is a conditional HTTP write, whose limit of one second may be too short for
     a far primary."""
+    LARGE_RESULT = auto()
+    """It is a large HTTP read that its node has forwarded, so it is refused if the
+    result does not arrive in ``LARGE_READ_S``."""
     CRDT = DISK | ANSWER
     RENEWAL = DISK | REPLICA
     DECISION = DISK | ANSWER | REPLICA
@@ -154,6 +158,8 @@ class RefusalChecks:
             unknown = unknown or find(NO_ANSWER, since=sent - SILENT_S)
         if Requires.REPLICA in needs:
             retry = retry or find(NO_REPLICA, since=sent - SETTLED_S)
+        if Requires.LARGE_RESULT in needs and self._timeline.now - sent >= LARGE_READ_S:
+            retry = retry or find(NO_ANSWER, since=sent)
         if Requires.DISK in needs and self._timeline.now - sent >= WAITS_S:
             unknown = unknown or find(NO_REPLICA, since=sent - SETTLED_S)
         if (

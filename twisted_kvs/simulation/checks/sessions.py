@@ -18,10 +18,12 @@ import msgspec
 from twisted_kvs.core.causality import Dot, VersionVector, actor_name, leq, meet
 from twisted_kvs.core.crdt.field_ttls import expiries_of
 from twisted_kvs.core.keys.rows import is_internal
+from twisted_kvs.core.messages.forwards import Forward
 from twisted_kvs.core.messages.options import RequestOptions
 from twisted_kvs.core.messages.requests import Operation
 from twisted_kvs.core.messages.requests import Write as RequestedWrite
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload, before
+from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import content_view, is_binary
 from twisted_kvs.core.versions import visible
 from twisted_kvs.node import Node
@@ -112,6 +114,29 @@ class ReadChecks:
         that shows the write must not have an earlier payload."""
         self.acknowledged: dict[Dot, float] = {}
         """When each write was acknowledged, to check how stale later reads are."""
+        self._second_try_at: dict[tuple[int, Operation, str], float] = {}
+        """By boot id, operation and key: when a process last asked a replica for a
+        large result (R13)."""
+
+    def on_send(self, boot_id: int, message: object) -> None:
+        """Record the second try of a read, which asks for a large result."""
+        if isinstance(message, Forward) and message.options.patient:
+            key = message.writes[0].key if message.writes else ""
+            self._second_try_at[boot_id, message.operation, key] = self._timeline.now
+
+    def is_large(self, request: OpenRequest) -> bool:
+        """
+        Return whether a read's node has asked a replica for a large result, and the
+        clients have written enough to the read's keys for such a result.
+        """
+        read = request.process.boot_id, request.operation, request.key
+        asked_at = self._second_try_at.get(read)
+        if not request.operation.reads or asked_at is None or asked_at < request.sent:
+            return False
+        by_key = self._oracle.by_key
+        keys = by_key if request.operation is Operation.KEYS else [request.key]
+        writes = [write for key in keys for write in by_key.get(key, ())]
+        return sum(len(write.value or b"") for write in writes) > LARGE_BYTES
 
     def check(self, request: OpenRequest, answer: Answer, *, stale: bool) -> None:
         """Check an answer, and add what it shows to what the client knows."""

@@ -81,6 +81,9 @@ NO_ANSWER = (
 """The faults after which a replica may get a request and not answer in time, so that
 the client gets 504 or ``UNKNOWN``."""
 
+LARGE_READ_S = 10.0
+"""The time that a proxy has for the result of a large HTTP read, in its second try."""
+
 HANDOVER = (Cause.STOP, Cause.START, Cause.VIEW_CHANGE, Cause.RETURN)
 """The planned events that may change the primary: stops, starts, view changes and its
 return to the first site.  Between far nodes that change takes longer than the one

@@ -418,11 +418,14 @@ class Clients:
             result.trap(KVSError)
             error = result.value
             self.events[f"answered {type(error).__name__}"] += 1
+        needs = _needs(request)
+        if self.monitor.reads.is_large(request):
+            needs |= Requires.LARGE_RESULT
         self.monitor.refusals.check(
             request.node.me,
             error,
             sent=request.sent,
-            needs=_needs(request),
+            needs=needs,
             what=request.operation,
         )
         if not isinstance(result, Failure):
