@@ -116,7 +116,7 @@ class ReadChecks:
         """When each write was acknowledged, to check how stale later reads are."""
         self._second_try_at: dict[tuple[int, Operation, str], float] = {}
         """By boot id, operation and key: when a process last asked a replica for a
-        large result (R13)."""
+        large result."""
 
     def on_send(self, boot_id: int, message: object) -> None:
         """Record the second try of a read, which asks for a large result."""
