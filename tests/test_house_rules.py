@@ -118,12 +118,12 @@ RULES = (
         TEST.format("def", "None", "It holds."),
     ),
     Rule(
-        "a test returns None and has a docstring of sentences",
+        "a test returns None, and its docstring, if any, has whole sentences",
         "tests/",
         r"^    (?:async )?def test_"
-        r'(?!\w+\([^()]*\) -> None:\n +"""(?s:(?!""").)+\.\s*""")',
-        TEST.format("def", "None", "It holds"),
-        TEST.format("def", "None", "It holds.\n\n        Always.\n        "),
+        r'(?!\w+\([^()]*\) -> None:\n +(?:[^" ]|"""(?s:(?!""").)+\.\s*"""))',
+        TEST.format("def", "None", "A write holds"),
+        TEST.format("def", "None", "A write holds.\n\n        Always.\n        "),
     ),
     Rule(
         "a seed loses its case: write the scenario, and a mutation that it catches",

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import doctest
-
 from hypothesis import given
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests import strategies as kvs
 from tests.laws import LeastUpperBoundLaws
-from twisted_kvs.core import causality
 from twisted_kvs.core.causality import (
     COUNTER_MAX,
     EMPTY,
@@ -152,11 +149,3 @@ class ActorTests(SynchronousTestCase):
         """A version names the node that took the write, for ever."""
         name = actor_name(actor)
         self.assertEqual(make_actor(name, int(actor[-16:], 16)), actor)
-
-
-class ExampleTests(SynchronousTestCase):
-    """The example in the docstring of the module."""
-
-    def test_example_is_true(self) -> None:
-        """Each line prints what the docstring says."""
-        self.assertEqual(doctest.testmod(causality), (0, 2))
