@@ -1,11 +1,12 @@
 """
-Histories: lists of small tuples, each an operation, drawn in two ways.
+Generates histories: lists of operations, each a tuple of a name and small numbers.
 
-By Hypothesis, which shrinks well what it finds; and by a seed, which reaches rare
-sequences that Hypothesis seldom draws.  Either way a history draws from a random subset
-of the operations it may have, because uniform mixtures dilute the rare sequences that
-matter (Groce et al., "Swarm testing", 2012), and is long: without a least size
-Hypothesis draws about five elements.
+``histories`` lets Hypothesis draw one, which it can shrink well.  ``seeded`` makes one
+from a seed, and so reaches rare sequences that Hypothesis seldom draws.
+
+Each history uses a random subset of the operations, because a uniform mixture dilutes
+the rare sequences that matter (Groce et al., "Swarm testing", 2012).  A drawn history
+also has a minimum length; otherwise Hypothesis would draw about five operations.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from hypothesis.strategies import DrawFn, SearchStrategy
 
 Op = tuple[object, ...]
 Ops = dict[str, tuple[Sequence[object], ...]]
-"""Names of operations, and from what each argument is drawn; simplest first."""
+"""The names of operations, each with the choices for its arguments, simplest first."""
 
 NODE = range(5)
 CLIENT = range(3)
@@ -30,7 +31,7 @@ MANY = range(9)
 YES_NO = (True, False)
 NOTHING: Op = ("nothing",)
 
-# Of replicas without nodes.
+# The operations of ``ReplicaWorld``: "put" is its method ``do_put``.
 CLIENTS: Ops = {
     "put": (CLIENT, NODE, KEY),
     "write": (CLIENT, NODE, KEY),
@@ -39,9 +40,12 @@ CLIENTS: Ops = {
     "skew": (NODE, (0, -1000, -10, 10, 1000)),
     "disk": (NODE, range(1, 3)),
 }
-MEETINGS: Ops = {"sync": (NODE, NODE)}
+"""Clients write and read, new clients come, clocks jump, and commits become durable."""
+SYNCS: Ops = {"sync": (NODE, NODE)}
+"""A node pulls all that it lacks from another node, without a fault."""
 DELETES: Ops = {"delete": (CLIENT, NODE, KEY)}
 COMPACTION: Ops = {"compact": (NODE, YES_NO), "round": (NODE,)}
+"""A node removes the tombstones that all members have."""
 MEMBERS: Ops = {"leave": (NODE,), "back": (NODE,), "view": (NODE, NODE, YES_NO)}
 MESSAGES: Ops = {
     "push": (NODE, NODE, FEW, FEW),
@@ -49,16 +53,20 @@ MESSAGES: Ops = {
     "deliver": (MANY, range(2)),
     "drop": (MANY,),
 }
+"""Messages are sent, and then arrive in any order, several times, or never."""
 RESTARTS: Ops = {"crash": (NODE, (0,)), "full": (NODE,), "room": ()}
+"""A process is killed and keeps its disk, or a commit finds the disk full."""
 LOSSES: Ops = {"crash": (NODE, FEW), "backup": (NODE,)}
+"""A process is killed, and may return with a backup or an empty disk."""
 ROLES: Ops = {
     "forward": (CLIENT, NODE, NODE, KEY),
     "hear": (NODE, NODE),
     "promote": (NODE,),
     "demote": (NODE,),
 }
+"""Proxies forward writes and become replicas, and replicas become proxies."""
 
-# Of clusters of nodes.
+# The operations of ``Simulation``, which runs whole nodes.
 REQUESTS: Ops = {
     "put": (CLIENT, NODE, KEY),
     "get": (CLIENT, NODE, KEY),
@@ -77,7 +85,8 @@ KILLS: Ops = {
     "full": (NODE, YES_NO),
     "stop": (NODE,),
 }
-RELIEFS: Ops = {"return_after_failover": (NODE,)}
+FAILOVERS: Ops = {"return_after_failover": (NODE,)}
+"""A replica is away until a proxy has taken its place, and then returns."""
 CLOCKS: Ops = {"skew": (NODE, (0, -7200, -1, 1, 3600))}
 
 

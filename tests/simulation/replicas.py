@@ -1,10 +1,11 @@
 """
-Replicas without nodes: an adversary delivers, loses, repeats, commits and crashes.
+Plays a history on replicas whose disks, network and clocks the history controls.
 
-Real replicas with their committer, storage, and both ends of deltas; no time, no
-gossip and no roles: whatever those would ever do is a special case of what is drawn
-here.  A history is a list of small tuples, so that Hypothesis shrinks it well; all
-numbers in it are taken modulo what exists.  Every step ends with the invariants.
+The replicas, their committers and the senders and receivers of deltas are the real
+code.  Timers, gossip and the choice of roles are left out: whatever these could do is
+one of the histories.  Each number in an operation is taken modulo the number of nodes,
+keys or messages, so every history is valid.  Each step ends with a check of the
+invariants.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from twisted.python.failure import Failure
 
 from tests.simulation.processes import SETTINGS, Message, Process, Session
 from tests.storage.manual import ManualStorage
-from twisted_kvs.core.causality import Dot, Name, VersionVector, join, leq
+from twisted_kvs.core.causality import Dot, Name, VersionVector, actor_name, join, leq
 from twisted_kvs.core.errors import DiskFull, KVSError, PeerTimedOut
 from twisted_kvs.core.gc.compaction import stable
 from twisted_kvs.core.messages.peer import Delta, NextPart, Push, Refused
@@ -93,6 +94,12 @@ class ReplicaWorld:
     def at(self, index: int) -> Process:
         """Choose a process."""
         return self.processes[self.names[index % len(self.names)]]
+
+    def shown_writers(self, key: int) -> list[int | None]:
+        """Return for each node which node took the write that it shows for a key."""
+        replicas = [process.replica for process in self.processes.values()]
+        shown = [one.read(self.keys[key], EMPTY_PAYLOAD).version for one in replicas]
+        return [one and self.names.index(actor_name(one.actor)) for one in shown]
 
     def send(self, message: Message) -> None:
         """Put something on the network."""

@@ -1,92 +1,113 @@
 """
-Whatever happens, all replicas end with the same winner, and it is the right one.
+After any faults, all replicas end with the same value for each key: the right one.
 
-Most tests run replicas without nodes and time, in thousands of adversarial operations;
-``kvs simulate`` runs whole nodes.  An oracle that saw every write knows the winner, and
-what each client has a right to.
+Two replicas can take writes of one key without knowing of each other.  Once they have
+exchanged these writes, both must show the same winner, whatever the order in which the
+messages came.  Three rules choose it:
+
+1. A write wins against every write that its client or its replica had seen.
+2. Otherwise the two writes are concurrent, and the later timestamp wins.
+3. If the timestamps are equal, the replica with the higher address wins.
+
+``WinnerTests`` shows each rule by hand.  But bugs hide in orders of events that nobody
+thinks of, so the other tests generate *histories*: lists of operations, such as::
+
+    ("write", 0, 1, 0)    client 0 writes at node 1, to key 0
+    ("ask", 2, 1)         node 2 asks node 1 for the writes that it lacks
+    ("crash", 1, 0)       node 1 is killed, and starts again with its disk
+    ("deliver", 0, 1)     the old answer of node 1 arrives, and will arrive again
+
+``ReplicaWorld`` (``replicas.py``) plays a history on the real code of replicas, with a
+disk and a network that do only what the history says.  An oracle sees every write, and
+computes the winners with code of its own.  A history fails unless
+
+* each read reflects all that its client has seen, or is marked as stale;
+* at the end, when the replicas have pulled from each other, all have the same version
+  vector and show the oracle's winners;
+* no acknowledged write is lost, except with a lost disk.
+
+Hypothesis shrinks a failing history to a few operations.  ``kvs simulate`` checks many
+more promises on whole nodes; see ``docs/internals/testing.md``.
 """
 
 from __future__ import annotations
 
-import functools
 from collections import Counter
 
-from hypothesis import given, settings
-from hypothesis import strategies as st
+from hypothesis import given
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.simulation import histories as kvs
-from tests.simulation.histories import Op, Ops, histories, seeded, shrunk
+from tests.simulation import histories as ops
+from tests.simulation.histories import Op, histories
+from tests.simulation.history_case import HistoryCase, Shape
 from tests.simulation.replicas import ReplicaWorld
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.simulation.simulation import Simulation
 
-Shape = dict[str, int]
-TUNED = Settings(delta_part_versions_max=1, fold_versions=1, demotion_s=3.5)
+ANN, BOB = 0, 1
+"""Two clients.  Each sends the causal payload of its last answer with a request."""
+A, B = 0, 1
+"""Two replicas.  B has the higher address."""
+KEY = 0
+FAR_AHEAD = 1000
+"""A clock that is so far ahead outranks the timestamps of all other writes here."""
 
 
-class HistoryCase(SynchronousTestCase):
-    """Runs many histories, and tells what happened in all of them."""
+class WinnerTests(SynchronousTestCase):
+    """The three rules, each with two writes of one key."""
 
-    shapes: tuple[Shape, ...]
-    """How many nodes, keys and clients there are."""
-    drawn = 100
-    """Histories that Hypothesis draws, by default; other profiles in proportion."""
-    seeds = 100
-    """Histories that come from a seed."""
+    def setUp(self) -> None:
+        self.world = ReplicaWorld(nodes=2, keys=1)
 
-    def run_one(self, history: list[Op], shape: Shape) -> Counter[str]:
-        """Run a history."""
-        return ReplicaWorld(**shape).run(history).events
+    def assert_winner(self, winner: int) -> None:
+        """Each replica shows its own write, and after an exchange both show one."""
+        self.assertEqual(self.world.shown_writers(KEY), [A, B])
+        self.world.step(("sync", A, B))  # A pulls from B.
+        self.world.step(("sync", B, A))
+        self.assertEqual(self.world.shown_writers(KEY), [winner, winner])
 
-    def hold(self, always: Ops, *sometimes: Ops, size: int = 60) -> Counter[str]:
-        """Let histories end well."""
-        events: Counter[str] = Counter()
-        examples = settings().max_examples
+    def test_a_write_wins_against_one_that_its_client_has_seen(self) -> None:
+        """Ann's second write wins, although it has the earlier timestamp."""
+        self.world.step(("skew", A, FAR_AHEAD))
+        self.world.step(("write", ANN, A, KEY))
+        self.world.step(("write", ANN, B, KEY))
+        self.assert_winner(B)
 
-        @settings(max_examples=max(1, self.drawn * examples // 100))
-        @given(histories(always, *sometimes, size=size), st.sampled_from(self.shapes))
-        def law(history: list[Op], shape: Shape) -> None:
-            events.update(self.run_one(history, shape))
+    def test_the_later_timestamp_wins_among_concurrent_writes(self) -> None:
+        """Bob writes last, but he has not seen Ann's write, and A's clock is ahead."""
+        self.world.step(("skew", A, FAR_AHEAD))
+        self.world.step(("write", ANN, A, KEY))
+        self.world.step(("write", BOB, B, KEY))
+        self.assert_winner(A)
 
-        law()
-        for seed in range(self.seeds * examples // 100):
-            shape = self.shapes[seed % len(self.shapes)]
-            history = seeded(seed, always, *sometimes, size=size)
-            try:
-                events.update(self.run_one(history, shape))
-            except Exception as error:
-                least = shrunk(history, functools.partial(self.fails, shape))
-                self.fail(f"seed {seed}, {shape}: {least}\n{error!r}")
-        return events
-
-    def fails(self, shape: Shape, history: list[Op]) -> bool:
-        """Return whether a history breaks a promise."""
-        try:
-            self.run_one(history, shape)
-        except Exception:
-            return True
-        return False
-
-    def assert_happened(self, events: Counter[str], **least: int) -> None:
-        """
-        A fault that never happened proves nothing.
-
-        :param least: how often what happened in a hundred examples or more; a fifth of
-            that is enough, as every release of Hypothesis draws others.
-        """
-        share = min(1.0, settings().max_examples / 100) / 5
-        counts = {event: events[event.replace("_", " ")] for event in least}
-        few = {
-            event: count
-            for event, count in counts.items()
-            if count < int(share * least[event])
-        }
-        self.assertEqual(few, {}, dict(events))
+    def test_the_higher_address_wins_if_the_timestamps_are_equal(self) -> None:
+        """The clocks are coarse, so the first two steps have the same time."""
+        self.world.step(("write", BOB, B, KEY))
+        self.world.step(("write", ANN, A, KEY))
+        self.assertEqual(len({one.ts for one in self.world.oracle.writes.values()}), 1)
+        self.assert_winner(B)
 
 
-class ReplicaTests(HistoryCase):
-    """Replicas, their disks and their messages, without time."""
+class PropertyTests(SynchronousTestCase):
+    """The property in its plainest form."""
+
+    @given(histories(ops.CLIENTS | ops.SYNCS, size=12))
+    def test_replicas_converge_after_any_history(self, history: list[Op]) -> None:
+        world = ReplicaWorld(nodes=3, keys=1)
+        for operation in history:
+            world.step(operation)
+        world.settle()  # Heals all faults, and compares the replicas with the oracle.
+        self.assertEqual(len(set(world.shown_writers(KEY))), 1)
+
+
+class FaultTests(HistoryCase):
+    """
+    The same property in longer histories, with one kind of fault after the other.
+
+    ``assert_converges`` runs 180 histories.  Each may have the operations of the first
+    argument, and a random part of the others; ``histories.py`` describes them.
+    ``assert_happened`` then checks that the faults did occur, and about how often.
+    """
 
     shapes = (
         {"nodes": 3, "keys": 1},
@@ -98,14 +119,12 @@ class ReplicaTests(HistoryCase):
     drawn = 40
     seeds = 140
 
-    def test_clocks_that_are_wrong_and_clients_that_wander(self) -> None:
-        """Clients go from node to node, and clocks are wrong by any amount."""
-        events = self.hold(kvs.CLIENTS | kvs.MEETINGS)
+    def test_clocks_are_wrong_and_clients_change_nodes(self) -> None:
+        events = self.assert_converges(ops.CLIENTS | ops.SYNCS)
         self.assert_happened(events, written=999, read_fresh=999, read_stale=99)
 
-    def test_a_network_that_loses_repeats_and_reorders(self) -> None:
-        """Pushes and deltas, in parts, arrive late, twice, in any order or never."""
-        events = self.hold(kvs.CLIENTS | kvs.MESSAGES, kvs.MEETINGS)
+    def test_messages_are_lost_repeated_and_reordered(self) -> None:
+        events = self.assert_converges(ops.CLIENTS | ops.MESSAGES, ops.SYNCS)
         self.assert_happened(
             events,
             delta_in_parts=99,
@@ -115,45 +134,44 @@ class ReplicaTests(HistoryCase):
             repeated=99,
         )
 
-    def test_processes_that_die_and_disks_that_fill_up(self) -> None:
-        """What was acknowledged survives every crash; what was not durable is gone."""
-        always = kvs.CLIENTS | kvs.MEETINGS | kvs.RESTARTS
-        events = self.hold(always, kvs.MESSAGES, size=80)
+    def test_processes_crash_and_disks_fill_up(self) -> None:
+        """A crash may lose a write that is not durable, but no acknowledged one."""
+        always = ops.CLIENTS | ops.SYNCS | ops.RESTARTS
+        events = self.assert_converges(always, ops.MESSAGES, size=80)
         self.assert_happened(events, crashed=999, disk_full=99)
 
-    def test_disks_that_are_lost_or_restored(self) -> None:
-        """Nodes come back empty, or as they were long ago; late messages find them."""
-        always = kvs.CLIENTS | kvs.MESSAGES | kvs.LOSSES
-        events = self.hold(always, kvs.MEETINGS, size=80)
+    def test_disks_are_lost_or_restored_from_backups(self) -> None:
+        """A node returns with less than it had, and gets messages meant for more."""
+        always = ops.CLIENTS | ops.MESSAGES | ops.LOSSES
+        events = self.assert_converges(always, ops.SYNCS, size=80)
         self.assert_happened(events, state_lost=99, delta_refused=9)
 
-    def test_everything_at_once(self) -> None:
-        """All of it, in long histories."""
-        events = self.hold(
-            kvs.CLIENTS | kvs.MEETINGS,
-            kvs.MESSAGES,
-            kvs.ROLES,
-            kvs.RESTARTS,
-            kvs.LOSSES,
+    def test_keys_are_deleted_and_their_tombstones_compacted(self) -> None:
+        """A deleted value must not return when the record of its delete is gone."""
+        always = ops.CLIENTS | ops.DELETES | ops.COMPACTION
+        events = self.assert_converges(always, ops.SYNCS, ops.MESSAGES, size=30)
+        self.assert_happened(events, deleted=99, compacted=99)
+
+    def test_all_faults_of_messages_disks_and_roles_together(self) -> None:
+        events = self.assert_converges(
+            ops.CLIENTS | ops.SYNCS,
+            ops.MESSAGES,
+            ops.ROLES,
+            ops.RESTARTS,
+            ops.LOSSES,
             size=150,
         )
         self.assert_happened(events, state_lost=99, demoted=99, disk_full=99)
 
-    def test_a_drop_of_all_data_is_no_store_to_merge_into(self) -> None:
-        """The old store is not seen while its drop is under way."""
-        history: list[Op] = [
-            ("put", 0, 1, 1),
-            ("disk", 1, 1),
-            ("sync", 0, 1),
-            ("demote", 1),
-            ("put", 1, 1, 1),
-        ]
-        world = ReplicaWorld(nodes=2).run(history)
-        self.assertEqual(world.events["demoted"], 1)
-
 
 class ProxyTests(HistoryCase):
-    """Replicas and proxies, without time."""
+    """
+    Nodes change their roles.
+
+    A proxy forwards requests, and stores a write only if it reaches no replica.  When
+    it becomes a replica, it copies all data.  A replica that is demoted to a proxy
+    drops its data, once the other replicas have all of it.
+    """
 
     shapes = (
         {"nodes": 2, "proxies": 1, "keys": 1},
@@ -164,33 +182,44 @@ class ProxyTests(HistoryCase):
     drawn = 40
     seeds = 200
 
-    def test_proxies_and_roles_that_change(self) -> None:
-        """Proxies write, forward, become replicas and drop their data again."""
-        always = kvs.CLIENTS | kvs.MEETINGS | kvs.ROLES
-        events = self.hold(always, kvs.MESSAGES, kvs.RESTARTS, size=80)
+    def test_proxies_become_replicas_and_replicas_become_proxies(self) -> None:
+        always = ops.CLIENTS | ops.SYNCS | ops.ROLES
+        events = self.assert_converges(always, ops.MESSAGES, ops.RESTARTS, size=80)
         self.assert_happened(events, demoted=99, forwarded=999)
 
+    def test_a_node_takes_a_write_while_it_drops_its_data(self) -> None:
+        """The write must not see the old version, which is still on the disk."""
+        history: list[Op] = [
+            ("put", ANN, B, KEY),
+            ("disk", B, 1),  # The write becomes durable.
+            ("sync", A, B),
+            ("demote", B),  # B begins the commit that drops its data.
+            ("put", BOB, B, KEY),
+        ]
+        world = ReplicaWorld(nodes=2).run(history)
+        self.assertEqual(world.events["demoted"], 1)
 
-class NodeTests(HistoryCase):
-    """Whole nodes whose roles change again and again."""
+
+class WholeNodeTests(HistoryCase):
+    """Whole nodes run in virtual time: they gossip, and choose their own roles."""
 
     shapes = ({"nodes": 5, "k": 2, "keys": 3, "seed": 2},)
     drawn = 3
     seeds = 8
 
-    def run_one(self, history: list[Op], shape: Shape) -> Counter[str]:
-        """Run a history in which every delta of two versions has parts."""
-        return Simulation(TUNED, older=False, sites=None, **shape).run(history).events
+    def run_history(self, history: list[Op], shape: Shape) -> Counter[str]:
+        # Send each write in a message of its own, and demote soon, so that a short
+        # history has interrupted transfers and many changes of roles.
+        settings = Settings(delta_part_versions_max=1, fold_versions=1, demotion_s=3.5)
+        simulation = Simulation(settings, older=False, sites=None, **shape)
+        return simulation.run(history).events
 
-    def test_deltas_in_many_parts_and_roles_that_change(self) -> None:
-        """
-        Demoted nodes drop their data, while connections break and clocks are wrong.
-        """
-        events = self.hold(
-            kvs.REQUESTS | kvs.CUTS | kvs.RELIEFS,
-            kvs.NOISE,
-            kvs.KILLS,
-            kvs.CLOCKS,
+    def test_partitions_and_failovers_interrupt_transfers(self) -> None:
+        events = self.assert_converges(
+            ops.REQUESTS | ops.CUTS | ops.FAILOVERS,
+            ops.NOISE,
+            ops.KILLS,
+            ops.CLOCKS,
             size=100,
         )
         self.assert_happened(events, dropped_all_data=30)
