@@ -1,19 +1,35 @@
 """
-Start and stop the parts of a node in order, and run gossip at its interval.
+Starts and stops the parts of a node in order, and runs the gossip loop.
 
-The start order is store, port, node, gossip.
+``tap.py`` builds a ``KVSService``, and ``twistd`` starts it: first the store, then the
+ports, the node, and ``GossipService``, whose ``LoopingCall`` starts a round of gossip
+twice a second.
 
-A stop begins with a drain: the node reports that it is not ready, but still answers, so
-that load balancers can send clients elsewhere.  A primary hands over meanwhile (R38).
-Then the parts stop in such an order that no part outlives a part that it uses.  That
-takes at most ``STOP_S``, plus three waits without a time limit: for the handover, for
-the last replies, and for the confirmation of pops.  A second signal ends these waits.
+The stop is the harder half.  A client sends ``SET k 1`` to the primary and gets ``OK``.
+Then an operator restarts that node.  If it ended at once, the next primary might lack
+the write, and answer ``GET k`` with the old value.  Twisted's ``MultiService`` does not
+prevent that, because it stops all its parts without waiting for one before the next.
+So on SIGTERM, ``KVSService`` does this:
+
+1. It drains: the node reports that it is not ready, but still answers, so that load
+   balancers can send clients elsewhere.
+2. It hands over: a primary waits until the next primary has all its writes.
+3. It closes the ports, and answers the requests that it has accepted.
+4. It confirms the pops whose replies it has sent.  Otherwise the next primary would put
+   these elements back into their lists, and jobs would run twice.
+5. It stops gossip and the node, and closes the store.
+
+Clients would suffer if steps 2 to 4 were cut short, so their waits end only with the
+work, or with a second signal.  All the rest takes at most ``STOP_S`` after the drain.
 
 Invariants:
 
-* The port opens only after the store is open.
+* The ports open only after the store is open.
 * If a node cannot start, its process ends with one line.
 * An exception in a gossip round does not stop gossip.
+
+``test_order`` in ``tests/service/test_lifecycle.py`` checks the order of a stop.  The
+handover is in ``docs/internals/protocol/redis-commands.md``.
 
 Rule: R38, failover and handover.
 """
@@ -164,13 +180,16 @@ class NodeService(Service):
 @define(eq=False, repr=False, slots=False)
 class GossipService(Service):
     """
-    Starts a gossip round every interval, with random jitter.
+    The gossip loop: starts a round every interval, with random jitter.
 
-    A round is ``Node.beat``, in which ``gossip/rounds.py`` picks the peer.
+    A round is ``Node.beat``.  It picks a random peer in ``gossip/rounds.py``, and
+    starts the exchange of ``gossip/exchange.py``.  The loop does not wait for the
+    exchange, so a dead peer does not delay gossip with the others.
 
     The first round starts after a random part of the interval, so that nodes that were
     started together do not gossip at the same moments.  If a round raises, the
-    exception is logged and the next round starts as usual.
+    exception is logged and the next round starts as usual; a bare ``LoopingCall`` would
+    stop for good.
     """
 
     _log = Logger()
@@ -363,8 +382,10 @@ class KVSService(MultiService):
             )
         if self._drain_s > 0:
             await self._wait(deferLater(self._clock, self._drain_s))
-        # Each part gets its fraction of ``STOP_S``, and the time that earlier parts
-        # have not used.
+        # Each row has a name, the function that stops the part, its seconds of
+        # ``STOP_S``, and a goal.  A part also gets the time that earlier parts have not
+        # used.  A part with a goal has no time limit until a second signal; the log
+        # names the goal, so that the operator knows why the node stays.
         stops: tuple[tuple[str, Callable[[], object], float, str], ...] = (
             ("handover", parts.node.hand_over, 0.5, "the next primary has its writes"),
             ("port", parts.port.stopService, 0.2, ""),

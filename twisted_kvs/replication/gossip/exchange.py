@@ -1,18 +1,35 @@
 """
-Anti-entropy by gossip: one exchange, which brings two nodes up to date with each other.
+Gossip: one exchange, after which two nodes have each other's writes.
 
-In each round a node starts an exchange with a random peer (``rounds.py``).  Suppose
-that A has the version vector ``{A: 5, B: 2}``, and B has ``{A: 3, B: 4}``:
+A replica pushes each new write to the others once.  If the network is cut at that
+moment, they miss it, and without gossip they would differ forever.  To repeat the push
+until it arrives would not be enough: its sender may die after only one peer has it.  So
+nodes regularly compare what they have, whoever wrote it.
 
-1. A sends ``Hello`` with a digest: a hash of its version vector and its view.
-2. B has another digest, so it answers with its version vector.  If the digests were
-   equal, the exchange would end here, as most exchanges of an idle cluster do.
-3. A sends ``Exchange`` with its own version vector, and pushes a delta: the writes
-   that B lacks, ``A:4`` and ``A:5``.
-4. B applies them, and answers with the writes that A lacks, ``B:3`` and ``B:4``.
-5. A applies these pulled writes.  Both now have ``{A: 5, B: 4}``.
+A version vector says how many writes a node has from each writer.  Suppose that A and B
+have each taken two writes during a partition::
 
-Rule: R19, gossip.
+    A has {A: 5, B: 2}                         B has {A: 3, B: 4}
+
+    1.  Hello: a hash of A's vector            ---->
+    2.                                         <----  HelloAnswer: {A: 3, B: 4}
+    3.  Exchange: {A: 5, B: 2}, writes A4 A5   ---->
+    4.                                         <----  ExchangeAnswer: writes B3 B4
+    5.  A stores them
+
+    A has {A: 5, B: 4}                         B has {A: 5, B: 4}
+
+Step 3 is the push, and step 4 the pull.  The writes that one node lacks are called a
+delta.  The hash is called the digest, and also covers the view, the list of members.
+If the digests are equal, the exchange ends with step 2, and B sends no vector.  So an
+idle cluster sends two small messages, however many keys it has.
+
+Twice a second, ``rounds.py`` picks a random peer, and ``running.py`` calls
+``Gossip.exchange_with``.  If a message is lost, a later round repairs the same gap.
+
+The case is ``test_one_exchange_repairs_both_nodes`` in
+``tests/replication/gossip/test_exchange.py``.  All cases:
+``docs/internals/protocol/replication.md``.  Rule: R19, gossip.
 """
 
 from __future__ import annotations
@@ -42,13 +59,29 @@ from .vectors import PeerVectors
 
 @dataclass(eq=False, repr=False)
 class Gossip:
-    """Both sides of an exchange; the numbers refer to the steps above."""
+    """
+    Both sides of an exchange; the numbers refer to the steps above.
+
+    On a first reading, skip each line with ``gossip_routes``.  It has no effect if all
+    nodes are at one site, and can connect to each other.
+    """
 
     runtime: Runtime
     messenger: Messenger
+    """Sends requests to peers, and builds the headers and vectors that they carry."""
     peer_vectors: PeerVectors
+    """
+    Remembers which writes each peer has.  A node may forget a deleted key only when all
+    members have the delete.
+    """
     gossip_deltas: GossipDeltas
+    """
+    Reads the writes that a peer lacks from the store, and stores those that arrive.
+    """
     gossip_routes: GossipRoutes
+    """
+    Saves messages between distant sites, and helps nodes that accept no connections.
+    """
 
     # The node that starts the exchange.
 
@@ -67,9 +100,11 @@ class Gossip:
         self.gossip_routes.heard_answer(peer, answer)
 
         if answer.vectors is None:
+            # The digests are equal, so the peer has exactly the writes of ``mine``.
             self.peer_vectors.learn_equal_answer(peer, mine, answer)
             outcome = Outcome.EQUAL
         elif self.peer_vectors.is_wiped_ex_member(peer, View(answer.vectors.view)):
+            # A removed node has restarted without its data.  Do not draw it back in.
             outcome = Outcome.REFUSED
         else:
             self.peer_vectors.learn_different_answer(peer, mine, answer)
@@ -85,7 +120,9 @@ class Gossip:
     async def _push_and_pull(
         self, peer: Name, header: Header, theirs: Vectors
     ) -> Outcome:
-        # Step 3.
+        """Send a peer the writes that it lacks, and store those that it sends back."""
+        # Step 3.  A delta that does not fit into one message is left out, and
+        # ``pull_me`` tells the peer to fetch it in parts.
         offer = self.gossip_deltas.offer(peer, header, theirs)
         asked_at = self.runtime.now()
         request = Exchange(
@@ -105,6 +142,8 @@ class Gossip:
         if answer.delta is not None:
             await self.gossip_deltas.apply(peer, answer.delta, answer.vectors, asked_at)
         elif offer.pulls_withheld_delta:
+            # A peer at another site leaves out a large delta.  Fetch it separately, so
+            # that gossip goes on while it crosses the slow line.
             self.gossip_deltas.pull_large(peer, answer.vectors)
         return Outcome.EXCHANGED
 
@@ -146,7 +185,12 @@ class Gossip:
         )
 
     def register(self, answerers: Answerers) -> None:
-        """Answer ``Exchange``.  ``IncomingHellos`` calls ``answer_hello``."""
+        """
+        Let this object answer ``Exchange`` requests.
+
+        ``Hello`` goes to ``requests/from_peers/gossip.py``, which calls
+        ``answer_hello``.
+        """
         answerers.add(
             Exchange, lambda asker, request: self.answer_exchange(asker.name, request)
         )
