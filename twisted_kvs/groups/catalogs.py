@@ -1,5 +1,5 @@
 """
-Brings the libraries of functions from one group of a machine to the others (R61).
+Brings the libraries of functions from one group of a machine to the others.
 
 Rule: R61, functions.
 """

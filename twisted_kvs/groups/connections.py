@@ -1,10 +1,10 @@
 """
 Remote procedure calls between the group processes of one machine, over one socket pair
-for each two processes (G4).
+for each two processes.
 
 Invariants: every call gets its result or a ``KVSError``.  A call that has waited for
 ``LATE_S`` is not begun.  Calls begin in the order in which they were made.  A closed
-connection is never reopened: if one process ends, all do (G3).
+connection is never reopened: if one process ends, all do.
 
 Rules: G3, a machine lives and dies as a whole; G4, relay.
 """

@@ -1,5 +1,5 @@
 """
-Merges the change feeds of all groups of a machine into one (G6).
+Merges the change feeds of all groups of a machine into one.
 
 Each group sends its feed in batches (``GroupBatch``), which are interleaved whole.
 

@@ -1,5 +1,5 @@
 """
-Key listings and bulk loads across all groups of a machine (G6).
+Key listings and bulk loads across all groups of a machine.
 
 Invariant: a merged page of a listing leaves out no key up to its ``next``.  It shows a
 snapshot of each group, but these snapshots are taken at different moments.

@@ -1,5 +1,5 @@
 """
-The operators' routes at the public port, which combine all groups (G3, G6).
+The operators' routes at the public port, which combine all groups.
 
 Invariant: a group that does not answer makes a check or a change fail.  The status, the
 activity and the metrics are still answered, with what the other groups know.

@@ -1,5 +1,5 @@
 """
-Builds the two HTTP ports of a group's process: its own and the public one (G2).
+Builds the two HTTP ports of a group's process: its own and the public one.
 
 Rule: G2, groups.
 """

@@ -1,5 +1,5 @@
 """
-Relays HTTP requests to the process of the group that has their key (G4).
+Relays HTTP requests to the process of the group that has their key.
 
 Invariants: a request is passed on at most once.  The answering process checks the
 access token and its own limits again.  The process with the client's connection counts
@@ -61,7 +61,7 @@ COMMANDS: Procedure[tuple[int, RelayedRequest], tuple[Answer, bool]] = Procedure
 """The HTTP relay for Redis commands, with an id.  It also returns whether the commands
 have popped elements; ``SENT`` must then follow."""
 SENT: Procedure[tuple[int, bool], None] = Procedure("sent", tuple[int, bool], None)
-"""Says whether the answer with this id was sent, to confirm or undo its pops (R43)."""
+"""Says whether the answer with this id was sent, to confirm or undo its pops."""
 
 
 def relay(
@@ -84,7 +84,7 @@ def relay_commands(
     Relay an HTTP request with Redis commands to another group.
 
     If they pop, this process reports whether it has sent the response to the client.
-    The group then confirms or undoes the pops (R43).
+    The group then confirms or undoes the pops.
     """
     relay_id = next(connections.relay_ids)
 

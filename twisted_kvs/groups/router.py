@@ -1,5 +1,5 @@
 """
-Routes HTTP requests at a machine with several groups (G2).
+Routes HTTP requests at a machine with several groups.
 
 Both HTTP ports of a group's process answer for all keys.  The routes for operators
 answer for the whole machine at the public port, and for one group at that group's own

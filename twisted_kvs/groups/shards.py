@@ -1,5 +1,5 @@
 """
-Cluster topology and pub/sub across all groups, for the Redis port (G7).
+Cluster topology and pub/sub across all groups, for the Redis port.
 
 Invariant: a silent process of another group delays a client once, briefly, and fails no
 command.
@@ -210,6 +210,6 @@ def shards_of(
 def _with_port_offset(address: Address, distance: int) -> Address:
     """
     Return the Redis address of the group whose number is higher by ``distance``.  The
-    groups have consecutive ports (G2).
+    groups have consecutive ports.
     """
     return address[0], address[1] + distance

@@ -1,5 +1,5 @@
 """
-Confirms the pops of a connection when TCP has acknowledged their replies (R43).
+Confirms the pops of a connection when TCP has acknowledged their replies.
 
 A pop is undone if the connection ends before that, or if the client had closed the
 connection before the reply.

@@ -20,7 +20,7 @@ class Reply(Struct, frozen=True, gc=False):
     """A verified answer of a peer."""
 
     boot_id: int
-    """The random id of the process that answered; it changes at each restart (R1)."""
+    """The random id of the process that answered; it changes at each restart."""
     answer: PeerAnswer
 
 

@@ -82,7 +82,7 @@ class Question(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
     peer: Name
     version: int
-    """The protocol version in which the request is sent (R29)."""
+    """The protocol version in which the request is sent."""
     body: bytes
     repeatable: bool
     """Whether the request is idempotent, so that it may be sent a second time."""

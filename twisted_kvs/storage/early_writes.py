@@ -1,12 +1,12 @@
 """
-The writes that Redis clients may see before their commit (R55).
+The writes that Redis clients may see before their commit.
 
 Before an early answer, ``promise`` appends all uncommitted versions to the journal.
 It also schedules their commit within ``KVS_REDIS_COMMIT_MS``.
 
 Invariants: all writes that are in the journal but not durable were appended within one
 such interval.  No commit succeeds without the writes that were logged before it began,
-also after a rollback or ``kill -9``.  So these writes are in time for compaction (R12).
+also after a rollback or ``kill -9``.  So these writes are in time for compaction.
 
 Rules: R12, stable; R55, early answers.
 """

@@ -1,5 +1,5 @@
 """
-The journal of a store: the writes of early answers, until they are committed (R55).
+The journal of a store: the writes of early answers, until they are committed.
 
 With ``KVS_REDIS_COMMIT_MS=50`` a client gets ``OK`` for ``SET k v`` before the commit.
 If the process is killed in these 50 ms, the write must not be lost.  So the event loop

@@ -1,5 +1,5 @@
 """
-The records of a store's log, and what a start recovers from them (R62).
+The records of a store's log, and what a start recovers from them.
 
 A record holds a commit, and names the checksum of the record before it.  So whichever
 pages survive a power cut, a start reads the records from the log's beginning, and stops

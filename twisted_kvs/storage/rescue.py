@@ -1,5 +1,5 @@
 """
-Lets a store start again that lacks its last commits, with all that is intact (R62).
+Lets a store start again that lacks its last commits, with all that is intact.
 
 The only node is killed after 300 acknowledged ``SET``s, and the disk damages one bit in
 the last record of ``kvs.commits``.  The start refuses, because a commit is missing.
@@ -71,7 +71,7 @@ class Rescue(NamedTuple):
 
     @property
     def may_lose_early_answers(self) -> bool:
-        """Whether the journal has writes; a start erases those behind a gap (R55)."""
+        """Whether the journal has writes; a start erases those behind a gap."""
         return bool(self.lost_commits and self.journal.size)
 
     def carry_out(self) -> list[Path]:

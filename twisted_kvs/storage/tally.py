@@ -4,7 +4,7 @@ The checksum of a store, its number of versions, and the progress of its stages.
 ``api.py`` explains stages and the ``Fence`` of a full join.
 
 Invariant: after every commit ``live_hash`` is the XOR of ``version_hash`` over all
-visible versions (R17), and the counts match the stored versions.  A version is visible
+visible versions, and the counts match the stored versions.  A version is visible
 if it is in no stage (stage 0) or in one that a commit has validated.  Versions that a
 fence excludes count until they are removed, although reads no longer show them.
 

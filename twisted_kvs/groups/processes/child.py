@@ -1,7 +1,7 @@
 """
 The child process of one group: its start, signals and shared port.
 
-A node without groups needs none of this (G2, G3).
+A node without groups needs none of this.
 
 Rules: G2, groups; G3, a machine lives and dies as a whole.
 """

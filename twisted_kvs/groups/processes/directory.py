@@ -1,5 +1,5 @@
 """
-Check, split and lock the data directory of a machine when it starts (G8).
+Check, split and lock the data directory of a machine when it starts.
 
 Rule: G8, split.
 """

@@ -1,5 +1,5 @@
 """
-Starts a process for each group, and passes on signals and log lines (G3).
+Starts a process for each group, and passes on signals and log lines.
 
 Invariant: a machine lives and dies as a whole.  If a child ends, the launcher stops the
 others and exits with status 1.  If the launcher ends, so do the children.

@@ -1,5 +1,5 @@
 """
-The ports, directory, signing keys and first view of each group (G2).
+The ports, directory, signing keys and first view of each group.
 
 Invariant: a machine whose ports overlap or are taken is refused before its data
 directory is touched.

@@ -1,5 +1,5 @@
 """
-The data directory of a machine with groups, and its split into more groups (G8).
+The data directory of a machine with groups, and its split into more groups.
 
 The directory keeps ``kvs.lock``, which the launcher holds, and ``kvs.identity``, which
 says how many groups it has.  ``groups-4/2`` is the ordinary data directory of group 2
@@ -214,7 +214,7 @@ class _MachineStores:
             self._split(identity, [_Original.checked(*store) for store in stores])
 
     def _flush_logs(self) -> None:
-        """Flush the logs before a split, which copies only the databases (R62)."""
+        """Flush the logs before a split, which copies only the databases."""
         identity = self._directory.inspect()
         if identity is None or identity.parts == self._groups:
             return

@@ -1,5 +1,5 @@
 """
-The disk space that a store keeps in reserve, so that deletes can free a full disk (R6).
+The disk space that a store keeps in reserve, so that deletes can free a full disk.
 
 The usable space of a store is the free space of the disk, the ballast file, and what a
 checkpoint and a vacuum would give back.  When it is low, the node accepts no writes

@@ -2,7 +2,7 @@
 Read-only snapshots of the SQLite store, from which peers get missing writes.
 
 A delta that is sent in parts is read from one snapshot, so that all parts show the same
-commit (R7).
+commit.
 
 Rules: R7, a pull is one atomic delta; R10, floor and full join.
 """
@@ -145,7 +145,7 @@ class SqliteSnapshot:
             version = unpack(key, columns, self._connection)
             if version.value == DAMAGED or key_hash(key) != stored_key_hash:
                 # Skipping the version is no option: a delta claims to have all writes
-                # up to its version vector (R7).
+                # up to its version vector.
                 raise ValueDamaged("a write that the peer lacks is damaged on the disk")
             bytes_left -= part_bytes(version)
             if part and (bytes_left < 0 or len(part) == versions_max):
@@ -159,7 +159,7 @@ class SqliteSnapshot:
         self, after: Cursor, *, dots_max: int, listed: VersionVector = EMPTY
     ) -> tuple[LiveDots, Cursor | None]:
         """
-        Return one part of the dots of all visible versions, for a full join (R10).
+        Return one part of the dots of all visible versions, for a full join.
 
         As in ``missing``, some versions may be dominated.
 

@@ -7,9 +7,9 @@ each with its ``Fence``.  To the copy's replica, the writes of other keys look l
 writes that were overwritten.  Each copy has the catalog of functions, and all bulk
 seals, which then list only its own keys.
 
-Invariants: checksum and counts of the copy match its rows (R17).  Damage is never
+Invariants: checksum and counts of the copy match its rows.  Damage is never
 hidden: a row keeps its hash, and a database whose keys or checksum are wrong is not
-copied.  The copy of a database has the format of the original (R29).
+copied.  The copy of a database has the format of the original.
 
 Rules: R17, self-check; R29, protocol version.
 """

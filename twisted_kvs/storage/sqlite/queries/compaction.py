@@ -1,5 +1,5 @@
 """
-SQL for compaction: find tombstones and rows with a past, and drop pasts (R9, R11).
+SQL for compaction: find tombstones and rows with a past, and drop pasts.
 
 Rules: R9, delete; R11, forget pasts; R45, eviction; R46, absent members.
 """
@@ -49,7 +49,7 @@ _NO_EVICTION = (
     f" THEN NOT EXISTS ({_EVICTION_ROWS}) ELSE 1 END"
 )
 """The SQL condition that the key of the row ``own`` has no row that might name evicted
-versions: a tombstone (R45) or a freed value (R46).  A store that never had an eviction
+versions: a tombstone or a freed value.  A store that never had an eviction
 skips the search."""
 
 

@@ -1,13 +1,13 @@
 """
-Hides expired values from lists of keys, so that a listing need not skip them (R24).
+Hides expired values from lists of keys, so that a listing need not skip them.
 
-While a member is away, millions of expired values may wait for it (R46).  To hide a row
+While a member is away, millions of expired values may wait for it.  To hide a row
 is to move it among the tombstones in the index of keys (``liveness.py``).  Its version
 is unchanged: reads by key, dot or expiry find it, and peers get it.
 
 Invariant: only rows up to ``hidden_until``, an entry of the TTL index, are hidden.
 That bound is stored in the transaction that changes the rows.  The rows of lists and
-streams, and receipts (R42) are never hidden, and neither is anything in a store of an
+streams, and receipts are never hidden, and neither is anything in a store of an
 older format.
 
 Rules: R24, lists; R32, join; R42, sequences and rows; R46, absent members.
@@ -143,7 +143,7 @@ def hide_expired_rows(rows: list[AllColumns], hidden_until: Expiry) -> list[AllC
 def _may_outlive(value: bytes) -> bool:
     """
     Whether a join may show a value after all siblings have expired: a string with
-    concurrent writes can lose its TTL if a sibling has deleted only the winner (R32),
+    concurrent writes can lose its TTL if a sibling has deleted only the winner,
     and so can a field of a hash.
     """
     if has_field_ttls(value):

@@ -1,5 +1,5 @@
 """
-SQL that surveys a store: its versions without their values (R45), its changes, its size
+SQL that surveys a store: its versions without their values, its changes, its size
 and its stages.
 
 Rule: R45, eviction.

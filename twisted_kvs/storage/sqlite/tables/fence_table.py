@@ -1,5 +1,5 @@
 """
-Stores the ``Fence`` of a full join: the list of the sender's live versions (R10).
+Stores the ``Fence`` of a full join: the list of the sender's live versions.
 
 The list is kept until all versions that the fence excludes are removed.
 

@@ -1,7 +1,7 @@
 """
 A filter for the keys whose value may have a tombstone or a hidden value as a sibling.
 
-A listing that jumps over the tombstones must still find such siblings (R24).  A search
+A listing that jumps over the tombstones must still find such siblings.  A search
 for each key would read a page of the index for each key, once there are many
 tombstones.  So it searches only for the keys that are marked in the filter: a fixed
 table in memory, indexed by the hash of the key.
